@@ -92,19 +92,18 @@ impl QueueRecord {
     }
 }
 
-impl JobFacts<'_> {
-    /// Returns whether the job was pushed after a backup that has replaced its directory.
-    fn was_lost_by_restore(&self) -> Result<bool> {
-        match (self.id.scheduled_id(), self.id.first_location()) {
-            (Some(id), _) => Ok(self.restores.generation_at(id.wheel_slot(), id.offset())? != id.generation()),
-            (None, Some(JobLocation { priority, partition, offset })) => {
-                let topic = priority.topic_of(self.queue_name);
-                self.restores.has_lost(self.queue_name, &topic, partition, offset, self.id.timestamp())
-            }
-            (None, None) => Ok(false),
+/// Returns whether a job may have been pushed after a backup that has replaced its directory, or was not synced before a power cut.
+pub(super) fn may_be_lost_with_log_end(id: JobId, queue: &str, restores: &RestoreHistory) -> Result<bool> {
+    match (id.scheduled_id(), id.first_location()) {
+        (Some(id), _) => Ok(restores.generation_at(id.wheel_slot(), id.offset())? != id.generation()),
+        (None, Some(JobLocation { priority, partition, offset })) if restores.may_have_lost_jobs_of(queue) => {
+            restores.has_lost(queue, &priority.topic_of(queue), partition, offset, id.timestamp())
         }
+        (None, _) => Ok(false),
     }
+}
 
+impl JobFacts<'_> {
     /// Determines the status. Fails with the error of an unread source if the status depends on it.
     pub(super) fn status(self) -> Result<Answer> {
         let is_gone = matches!(self.place, Place::Nowhere | Place::Queue(RecordProgress::Finished));
@@ -121,7 +120,7 @@ impl JobFacts<'_> {
                 let is_done = self.queue.remembers(self.id, self.now, self.unread)?
                     && !matches!(self.place, Place::Nowhere)
                     && !self.id.scheduled_id().is_some_and(|id| self.lost.may_include(id))
-                    && !self.was_lost_by_restore()?;
+                    && !may_be_lost_with_log_end(self.id, self.queue_name, self.restores)?;
                 return Ok(Answer::Settled(if is_done {
                     JobStatus::Done { result: None }
                 } else {
@@ -134,6 +133,11 @@ impl JobFacts<'_> {
                 progress: self.report.filter(|(setter, _)| *setter == delivery_id).map(|(_, text)| text.clone()),
                 is_cancel_requested: self.binding == Some(OutcomeKind::Cancelled),
             },
+            Place::Queue(RecordProgress::Archiving { .. })
+                if self.outcome.is_some_and(|outcome| outcome.kind.is_cancellation()) =>
+            {
+                JobStatus::Cancelled
+            }
             Place::Queue(RecordProgress::Archiving { attempts, reason }) => {
                 JobStatus::Dead { attempts, last_failure: reason.unwrap_or_default() }
             }

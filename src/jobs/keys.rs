@@ -84,6 +84,8 @@ pub(super) struct KeyTable {
     /// The replaced jobs that are still running or not cancelled yet. No job with their key starts meanwhile.
     predecessors: BTreeSet<(KeyHash, JobId)>,
     pending_replacements: BTreeMap<JobId, Replacement>,
+    /// The replaced jobs whose cancellation a failed log leaves to the next open.
+    stalled_replacements: BTreeSet<JobId>,
     /// No window ends before this time.
     next_window_end: Option<Timestamp>,
 }
@@ -95,6 +97,7 @@ impl KeyTable {
             holders: BTreeMap::new(),
             predecessors: BTreeSet::new(),
             pending_replacements: BTreeMap::new(),
+            stalled_replacements: BTreeSet::new(),
             next_window_end: None,
         }
     }
@@ -119,7 +122,7 @@ impl KeyTable {
         if self.holder(hash) == Some(Holder { id, held_until: None }) {
             self.holders.remove(&hash);
         }
-        self.pending_replacements.remove(&id);
+        self.complete_replacement(id);
         let was_last = self.predecessors.remove(&(hash, id)) && self.predecessors_of(hash).next().is_none();
         self.holder(hash).filter(|_| was_last).map(|holder| holder.id)
     }
@@ -157,12 +160,17 @@ impl KeyTable {
     }
 
     pub(super) fn is_being_replaced(&self, id: JobId) -> bool {
-        self.pending_replacements.contains_key(&id)
+        self.pending_replacements.contains_key(&id) || self.stalled_replacements.contains(&id)
+    }
+
+    pub(super) fn stall_replacement(&mut self, replaced: JobId) {
+        self.stalled_replacements.extend(self.pending_replacements.remove(&replaced).map(|_| replaced));
     }
 
     /// Records that the cancellation of a replaced job is durable. It stays a predecessor until it is released.
     pub(super) fn complete_replacement(&mut self, replaced: JobId) {
         self.pending_replacements.remove(&replaced);
+        self.stalled_replacements.remove(&replaced);
     }
 
     pub(super) fn predecessors_of(&self, hash: KeyHash) -> impl Iterator<Item = JobId> + '_ {

@@ -18,6 +18,7 @@
 //! - A record is durable before an outcome cancels it, and so is the job that replaces it.
 //! - A record with a durable outcome other than `Dead` is not delivered again.
 //! - An outcome other than `Done` is deleted only once the queue has durably stopped answering for jobs of its age.
+//! - No outcome is deleted before the end of its record is durable, and no cancellation while a reset could revive its record.
 //! - The occurrence of a recurring job is durable before the entry's progress passes it.
 //! - While the store is not loaded, no job is delivered, sent from the schedule or archived as dead.
 //! - While a slot or partition that could hold a job is not loaded, its absence proves nothing. See [`facts`]. No key is granted
@@ -42,6 +43,7 @@ mod status;
 mod store;
 mod stored_view;
 mod tracker;
+mod turns;
 mod view;
 
 pub use completion::JobCompletion;
@@ -59,5 +61,5 @@ pub use status::JobStatus;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use store::record::check_round_trip;
 pub(crate) use stored_view::{StoredQueueView, read_stored_queues};
-pub(crate) use tracker::{ListedJob, NewJob, RedriveTicket, Tracker};
+pub(crate) use tracker::{ListedJob, NewJob, RedriveDecision, RedriveTicket, Tracker};
 pub(crate) use view::QueueView;

@@ -12,8 +12,10 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
 use crate::record::{Headers, Record};
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
-use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, ShareGroups};
-use crate::sync::{Arc, AtomicBool, Ordering, RwLock, Weak};
+use crate::share::{
+    Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, RetainedRecords, ShareGroups,
+};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
@@ -41,6 +43,8 @@ pub(super) struct JobsContext {
     #[cfg(feature = "cron")]
     pub(super) opened_at: Timestamp,
     pub(super) lost: LostJobs,
+    /// The jobs that the schedule would send again after a crash. Only their records show recovery that it must not.
+    pub(super) uncommitted_sends: Mutex<Vec<Arc<RetainedRecords>>>,
     /// Set once, before the waiters are woken.
     closed: AtomicBool,
 }
@@ -99,6 +103,7 @@ impl Jobs {
             #[cfg(feature = "cron")]
             opened_at: clock.now(),
             lost,
+            uncommitted_sends: Mutex::default(),
             closed: AtomicBool::new(false),
         });
         if let Ok(store) = context.store.partition() {
@@ -288,11 +293,15 @@ impl ScheduleObserver for Jobs {
             .map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers)))
     }
 
-    fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {
+    fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]) {
         // `before_send` has succeeded, so the lookup does too.
         if let Ok(Some(tracker)) = self.tracker_of_topic(partition.name().topic()) {
             tracker.on_scheduled_sent(partition, base_offset, ids);
         }
+    }
+
+    fn on_progress_committed(&self) {
+        let _released = std::mem::take(&mut *self.context.uncommitted_sends.lock());
     }
 
     fn on_records_lost(&self) {

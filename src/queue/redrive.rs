@@ -5,7 +5,7 @@ use super::job_record::to_consumed_record;
 use crate::broker::Engine;
 use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::RedriveTicket;
+use crate::jobs::{RedriveDecision, RedriveTicket};
 use crate::record::BatchBuilder;
 use crate::share::{
     DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
@@ -31,6 +31,8 @@ enum Resent {
         end: Offset,
         ticket: Option<RedriveTicket>,
     },
+    /// The job has ended in another way, which this write makes durable.
+    Obsolete(PendingWrite),
     Missing,
     Conflict,
 }
@@ -52,6 +54,7 @@ impl<'a> DeadLetterRedrive<'a> {
                     outcome_writes.extend(ticket.map(RedriveTicket::complete));
                     self.counts.sent += 1;
                 }
+                Resent::Obsolete(outcome) => outcome.wait()?,
                 Resent::Missing => self.counts.missing += 1,
                 Resent::Conflict => {
                     self.counts.conflicts += 1;
@@ -111,14 +114,17 @@ impl<'a> DeadLetterRedrive<'a> {
         batch.push(now, key, record.value.as_deref(), headers);
         let (topics, is_origin) = (&self.engine.topics, name == origin.topic());
         let batch = finish_dead_letter_or_redriven_record(topics, partition, &mut batch, key.is_some(), is_origin)?;
-        let (end, ticket) = match queue {
-            None => (append_dead_letter_or_redriven_record(partition, batch)?, None),
-            Some((id, queue)) => match queue.append_redriven(id, &record, partition, batch)? {
-                Some((end, ticket)) => (end, Some(ticket)),
-                None => return Ok(Resent::Conflict),
-            },
+        let Some((id, queue)) = queue else {
+            let end = append_dead_letter_or_redriven_record(partition, batch)?;
+            return Ok(Resent::Appended { partition: Arc::clone(partition), end, ticket: None });
         };
-        Ok(Resent::Appended { partition: Arc::clone(partition), end, ticket })
+        Ok(match queue.append_redriven(id, &record, partition, batch)? {
+            RedriveDecision::Queued { partition, end, ticket } => {
+                Resent::Appended { partition, end, ticket: Some(ticket) }
+            }
+            RedriveDecision::Obsolete(outcome) => Resent::Obsolete(outcome),
+            RedriveDecision::Conflict => Resent::Conflict,
+        })
     }
 
     fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {

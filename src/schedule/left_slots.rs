@@ -72,9 +72,17 @@ impl LeftSlots {
         }
     }
 
-    /// Records that due entries were deferred to `slot`.
+    /// Returns the commit that makes the next open visit `slot`, unless that is stored already.
+    pub(super) fn commit_for_deferral(&self, slot: i32) -> Option<(TopicPartition, Offset, String)> {
+        let is_stored = self.progress_by_slot.contains_key(&slot) && !self.uncommitted.contains(&slot);
+        let (offset, metadata) = encode_left(&self.resume(slot, 0));
+        (!is_stored).then(|| (slot_topic_partition(slot), offset, metadata))
+    }
+
+    /// Records that the [commit for a deferral](LeftSlots::commit_for_deferral) is durable.
     pub(super) fn add_deferred(&mut self, slot: i32) {
-        self.insert(slot, self.resume(slot, 0));
+        self.progress_by_slot.insert(slot, self.resume(slot, 0));
+        self.uncommitted.remove(&slot);
     }
 
     /// Forgets a slot whose processed entries are deleted.
@@ -101,12 +109,7 @@ impl LeftSlots {
         let commit = |slot| {
             let (offset, metadata) = match self.progress_by_slot.get(&slot) {
                 _ if slot == current => (wheel.late_entries_start_offset, wheel.to_commit_metadata()),
-                Some(left) if left.late_entries_start_offset <= left.sent_or_moved_below_offset => {
-                    (left.sent_or_moved_below_offset, PROCESSED_METADATA.to_owned())
-                }
-                Some(left) => {
-                    (left.late_entries_start_offset, format!("{LEFT_METADATA_PREFIX}{}", left.to_commit_metadata()))
-                }
+                Some(left) => encode_left(left),
                 None => {
                     let previous = previous.filter(|previous| wheel_slot_of_hour(previous.hour) == slot);
                     (previous.map_or(0, |previous| previous.late_entries_start_offset), String::new())
@@ -119,5 +122,13 @@ impl LeftSlots {
 
     pub(super) fn mark_committed(&mut self) {
         self.uncommitted.clear();
+    }
+}
+
+fn encode_left(left: &WheelProgress) -> (Offset, String) {
+    if left.late_entries_start_offset <= left.sent_or_moved_below_offset && left.overtaking[0].is_none() {
+        (left.sent_or_moved_below_offset, PROCESSED_METADATA.to_owned())
+    } else {
+        (left.late_entries_start_offset, format!("{LEFT_METADATA_PREFIX}{}", left.to_commit_metadata()))
     }
 }

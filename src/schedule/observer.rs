@@ -20,7 +20,10 @@ pub(crate) trait ScheduleObserver: Send + Sync {
     fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> Result<SendDecision>;
 
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
-    fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]);
+    fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]);
+
+    /// Reports that the records which were sent or skipped so far are not sent again after a restart.
+    fn on_progress_committed(&self);
 
     /// Reports that records were dropped because they are corrupt, or because their topic rejected them.
     fn on_records_lost(&self);
@@ -74,6 +77,13 @@ impl Schedule {
     /// Returns the slot that first stored the record `id`.
     pub(crate) fn first_slot_of(&self, id: ScheduledId) -> Result<Option<Arc<Partition>>> {
         Ok(self.topic()?.and_then(|topic| topic.partition(id.wheel_slot()).ok().cloned()))
+    }
+
+    /// Returns false once the wheel has deleted all entries of the record `id`.
+    pub(crate) fn may_still_store(&self, id: ScheduledId) -> Result<bool> {
+        let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };
+        let hour = self.overdue.lock().wheel_progress().hour;
+        Ok(hour <= hour_of(id.at()) || slot.log_start()? <= id.offset() || !self.left_slots.lock().slots().is_empty())
     }
 
     /// Converts the record `id`, if it can be read where it was first stored.

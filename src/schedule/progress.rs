@@ -9,7 +9,7 @@ pub(super) type DueTimeAndOffset = (Timestamp, Offset);
 /// Which scheduled records of one hour the timing wheel has already sent.
 ///
 /// Records are normally sent in order of due time. A record that is added after the wheel has already passed its due
-/// time is *late*. Late records are sent in offset order.
+/// time is *late*. Late records are sent in offset order, unless the clock was set back and some of them are not due yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WheelProgress {
     pub(super) hour: Hour,
@@ -19,6 +19,9 @@ pub(super) struct WheelProgress {
     pub(super) late_entries_start_offset: Offset,
     /// All scheduled records below this offset were either sent or moved to another partition of the schedule topic.
     pub(super) sent_or_moved_below_offset: Offset,
+    /// The late records that have overtaken one that was not due. Each pair covers those that were due by its time, and are below
+    /// its offset. Each further step back of the clock needs another pair; without a free one, a restart sends records again.
+    pub(super) overtaking: [Option<DueTimeAndOffset>; 4],
 }
 
 impl WheelProgress {
@@ -29,6 +32,7 @@ impl WheelProgress {
             sent_below_key: (Timestamp::MIN, 0),
             late_entries_start_offset: 0,
             sent_or_moved_below_offset: 0,
+            overtaking: [None; 4],
         }
     }
 
@@ -42,6 +46,7 @@ impl WheelProgress {
         WheelProgress {
             late_entries_start_offset: self.late_entries_start_offset.min(log_end),
             sent_or_moved_below_offset: self.sent_or_moved_below_offset.min(log_end),
+            overtaking: self.overtaking.map(|pair| pair.map(|(time, end)| (time, end.min(log_end)))),
             ..self
         }
     }
@@ -49,16 +54,30 @@ impl WheelProgress {
     /// Returns whether the scheduled record with this due time and offset was already sent, or moved to another
     /// partition of the schedule topic.
     pub(super) fn is_sent_or_moved(&self, key: DueTimeAndOffset) -> bool {
-        let (_, offset) = key;
+        let (time, offset) = key;
+        let has_overtaken = || self.overtaking.iter().flatten().any(|(due_by, end)| time <= *due_by && offset < *end);
         offset < self.sent_or_moved_below_offset
-            || (offset < self.late_entries_start_offset && key < self.sent_below_key)
+            || key < self.sent_below_key && (offset < self.late_entries_start_offset || has_overtaken())
+    }
+
+    /// Records that all late records below the offset `end` that are due at `now` have been sent.
+    pub(super) fn cover_late_entries(&mut self, now: Timestamp, end: Offset) {
+        for pair in &mut self.overtaking {
+            pair.take_if(|(time, offset)| *time <= now && *offset <= end || *offset <= self.late_entries_start_offset);
+        }
+        self.overtaking.sort_by_key(Option::is_none);
+        if let Some(free) = self.overtaking.iter_mut().find(|pair| pair.is_none()) {
+            *free = (self.late_entries_start_offset < end).then_some((now, end));
+        }
     }
 
     /// Formats the progress as the metadata string of an offset commit. The field `late_entries_start_offset` is not included, because it is
     /// stored as the committed offset itself.
     pub(super) fn to_commit_metadata(self) -> String {
         let WheelProgress { hour, sent_below_key: (time, offset), sent_or_moved_below_offset, .. } = self;
-        format!("hour={hour} time={time} offset={offset} moved={sent_or_moved_below_offset}")
+        let overtaking: String =
+            self.overtaking.iter().flatten().map(|(time, end)| format!(" late={time} end={end}")).collect();
+        format!("hour={hour} time={time} offset={offset} moved={sent_or_moved_below_offset}{overtaking}")
     }
 
     pub(super) fn from_commit_metadata(text: &str, late_entries_start_offset: Offset) -> Option<Self> {
@@ -70,6 +89,7 @@ impl WheelProgress {
             sent_below_key: (number("time")?, number("offset")?),
             late_entries_start_offset,
             sent_or_moved_below_offset: number("moved")?,
+            overtaking: std::array::from_fn(|_| number("late").zip(number("end"))),
         })
     }
 }
@@ -87,6 +107,7 @@ mod tests {
                 sent_below_key: (1_746_000_000_000, 17),
                 late_entries_start_offset: 23,
                 sent_or_moved_below_offset: 5,
+                overtaking: [Some((9, 30)), Some((7, 40)), None, None],
                 ..initial
             },
         ] {

@@ -403,6 +403,16 @@ impl Schedule {
         })
     }
 
+    /// Makes the next open visit `slot`, before a due entry is copied there. After a crash, it would otherwise stay for an hour.
+    pub(super) fn prepare_deferral(&self, slot: i32) -> Result<()> {
+        let commit = self.left_slots.lock().commit_for_deferral(slot);
+        if let Some(commit) = commit {
+            commit_and_sync(&self.topics, &self.coordinator, &[commit])?;
+            self.left_slots.lock().add_deferred(slot);
+        }
+        Ok(())
+    }
+
     /// Copies the first `count` of `entries` from the schedule partition `slot` to the schedule partition for `hour`.
     /// Returns the partition that was written and its end offset.
     ///
@@ -414,11 +424,13 @@ impl Schedule {
         hour: Hour,
         entries: &Records,
         count: usize,
+        prepare_target: impl Fn(i32) -> Result<()>,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let (now, number) = (self.current_wheel_hour(), slot.name().partition());
         let append = |hour| {
             let target_slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))?;
             target_slot.log()?.check_not_failed()?;
+            prepare_target(target_slot.name().partition())?;
             let topic_deletions = self.topic_deletions.read();
             let mut batch = BatchBuilder::new();
             for entry in entries.iter().take(count) {

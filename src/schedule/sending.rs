@@ -166,6 +166,7 @@ impl DueEntriesSender {
     ) -> Result<()> {
         let SendContext { schedule, wheel_slot: slot, .. } = context;
         let (mut target_batches, mut bytes) = (Vec::<TargetPartitionBatch>::new(), 0);
+        let mut seen = HashSet::<ScheduledId>::default(); // an interrupted move stores an entry twice
         for key in self.unsent.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
                 schedule.overdue.lock().invalidate_slot_counts(slot.name().partition());
@@ -181,6 +182,7 @@ impl DueEntriesSender {
                 processed.insert(key);
                 continue;
             };
+            let is_copy = !seen.insert(scheduled.id);
             let topic = schedule.target_topic(scheduled.topic, slot.name().partition(), key.1);
             let topic_id = topic.as_ref().ok().map(|topic| topic.id());
             let found = topic.map_err(|error| (FailureAction::for_lookup(&error), error)).and_then(|topic| {
@@ -200,6 +202,7 @@ impl DueEntriesSender {
                 }
             };
             let mut scheduled = scheduled;
+            let decision = if is_copy { Some(SendDecision::Skip) } else { decision };
             match &decision {
                 Some(SendDecision::Skip) => {
                     schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
@@ -312,10 +315,14 @@ impl DueEntriesSender {
             FailureAction::Defer => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1)? else {
+                    let Some((partition, end)) =
+                        schedule.move_entries_to_hour(slot, next_hour, &entries, 1, |target| {
+                            schedule.prepare_deferral(target)
+                        })?
+                    else {
                         continue;
                     };
-                    schedule.left_slots.lock().add_deferred(partition.name().partition());
+
                     self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: Vec::new() });
                 }
                 if !std::mem::replace(&mut self.has_logged_deferral, true) {

@@ -114,6 +114,11 @@ impl UnsentEntries {
         self.added_after_due_time.first_key_value().map(|(offset, _)| *offset)
     }
 
+    /// Returns whether an entry is due at `now` that was added after the wheel had passed its time.
+    pub(super) fn has_due_late_entry(&self, now: Timestamp) -> bool {
+        self.added_after_due_time.values().any(|time| *time <= now)
+    }
+
     /// Returns the earliest due time among the entries, ignoring those that were already overdue when they were added.
     pub(super) fn next_due_time(&self) -> Option<Timestamp> {
         self.by_due_time.peek().map(|Reverse((time, _))| *time)

@@ -141,8 +141,7 @@ impl TimingWheel {
     /// scheduled or the broker is closed. The caller must not hold a lock.
     pub(super) fn process_due_entries(&mut self, schedule: &Schedule) -> Option<Duration> {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.advance(schedule, &topic)).transpose());
-        let is_visit_sending = self.visits.iter().flatten().any(|visit| visit.wheel.sending.is_some());
-        if self.sending.is_none() && self.unsynced_move_targets.is_empty() && !is_visit_sending {
+        if !self.is_sending() && self.unsynced_move_targets.is_empty() {
             schedule.overdue.lock().set_wheel_progress(self.progress);
         }
         let error = match outcome {
@@ -159,6 +158,10 @@ impl TimingWheel {
             tracing::error!("cannot send scheduled records; retrying every second: {error}");
         }
         Some(CLOCK_CHECK_INTERVAL)
+    }
+
+    fn is_sending(&self) -> bool {
+        self.sending.is_some() || self.visits.iter().flatten().any(|visit| visit.wheel.sending.is_some())
     }
 
     fn advance(&mut self, schedule: &Schedule, topic: &Topic) -> Result<Duration> {
@@ -390,13 +393,16 @@ impl TimingWheel {
             return None;
         }
         let slot_read_offset = self.slot_read_offset.unwrap_or(self.slot_read_target_offset);
-        let after = WheelProgress {
+        let mut after = WheelProgress {
             sent_below_key: taken
                 .last_on_time_key
                 .map_or(self.progress.sent_below_key, |(time, offset)| (time, offset + 1)),
             late_entries_start_offset: self.unsent.first_late_entry_offset().unwrap_or(slot_read_offset),
             ..self.progress
         };
+        if !self.unsent.has_due_late_entry(now) {
+            after.cover_late_entries(now, slot_read_offset);
+        }
         self.records_sent_since_commit += taken.keys.len();
         self.send_count += 1;
         self.sending = Some(DueEntriesSender::new(taken.keys, after, self.send_count));
@@ -476,7 +482,13 @@ impl TimingWheel {
             let count = rest().take(batch_records).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {
-                self.unsynced_move_targets.extend(schedule.move_entries_to_hour(slot, hour, &run, count)?);
+                self.unsynced_move_targets.extend(schedule.move_entries_to_hour(
+                    slot,
+                    hour,
+                    &run,
+                    count,
+                    |_| Ok(()),
+                )?);
                 moved += count;
             }
             self.progress.sent_or_moved_below_offset = run.next_offset();
@@ -491,12 +503,14 @@ impl TimingWheel {
         next.unwrap_or(CLOCK_CHECK_INTERVAL).min(CLOCK_CHECK_INTERVAL)
     }
 
-    /// Commits the progress if it has changed and the last commit is at least a second old.
+    /// Commits the progress if it has changed and the last commit is at least a second old, or of another hour.
     fn commit_periodically(&mut self, schedule: &Schedule) -> Result<()> {
         let is_commit_due = |last_commit_at: Instant| {
             CLOCK_CHECK_INTERVAL <= schedule.clock.instant().saturating_duration_since(last_commit_at)
         };
-        if !self.is_committed(schedule) && self.last_commit_at.is_none_or(is_commit_due) {
+        // If the clock is set back, new entries stay in this hour's slot, where only a wheel that resumes here finds them in time.
+        let is_new_hour = self.last_commit.is_some_and(|last| last.hour != self.progress.hour);
+        if !self.is_committed(schedule) && (is_new_hour || self.last_commit_at.is_none_or(is_commit_due)) {
             self.commit(schedule)
         } else {
             Ok(())
@@ -521,6 +535,9 @@ impl TimingWheel {
         let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
         schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
         schedule.left_slots.lock().mark_committed();
+        if let Some(observer) = schedule.observer().filter(|_| !self.is_sending()) {
+            observer.on_progress_committed();
+        }
         (self.last_commit, self.last_commit_at, self.records_sent_since_commit) =
             (Some(self.progress), Some(schedule.clock.instant()), 0);
         Ok(())

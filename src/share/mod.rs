@@ -60,8 +60,7 @@ pub(crate) use queue::{
     has_job_headers,
 };
 pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
-#[cfg(feature = "cron")]
-pub(crate) use retention::RetainedRecord;
+pub(crate) use retention::RetainedRecords;
 pub(crate) use settings::queue::read_dead_letter_topic;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};
 pub(crate) use wakeups::DeferredWakeups;

@@ -45,7 +45,7 @@ pub(super) struct ShareRetention {
     /// held.
     retaining_guard_count: AtomicUsize,
     /// The records that must stay although they may be finished. No other lock is taken while this one is held.
-    retained_records: Mutex<Vec<Weak<RetainedRecord>>>,
+    retained_records: Mutex<Vec<Weak<RetainedRecords>>>,
     /// Held while obsolete records are deleted from `__share_group_state`.
     state_prune_lock: WakeDeferringMutex<()>,
     /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
@@ -64,22 +64,18 @@ impl Drop for RetainRecordsGuard<'_> {
     }
 }
 
-/// Keeps a record from being freed until it is dropped.
+/// Keeps records from being freed until it is dropped.
 #[derive(Debug)]
-pub(crate) struct RetainedRecord {
+pub(crate) struct RetainedRecords {
     partition: Arc<Partition>,
-    offset: Offset,
+    offsets: Range<Offset>,
 }
 
 impl ShareRetention {
     fn retained_ranges(&self, partition: &Partition) -> Vec<Range<Offset>> {
         let retained: Vec<_> = self.retained_records.lock().iter().filter_map(Weak::upgrade).collect();
         let is_here = |other: &Partition| (other.topic_id(), other.name()) == (partition.topic_id(), partition.name());
-        retained
-            .iter()
-            .filter(|record| is_here(&record.partition))
-            .map(|record| record.offset..record.offset + 1)
-            .collect()
+        retained.iter().filter(|record| is_here(&record.partition)).map(|record| record.offsets.clone()).collect()
     }
 }
 
@@ -104,10 +100,9 @@ impl ShareGroups {
         RetainRecordsGuard(&self.retention)
     }
 
-    /// Retains one record, without keeping a full disk from being freed. The record must not be freed before this returns.
-    #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
-    pub(crate) fn retain_record(&self, partition: &Arc<Partition>, offset: Offset) -> Arc<RetainedRecord> {
-        let record = Arc::new(RetainedRecord { partition: Arc::clone(partition), offset });
+    /// Retains some records, without keeping a full disk from being freed. They must not be freed before this returns.
+    pub(crate) fn retain_records(&self, partition: &Arc<Partition>, offsets: Range<Offset>) -> Arc<RetainedRecords> {
+        let record = Arc::new(RetainedRecords { partition: Arc::clone(partition), offsets });
         let mut retained = self.retention.retained_records.lock();
         if retained.len() == retained.capacity() {
             retained.retain(|other| 0 < other.strong_count());

@@ -125,7 +125,8 @@ impl Topics {
         // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
         // clean shutdown.
         report.damaged_files.extend(damaged.filter(|_| previous_exit == LastShutdown::Close));
-        let restores = RestoreHistory::open(&layout);
+        let has_crashed = !matches!(previous_exit, LastShutdown::Close | LastShutdown::Kill);
+        let restores = RestoreHistory::open(&layout, &topics, has_crashed);
         report.failed.extend(restores.error());
         let topics = Topics {
             restores,
@@ -345,6 +346,7 @@ impl Topics {
     pub(crate) fn close(&self) -> Result<()> {
         self.admin.lock().closed = true;
         self.on_demand_creation.lock().closed = true;
+        self.restores.close(&self.layout);
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));

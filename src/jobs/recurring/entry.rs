@@ -12,7 +12,7 @@ use crate::client::ProducerRecord;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
-use crate::share::{Priority, RetainedRecord};
+use crate::share::{Priority, RetainedRecords};
 use crate::sync::Arc;
 use crate::topic::{PendingWrite, Topic};
 use crate::types::Timestamp;
@@ -63,7 +63,7 @@ pub(in crate::jobs) struct Entry {
     /// The pushed jobs that must be durable before `record` is written.
     pub(super) unsynced_jobs: Vec<PendingWrite>,
     /// The pushed jobs that recovery must find until `record` is written.
-    pub(super) retained_jobs: Vec<Arc<RetainedRecord>>,
+    pub(super) retained_jobs: Vec<Arc<RetainedRecords>>,
     pub(super) has_logged_error: bool,
 }
 

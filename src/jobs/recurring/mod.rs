@@ -238,9 +238,8 @@ impl Tracker {
         let topic = self.topic_of_entry(entry)?;
         let (id, write) =
             self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, None, wakeups)?;
-        entry.retained_jobs.push(
-            self.context().shares.retain_record(write.partition(), id.first_location().map_or(0, |at| at.offset)),
-        );
+        let offset = id.first_location().map_or(0, |at| at.offset);
+        entry.retained_jobs.push(self.context().shares.retain_records(write.partition(), offset..offset + 1));
         entry.unsynced_jobs.push(write.requiring(Durability::Fsync));
         Ok(id)
     }

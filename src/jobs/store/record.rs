@@ -94,6 +94,10 @@ impl OutcomeKind {
     pub(in crate::jobs) fn is_final(self) -> bool {
         self != OutcomeKind::Dead
     }
+
+    pub(in crate::jobs) fn is_cancellation(self) -> bool {
+        matches!(self, OutcomeKind::Cancelled | OutcomeKind::Replaced)
+    }
 }
 
 impl<'a> StoredKey<'a> {

@@ -50,14 +50,23 @@ impl Tracker {
         if pending.is_empty() {
             return Ok(());
         }
-        match self.cancel_replaced(&pending) {
-            Err(error) if !error.is_retriable() && self.topic().is_ok() => {
-                tracing::error!(queue = &**self.name(), "cannot cancel replaced jobs, so they may still run: {error}");
-                let mut locked = self.lock();
-                pending.iter().for_each(|replacement| locked.release_key(replacement.hash, replacement.replaced));
+        self.cancel_or_stall(&pending)
+    }
+
+    /// Cancels replaced jobs. If a log has failed, neither job of a replacement that needs it starts before the next open.
+    fn cancel_or_stall(&self, pending: &[Replacement]) -> Result<()> {
+        match (self.cancel_replaced(pending), pending) {
+            (Err(error), _) if error.is_retriable() || self.topic().is_err() => Err(error),
+            (Err(error), [Replacement { replaced, .. }]) => {
+                tracing::error!(
+                    queue = &**self.name(),
+                    "cannot cancel the replaced job {replaced}, so its key waits until the broker is reopened: {error}"
+                );
+                self.lock().state.keys.stall_replacement(*replaced);
                 Ok(())
             }
-            result => result,
+            (Err(_), _) => pending.chunks(1).try_for_each(|one| self.cancel_or_stall(one)),
+            (Ok(()), _) => Ok(()),
         }
     }
 

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use super::lookup::{QueuedJob, Whereabouts};
+use super::maintenance::TIMESTAMP_DISORDER_MS;
 use super::{Locked, Tracker, WatchedJob};
 use crate::error::{ErrorKind, Result};
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
-use crate::jobs::keys::Holder;
+use crate::jobs::keys::{Holder, KeyHash};
 use crate::jobs::store::record::{OutcomeKind, StoredKey, StoredValue};
 use crate::record::Record;
-use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, QueueEvent};
+use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, QueueEvent, RecordProgress};
 use crate::topic::{FetchOptions, Partition, PendingWrite};
 use crate::types::{Offset, Timestamp};
 
@@ -24,7 +26,7 @@ impl Tracker {
         locked.watch(location, job);
         if locked.binding_outcome(job.id).is_some() {
             Admission::Withdraw
-        } else if job.key.is_some_and(|key| locked.state.keys.predecessors_of(key.hash).next().is_some()) {
+        } else if job.key.is_some_and(|key| !locked.take_turn(key.hash, location)) {
             Admission::Defer
         } else {
             Admission::Deliver
@@ -62,9 +64,11 @@ impl Tracker {
 
     /// Returns whether the success of the job at `location` must be stored even if it has no result.
     pub(crate) fn must_record_success(&self, location: JobLocation) -> bool {
-        let state = self.state.lock();
-        state.watched.get(&location).is_some_and(|job| {
-            job.key.is_some_and(|key| key.window_ms().is_some()) || state.outcomes.contains_key(&job.id)
+        let locked = self.lock();
+        locked.state.watched.get(&location).is_some_and(|job| {
+            job.key.is_some_and(|key| key.window_ms().is_some())
+                || locked.state.outcomes.contains_key(&job.id)
+                || locked.needs_proof_of_success(job.id)
         })
     }
 
@@ -87,7 +91,7 @@ impl Tracker {
         key.map_or(Ok(()), |key| locked.start_window(id, key))?; // first, so that no crash leaves a job done without it
         match locked.state.outcomes.get(&id).map(|outcome| outcome.kind) {
             Some(OutcomeKind::Done) => {}
-            None if result.is_none() => {}
+            None if result.is_none() && !locked.needs_proof_of_success(id) => {}
             _ => locked.write_outcome(id, OutcomeKind::Done, 0, result)?,
         }
         self.context.store.pending_write()
@@ -128,6 +132,40 @@ impl Locked<'_> {
         self.tracker.controls.set_reports_finished(true);
     }
 
+    /// Returns whether the record at `location` may be delivered now, as far as the other jobs with its key are concerned.
+    fn take_turn(&mut self, hash: KeyHash, location: JobLocation) -> bool {
+        self.state.turns.add(hash, location);
+        while let Some(first) = self.state.turns.first(hash).filter(|first| *first != location) {
+            // A job that has ended need not be archived first.
+            let may_run = |job: &WatchedJob| self.record_at(first).is_ok_and(|found| self.may_run_from(job.id, &found));
+            if self.state.watched.get(&first).is_some_and(may_run) {
+                return false;
+            }
+            self.state.turns.remove(first);
+        }
+        self.state.keys.predecessors_of(hash).next().is_none()
+    }
+
+    /// Lets the jobs that are not running take their turns again, because a reset can put others before them.
+    pub(super) fn restart_turns(&mut self) {
+        for location in self.state.turns.locations() {
+            let found = self.record_at(location);
+            if !matches!(found, Ok(Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Acquired { .. }, .. }))) {
+                self.state.turns.remove(location);
+            }
+        }
+    }
+
+    /// Stops watching a finished record, and lets the next job with its key start.
+    pub(super) fn unwatch(&mut self, location: JobLocation) {
+        self.state.watched.remove(&location);
+        if let Some(next) = self.state.turns.remove(location)
+            && let Ok(Whereabouts::InQueue(QueuedJob { share: Some(share), .. })) = self.record_at(next)
+        {
+            share.end_deferral(next.offset, &mut self.wakeups.shares);
+        }
+    }
+
     /// Applies the events that the queue's share-partitions have reported.
     pub(super) fn apply_events(&mut self) {
         for event in self.tracker.controls.take_events() {
@@ -135,7 +173,7 @@ impl Locked<'_> {
                 QueueEvent::Finished { first, last, is_accepted } => {
                     let range = first..=JobLocation { offset: last, ..first };
                     while let Some((&location, &job)) = self.state.watched.range(range.clone()).next() {
-                        self.state.watched.remove(&location);
+                        self.unwatch(location);
                         self.on_finished(location, job, is_accepted);
                     }
                 }
@@ -149,20 +187,24 @@ impl Locked<'_> {
     }
 
     fn forget_jobs_below(&mut self, partition: &Partition, start: Offset) {
-        let until = timestamp_at(partition, start).unwrap_or(None).unwrap_or(Timestamp::MAX).min(self.now());
-        self.forget_jobs_before(until.saturating_add(1));
+        let until = timestamp_at(partition, start).unwrap_or(None).unwrap_or(Timestamp::MAX);
+        self.forget_jobs_before(until.saturating_add(TIMESTAMP_DISORDER_MS).min(self.now()).saturating_add(1));
     }
 
     fn on_finished(&mut self, location: JobLocation, WatchedJob { id, key }: WatchedJob, is_accepted: bool) {
+        let is_cancelled = self.is_cancelled(id);
         if let Some(index) = &mut self.state.index {
             index.remove_if_at(id, location);
+            if is_cancelled {
+                index.add_cancelled_record(id, location);
+            }
         }
         // A handler in this process has stored all of this before it accepted the job, unless it raced with a
         // cancellation. Kafka's share consumers have not. The record is finished already, so errors change nothing.
         if is_accepted {
             let _ = key.map(|key| self.start_window(id, key));
             let kind = self.state.outcomes.get(&id).map(|outcome| outcome.kind);
-            if kind.map_or(!self.is_remembered(id), |kind| kind != OutcomeKind::Done) {
+            if kind.map_or(self.needs_proof_of_success(id), |kind| kind != OutcomeKind::Done) {
                 let _ = self.write_outcome(id, OutcomeKind::Done, 0, None);
             }
         }

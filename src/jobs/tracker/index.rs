@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::lookup::Whereabouts;
+use super::lookup::{QueuedJob, Whereabouts};
 use super::{Locked, Tracker};
-use crate::collections::HashSet;
+use crate::collections::HashMap;
 use crate::error::Result;
 use crate::jobs::facts::UnreadSources;
 use crate::jobs::headers::{JobKey, KeyMode};
@@ -17,7 +17,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::keys::{Holder, Replacement};
 use crate::jobs::store::record::{OutcomeKind, QueueRecord};
 use crate::schedule::read_skipping_corruption;
-use crate::share::{JobLocation, has_job_headers};
+use crate::share::{JobLocation, RecordProgress, RetainedRecords, has_job_headers};
 use crate::sync::{Arc, Ordering};
 use crate::topic::Partition;
 use crate::types::Timestamp;
@@ -27,8 +27,13 @@ use crate::types::Timestamp;
 pub(super) struct JobIndex {
     /// The location of each job, or `None` while it is in the schedule or is being redriven.
     moved: BTreeMap<JobId, Option<JobLocation>>,
-    /// The jobs that are durable in the queue, although the schedule has not committed that it sent them.
-    already_sent: HashSet<JobId>,
+    /// The jobs that the schedule may send although they are in the queue, with their records once they have one. That happens if
+    /// it has not committed its progress, or has stored an entry twice.
+    repeated: HashMap<JobId, Option<JobLocation>>,
+    /// Keeps the records that the schedule may send again, until it has reached them.
+    retained: HashMap<JobId, Arc<RetainedRecords>>,
+    /// The last record of each cancelled job that has moved.
+    cancelled_records: BTreeMap<JobId, JobLocation>,
     pub(super) unread: UnreadSources,
 }
 
@@ -47,6 +52,9 @@ impl JobIndex {
         if let Some(entry @ None) = self.moved.get_mut(&id) {
             *entry = Some(location);
         }
+        if let Some(entry) = self.repeated.get_mut(&id) {
+            *entry = Some(location);
+        }
     }
 
     pub(super) fn remove_if_at(&mut self, id: JobId, location: JobLocation) {
@@ -61,8 +69,28 @@ impl JobIndex {
         }
     }
 
-    pub(super) fn take_already_sent(&mut self, id: JobId) -> bool {
-        self.already_sent.remove(&id)
+    /// Returns the record of a job that the schedule has sent before.
+    pub(super) fn already_sent_to(&self, id: JobId) -> Option<JobLocation> {
+        *self.repeated.get(&id)?
+    }
+
+    pub(super) fn take_retained_record(&mut self, id: JobId) -> Option<Arc<RetainedRecords>> {
+        self.retained.remove(&id)
+    }
+
+    pub(super) fn add_cancelled_record(&mut self, id: JobId, location: JobLocation) {
+        if id.first_location() != Some(location) {
+            let last = self.cancelled_records.entry(id).or_insert(location);
+            *last = location.max(*last);
+        }
+    }
+
+    pub(super) fn cancelled_record(&self, id: JobId) -> Option<JobLocation> {
+        self.cancelled_records.get(&id).copied()
+    }
+
+    pub(super) fn forget_cancelled_record(&mut self, id: JobId) {
+        self.cancelled_records.remove(&id);
     }
 
     /// Returns the jobs after `after` that are in the schedule, earliest first.
@@ -118,8 +146,10 @@ impl Tracker {
     /// Implements [`QueueObserver::on_delivery_state_reset`](crate::share::QueueObserver::on_delivery_state_reset).
     pub(in crate::jobs) fn on_delivery_state_reset(&self) -> Result<()> {
         let mut locked = self.lock();
+        locked.restart_turns();
         locked.request_index_rebuild();
-        locked.enforce_all_outcomes()
+        let refreshed = locked.refresh_index(); // before a worker can take a revived job
+        locked.enforce_all_outcomes().and(refreshed)
     }
 }
 
@@ -134,6 +164,19 @@ impl Locked<'_> {
         self.state.is_index_stale = true;
         self.tracker.schedule_maintenance(Duration::ZERO);
         self.wake_all_waiters();
+    }
+
+    /// Rebuilds the index if it is stale, unless a redrive is in progress.
+    pub(super) fn refresh_index(&mut self) -> Result<()> {
+        self.apply_events();
+        if self.state.is_index_stale && self.state.redrives_in_progress == 0 {
+            if self.state.index.is_some() {
+                self.rebuild_index()?;
+            }
+            self.prune_watched();
+            self.state.is_index_stale = false;
+        }
+        Ok(())
     }
 
     /// Withdraws all jobs that have a binding outcome, and watches the dead ones that a crash or a reset has revived.
@@ -161,6 +204,7 @@ impl Locked<'_> {
         for (first, partition) in self.tracker.opened_partitions(&mut index.unread.partition)? {
             self.scan_partition(first, &partition, &mut index, &mut keyed)?;
         }
+        index.retained.extend(self.state.index.take().into_iter().flat_map(|previous| previous.retained));
         (self.state.index, self.state.is_index_stale) = (Some(index), false);
         self.assign_keys(keyed);
         self.apply_events();
@@ -185,12 +229,21 @@ impl Locked<'_> {
                 {
                     self.forget_jobs_before(id.timestamp().saturating_add(1).min(self.now()));
                 }
-            } else if !is_sent {
-                index.moved.insert(id, None);
+            } else if !is_sent && !self.was_skipped_by_schedule(id) {
+                let sent_to = self.state.index.as_ref().and_then(|previous| previous.already_sent_to(id));
+                if sent_to.is_some() || index.moved.insert(id, None).is_some() {
+                    index.repeated.insert(id, sent_to);
+                }
                 keyed.extend(key.map(|key| KeyedJob { key, id, is_durable: true }));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the wheel has passed a job that has ended. Its progress shows that only a moment later.
+    fn was_skipped_by_schedule(&self, id: JobId) -> bool {
+        self.binding_outcome(id).is_some()
+            && self.state.index.as_ref().is_some_and(|index| index.location_of(id).is_none())
     }
 
     /// Reads a partition from its start. Finished jobs count too, because the schedule must not send them again.
@@ -222,21 +275,51 @@ impl Locked<'_> {
                 let (job, is_durable) = (tracker.identify(location, &record), location.offset < durable_end);
                 if index.location_of(job.id) == Some(None) {
                     index.moved.remove(&job.id);
-                    index.already_sent.extend(is_durable.then_some(job.id));
+                    index.repeated.insert(job.id, Some(location));
+                }
+                let is_unread = |scheduled| index.unread.slots.check_none_holds(scheduled).is_err();
+                let may_be_sent_again =
+                    index.repeated.contains_key(&job.id) || job.id.scheduled_id().is_some_and(is_unread);
+                if may_be_sent_again && self.state.index.is_none() {
+                    index.retained.insert(
+                        job.id,
+                        tracker.context.shares.retain_records(partition, location.offset..location.offset + 1),
+                    );
+                }
+                if self.is_cancelled(job.id) {
+                    index.add_cancelled_record(job.id, location);
                 }
                 if share.as_ref().is_some_and(|share| share.next_unfinished_offset(location.offset) != location.offset)
                 {
                     continue;
                 }
                 if job.id.first_location() != Some(location) {
-                    index.moved.insert(job.id, Some(location));
+                    let earlier = index.moved.insert(job.id, Some(location)).flatten().or(job.id.first_location());
+                    if let Some(earlier) = earlier.filter(|earlier| is_durable && (first..location).contains(earlier)) {
+                        self.withdraw_superseded(job.id, earlier)?;
+                    }
                 }
                 keyed.extend(job.key.map(|key| KeyedJob { key, id: job.id, is_durable }));
                 if share.as_ref().is_some_and(|share| location.offset < share.end_offset()) {
                     self.watch(location, job); // it may have passed admission already
+                    if let Some(key) = job.key {
+                        self.state.turns.add(key.hash, location);
+                    }
                 }
             }
             offset = records.next_offset().max(offset + 1);
+        }
+        Ok(())
+    }
+
+    /// Withdraws the record at `location`, which a reset has revived although a redrive has given its job a later one.
+    fn withdraw_superseded(&mut self, id: JobId, location: JobLocation) -> Result<()> {
+        if let Ok(Whereabouts::InQueue(QueuedJob { partition, share: Some(share), progress, .. })) =
+            self.record_at(location)
+            && !matches!(progress, RecordProgress::Archiving { .. })
+            && self.tracker.read_job(&partition, location)?.is_some_and(|stored| stored.id == id)
+        {
+            share.withdraw(location.offset, false, &mut self.wakeups.shares)?;
         }
         Ok(())
     }
@@ -271,13 +354,13 @@ impl Locked<'_> {
     }
 
     /// Stops watching the records that have finished without an event.
-    pub(super) fn prune_watched(&mut self) {
+    fn prune_watched(&mut self) {
         self.apply_events();
         let is_gone = |id| matches!(self.whereabouts(id), Ok(Whereabouts::Finished | Whereabouts::Nonexistent));
         let gone: Vec<_> = self.state.watched.iter().filter(|(_, job)| is_gone(job.id)).map(|(at, _)| *at).collect();
         self.apply_events(); // for the records that have finished in the usual way meanwhile
         for location in gone {
-            self.state.watched.remove(&location);
+            self.unwatch(location);
         }
     }
 }

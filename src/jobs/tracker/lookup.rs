@@ -3,7 +3,7 @@
 use super::{Locked, Tracker, WatchedJob, is_missing};
 use crate::client::RecordMetadata;
 use crate::error::{Error, Result};
-use crate::jobs::facts::{Answer, JobFacts, Place, UnreadSources};
+use crate::jobs::facts::{Answer, JobFacts, Place, UnreadSources, may_be_lost_with_log_end};
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
@@ -103,6 +103,7 @@ impl Tracker {
         self.controls.set_reports_finished(true); // before the lookup, so that the end cannot be missed
         if let Ok(Whereabouts::InQueue(job)) = locked.whereabouts(id)
             && !locked.state.watched.contains_key(&job.location)
+            && !matches!(locked.is_position_reused(id), Ok(true))
         {
             let stored = self.read_job(&job.partition, job.location).unwrap_or(None);
             locked.watch(job.location, stored.unwrap_or(WatchedJob { id, key: None }));
@@ -198,7 +199,11 @@ impl Locked<'_> {
             Some(moved) => moved,
             None => id.first_location(),
         };
-        let Some(location) = location else { return Ok(Whereabouts::Finished) };
+        location.map_or(Ok(Whereabouts::Finished), |location| self.record_at(location))
+    }
+
+    /// Returns the state of the record at `location`.
+    pub(super) fn record_at(&self, location: JobLocation) -> Result<Whereabouts> {
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(Whereabouts::Nonexistent) };
         if partition.log_end()? <= location.offset {
             return partition.availability().loaded().map(|_| Whereabouts::Nonexistent);
@@ -219,6 +224,13 @@ impl Locked<'_> {
     pub(super) fn is_position_reused(&self, id: JobId) -> Result<bool> {
         let Some(location) = id.first_location() else { return Ok(false) };
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(false) };
+        if partition.high_watermark()? <= location.offset && partition.availability().loaded().is_ok() {
+            // A record cannot be read before its sync.
+            return Ok(matches!(
+                may_be_lost_with_log_end(id, self.tracker.name(), &self.tracker.context.topics.restores),
+                Ok(true)
+            ));
+        }
         Ok(self.tracker.read_job(&partition, location)?.is_some_and(|stored| stored.id != id))
     }
 
@@ -230,7 +242,16 @@ impl Locked<'_> {
 
     /// Returns whether a job is scheduled, waiting, running or retrying, and therefore holds its key.
     pub(super) fn is_unfinished(&self, id: JobId) -> Result<bool> {
-        Ok(match self.whereabouts(id)? {
+        Ok(self.may_run_from(id, &self.whereabouts(id)?))
+    }
+
+    pub(super) fn is_cancelled(&self, id: JobId) -> bool {
+        self.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_cancellation())
+    }
+
+    /// Returns whether a job that is in `place` is running or can still start.
+    pub(super) fn may_run_from(&self, id: JobId, place: &Whereabouts) -> bool {
+        match place {
             Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Acquired { .. }, .. }) => {
                 // A job with a result is done before its record is accepted.
                 self.binding_outcome(id).is_none_or(|outcome| outcome.kind != OutcomeKind::Done)
@@ -238,7 +259,7 @@ impl Locked<'_> {
             Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Archiving { .. }, .. }) => false,
             Whereabouts::OnItsWay | Whereabouts::InQueue(_) => self.binding_outcome(id).is_none(),
             Whereabouts::Finished | Whereabouts::Nonexistent => false,
-        })
+        }
     }
 
     /// Returns the sources that the index does not cover, if there is an index.
@@ -251,9 +272,22 @@ impl Locked<'_> {
         self.unread().map_or(Ok(()), UnreadSources::check_none)
     }
 
+    /// Returns whether the success of a job must be stored only because it would otherwise be unknown. That is no reason to fail
+    /// the job if the store has failed.
+    pub(super) fn needs_proof_of_success(&self, id: JobId) -> bool {
+        let has_known_id = id.scheduled_id().is_none() || self.state.index.is_some();
+        let is_writable =
+            || self.tracker.context.store.partition().and_then(|log| log.log()?.check_not_failed()).is_ok();
+        has_known_id && !self.is_remembered(id) && is_writable()
+    }
+
     /// Returns whether a finished job without an outcome is known to have succeeded.
-    pub(super) fn is_remembered(&self, id: JobId) -> bool {
+    fn is_remembered(&self, id: JobId) -> bool {
         matches!(self.state.record.remembers(id, self.now(), self.unread()), Ok(true))
+            && matches!(
+                may_be_lost_with_log_end(id, self.tracker.name(), &self.tracker.context.topics.restores),
+                Ok(false)
+            )
     }
 
     /// Returns the status of a job, and whether the job has ended with nothing left to store.
@@ -296,6 +330,12 @@ impl Locked<'_> {
         let (store, queue) = (&self.tracker.context.store, self.tracker.topic_id());
         Ok(match facts.status()? {
             Answer::Unsettled(status) => (status, false),
+            // An expired cancellation is kept only so that no reset revives its record.
+            Answer::Settled(_)
+                if outcome.is_some_and(|outcome| self.has_expired(id, outcome, self.tracker.retention_ms())) =>
+            {
+                (JobStatus::Unknown, true)
+            }
             Answer::Settled(status) => (status, true),
             Answer::Stored(entry) => (store.read_outcome(queue, id, entry, |outcome| outcome.to_status())?, true),
         })

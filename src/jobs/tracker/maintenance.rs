@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_SLEEP_MS: Timestamp = 60_000;
 
 /// How much older a job can be than one that precedes it in its partition, as a result of batching.
-const TIMESTAMP_DISORDER_MS: Timestamp = 1000;
+pub(super) const TIMESTAMP_DISORDER_MS: Timestamp = 1000;
 
 impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
@@ -42,6 +42,10 @@ impl Tracker {
                 queue = &**self.name(),
                 "cannot index the queue's jobs; it is tried again on demand: {error}"
             );
+        }
+        if self.context.topics.restores.may_have_lost_jobs_of(self.name()) {
+            // A missed occurrence has the position and the age of a lost job, so its success must be stored.
+            self.context.shares.start_inspecting_jobs(&self.controls);
         }
         self.lock().enforce_all_outcomes()?;
         #[cfg(feature = "cron")]
@@ -103,21 +107,14 @@ impl Tracker {
     fn maintain(&self) -> Result<Option<Timestamp>> {
         let needs_store = {
             let mut locked = self.lock();
-            locked.apply_events();
-            if locked.state.is_index_stale && locked.state.redrives_in_progress == 0 {
-                if locked.state.index.is_some() {
-                    locked.rebuild_index()?;
-                }
-                locked.prune_watched();
-                locked.state.is_index_stale = false;
-            }
+            locked.refresh_index()?;
             locked.state.is_record_unwritten || locked.state.expires_outcomes
         };
         self.complete_replacements()?;
         if needs_store {
             self.context.store.create()?;
         }
-        let retention = Timestamp::try_from(self.limits().outcome_retention.as_millis()).unwrap_or(Timestamp::MAX);
+        let retention = self.retention_ms();
         let mut locked = self.lock();
         if locked.state.is_record_unwritten {
             locked.write_record(locked.state.record)?;
@@ -126,10 +123,40 @@ impl Tracker {
         let has_unsynced_cancellations = locked.enforce_recent_cancellations()?;
         let next_check =
             has_unsynced_cancellations.then(|| locked.now() + CANCELLATION_CHECK_INTERVAL.as_millis() as i64);
-        Ok([locked.expire_outcomes(retention)?, locked.expire_windows()?, postponed_rebuild, next_check]
-            .into_iter()
-            .flatten()
-            .min())
+        let mut expired = Vec::new();
+        let next = [
+            locked.find_expired_outcomes(retention, &mut expired)?,
+            locked.expire_windows()?,
+            postponed_rebuild,
+            next_check,
+        ];
+        drop(locked);
+        self.delete_outcomes(expired, retention)?;
+        Ok(next.into_iter().flatten().min())
+    }
+
+    pub(super) fn retention_ms(&self) -> Timestamp {
+        Timestamp::try_from(self.limits().outcome_retention.as_millis()).unwrap_or(Timestamp::MAX)
+    }
+
+    /// Deletes expired outcomes, after making the ends of their records durable. A crash could otherwise run those jobs again.
+    fn delete_outcomes(&self, mut expired: Vec<JobId>, retention: Timestamp) -> Result<()> {
+        if expired.is_empty() {
+            return Ok(());
+        }
+        self.context.shares.sync_delivery_state(self.name())?;
+        let mut locked = self.lock();
+        expired.retain(|id| {
+            locked.state.outcomes.get(id).is_some_and(|outcome| locked.has_expired(*id, *outcome, retention))
+        });
+        locked.delete(&expired.iter().copied().map(StoredKey::Outcome).collect::<Vec<_>>())?;
+        for id in expired {
+            locked.state.outcomes.remove(&id);
+            if let Some(index) = &mut locked.state.index {
+                index.forget_cancelled_record(id);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -157,8 +184,8 @@ impl TimerTask for Tracker {
 }
 
 impl Locked<'_> {
-    /// Advances the expiry mark and deletes old outcomes, if that is due. Returns when it is due next.
-    fn expire_outcomes(&mut self, retention: Timestamp) -> Result<Option<Timestamp>> {
+    /// Advances the expiry mark and adds the outcomes to delete to `expired`, if that is due. Returns when it is due next.
+    fn find_expired_outcomes(&mut self, retention: Timestamp, expired: &mut Vec<JobId>) -> Result<Option<Timestamp>> {
         if !self.state.expires_outcomes {
             return Ok(None);
         }
@@ -177,21 +204,31 @@ impl Locked<'_> {
         }
         let interval = (retention / 8).max(1000);
         if is_mark_due || interval <= now.saturating_sub(self.state.outcomes_checked_at).saturating_abs() {
-            let expired =
-                self.state.outcomes.iter().filter(|(id, outcome)| self.has_expired(**id, **outcome, now - retention));
-            let expired: Vec<_> = expired.map(|(id, _)| *id).collect();
-            self.delete(&expired.iter().copied().map(StoredKey::Outcome).collect::<Vec<_>>())?;
-            for id in &expired {
-                self.state.outcomes.remove(id);
-            }
+            let old = self.state.outcomes.iter().filter(|(id, outcome)| self.has_expired(**id, **outcome, retention));
+            expired.extend(old.map(|(id, _)| *id));
+            self.apply_events(); // they say where the jobs that were found finished have their records
+            expired.retain(|id| !self.is_cancelled(*id) || matches!(self.may_be_stored(*id), Ok(false)));
             self.state.outcomes_checked_at = now;
         }
         let next_mark = self.state.record.mark.map(|mark| mark.noted_at.saturating_add(retention));
         Ok(next_mark.into_iter().chain([self.state.outcomes_checked_at.saturating_add(interval)]).min())
     }
 
-    fn has_expired(&self, id: JobId, outcome: OutcomeEntry, ended_before: Timestamp) -> bool {
-        outcome.ended_at <= ended_before
+    /// Returns whether a log may still have a record of a cancelled job, which a reset or a crash could revive.
+    fn may_be_stored(&self, id: JobId) -> Result<bool> {
+        let moved = self.state.index.as_ref().and_then(|index| index.cancelled_record(id));
+        for location in moved.into_iter().chain(id.first_location()) {
+            if let Some(partition) = self.tracker.partition_at(location)?
+                && partition.log_start()? <= location.offset
+            {
+                return Ok(true);
+            }
+        }
+        id.scheduled_id().map_or(Ok(false), |scheduled| self.tracker.context.schedule.may_still_store(scheduled))
+    }
+
+    pub(super) fn has_expired(&self, id: JobId, outcome: OutcomeEntry, retention: Timestamp) -> bool {
+        outcome.ended_at <= self.now().saturating_sub(retention)
             && (outcome.kind == OutcomeKind::Done || id.timestamp() < self.state.record.remembered_since)
             && matches!(self.whereabouts(id), Ok(Whereabouts::Finished | Whereabouts::Nonexistent))
     }

@@ -31,7 +31,7 @@ use uuid::Uuid;
 use self::index::JobIndex;
 pub(crate) use self::listing::ListedJob;
 pub(crate) use self::push::NewJob;
-pub(crate) use self::relocation::RedriveTicket;
+pub(crate) use self::relocation::{RedriveDecision, RedriveTicket};
 use super::headers::JobKey;
 use super::id::{JobId, QueueTag};
 use super::keys::KeyTable;
@@ -40,6 +40,7 @@ use super::recurring::Entry as RecurringEntry;
 use super::registry::JobsContext;
 use super::store::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
 use super::store::{OutcomeEntry, StoredQueue};
+use super::turns::KeyTurns;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::{DeferredWakeups, JobLimits, JobLocation, QueueControls};
@@ -85,6 +86,7 @@ struct TrackerState {
     /// The number of redriven jobs whose records may not be visible yet. The index is not rebuilt meanwhile.
     redrives_in_progress: usize,
     keys: KeyTable,
+    turns: KeyTurns,
     /// The highest sequence number of a job that was given a key.
     last_assigned_sequence: i64,
     /// The cancelled jobs that the timer has not checked yet, oldest first.
@@ -160,6 +162,7 @@ impl Tracker {
             is_index_stale: false,
             redrives_in_progress: 0,
             keys,
+            turns: KeyTurns::default(),
             last_assigned_sequence: 0,
             recent_cancellations: VecDeque::new(),
             watched: BTreeMap::new(),

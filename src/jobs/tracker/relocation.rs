@@ -1,5 +1,6 @@
 //! Jobs that enter the queue at another position than their id names: scheduled jobs, and redriven dead letters.
 
+use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
 use crate::error::Result;
 use crate::jobs::headers::{ID_HEADER, JobKey, KEY_HEADER};
@@ -8,7 +9,7 @@ use crate::jobs::store::OutcomeEntry;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::record::Headers;
 use crate::schedule::{ScheduledId, SendDecision};
-use crate::share::{JobLocation, Priority};
+use crate::share::{JobLocation, Priority, RecordProgress};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
@@ -22,6 +23,17 @@ pub(crate) struct RedriveTicket {
     death: Option<OutcomeEntry>,
 }
 
+/// What a redrive does with the dead letter of a job.
+#[derive(Debug)]
+pub(crate) enum RedriveDecision {
+    /// The job is in its queue, and is durable once `partition` is synced up to `end`.
+    Queued { partition: Arc<Partition>, end: Offset, ticket: RedriveTicket },
+    /// The job has ended in another way, so the dead letter is obsolete once this write is complete.
+    Obsolete(PendingWrite),
+    /// Another job holds its key.
+    Conflict,
+}
+
 impl Tracker {
     /// Implements [`ScheduleObserver::before_send`](crate::schedule::ScheduleObserver::before_send).
     pub(in crate::jobs) fn before_scheduled_send(&self, scheduled: ScheduledId, headers: Headers<'_>) -> SendDecision {
@@ -32,7 +44,10 @@ impl Tracker {
         let Some(index) = &mut locked.state.index else {
             return if has_ended { SendDecision::Skip } else { send() };
         };
-        if !index.take_already_sent(id) && !has_ended {
+        let is_durable =
+            |at: JobLocation| matches!(self.partition_at(at), Ok(Some(log)) if at.offset < log.durable_end_offset());
+        self.context.uncommitted_sends.lock().extend(index.take_retained_record(id));
+        if !index.already_sent_to(id).is_some_and(is_durable) && !has_ended {
             return send();
         }
         if has_ended {
@@ -45,8 +60,17 @@ impl Tracker {
     }
 
     /// Implements [`ScheduleObserver::on_sent`](crate::schedule::ScheduleObserver::on_sent).
-    pub(in crate::jobs) fn on_scheduled_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {
+    pub(in crate::jobs) fn on_scheduled_sent(
+        &self,
+        partition: &Arc<Partition>,
+        base_offset: Offset,
+        ids: &[ScheduledId],
+    ) {
+        let retained = self.context.shares.retain_records(partition, base_offset..base_offset + ids.len() as Offset);
         let mut locked = self.lock();
+        if locked.state.index.is_some() {
+            self.context.uncommitted_sends.lock().push(retained);
+        }
         for (scheduled, offset) in ids.iter().zip(base_offset..) {
             locked.record_arrival(JobId::scheduled(self.tag(), *scheduled), location_in(partition.name(), offset));
         }
@@ -72,8 +96,8 @@ impl Tracker {
         id.queue() == self.tag()
     }
 
-    /// Appends `batch`, the new copy of a dead job's `record`, and gives the job its key again. Returns the offset after the
-    /// batch, or `None` if another job holds the key.
+    /// Appends `batch`, the new copy of a dead job's `record`, and gives the job its key again. A reset or an
+    /// interrupted redrive may have revived the job already, and then nothing is appended.
     ///
     /// Both happen under one lock, so that a push never counts as the duplicate of a job whose append then fails.
     pub(crate) fn append_redriven(
@@ -82,28 +106,34 @@ impl Tracker {
         record: &ConsumedRecord,
         partition: &Arc<Partition>,
         batch: &mut [u8],
-    ) -> Result<Option<(Offset, RedriveTicket)>> {
+    ) -> Result<RedriveDecision> {
         self.ensure_index_if(true)?;
         let header = record.headers.iter().find(|(name, _)| name == KEY_HEADER).and_then(|(_, value)| value.as_deref());
         let key = header.and_then(|header| JobKey::decode(self.topic_id(), header));
         let mut locked = self.lock();
+        locked.apply_events();
+        if locked.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final()) {
+            return self.context.store.pending_write().map(RedriveDecision::Obsolete);
+        }
+        if let Ok(Whereabouts::InQueue(job)) = locked.whereabouts(id)
+            && !matches!(job.progress, RecordProgress::Archiving { .. })
+            && !job.share.is_some_and(|share| share.is_withdrawn(job.location.offset))
+            && self
+                .read_job(&job.partition, job.location)?
+                .map_or(id.first_location() != Some(job.location), |stored| stored.id == id)
+        {
+            let queued = self.queue_redriven(locked, id, &job.partition, job.location.offset + 1);
+            return self.context.shares.sync_delivery_state(self.name()).map(|()| queued); // or a crash could undo the reset
+        }
         if let Some(key) = key
             && locked.current_holder(key.hash)?.is_some_and(|holder| holder.id != id)
         {
-            return Ok(None);
+            return Ok(RedriveDecision::Conflict);
         }
         if key.is_some() {
             locked.check_index_is_complete()?;
         }
-        if locked.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final()) {
-            // A crash has duplicated the dead letter, and the other copy has ended. The caller asks for one more run.
-            locked.write_outcome(
-                id,
-                OutcomeKind::Dead,
-                0,
-                Some(b"a second dead letter of the job is being redriven"),
-            )?;
-        }
+
         locked.wakeups.wake_partition(partition);
         let appended = partition.append_ignoring_max_message_bytes(batch)?;
         if let Some(index) = &mut locked.state.index {
@@ -113,11 +143,23 @@ impl Tracker {
             self.last_key_sequence.fetch_max(key.sequence, Ordering::Relaxed);
             locked.assign_key(key.hash, id, None);
         }
-        locked.state.redrives_in_progress += 1;
-        let death = locked.state.outcomes.get(&id).copied();
         locked.record_arrival(id, location_in(partition.name(), appended.base_offset));
+        Ok(self.queue_redriven(locked, id, partition, appended.end_offset))
+    }
+
+    fn queue_redriven(
+        self: &Arc<Self>,
+        mut locked: Locked<'_>,
+        id: JobId,
+        partition: &Arc<Partition>,
+        end: Offset,
+    ) -> RedriveDecision {
+        locked.state.redrives_in_progress += 1;
+        locked.state.last_death.take_if(|(dead, _)| *dead == id); // the ticket deletes that outcome
+        let death = locked.state.outcomes.get(&id).copied();
         drop(locked);
-        Ok(Some((appended.end_offset, RedriveTicket { tracker: Arc::clone(self), id, death })))
+        let ticket = RedriveTicket { tracker: Arc::clone(self), id, death };
+        RedriveDecision::Queued { partition: Arc::clone(partition), end, ticket }
     }
 }
 

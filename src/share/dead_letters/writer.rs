@@ -165,7 +165,10 @@ impl SharePartition {
         // Ignore the group's isolation level: the record may have been delivered under other settings.
         let plan = InFlightRecords::read_only_plan(failed.offset, failed.offset);
         let records = match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
-            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(None), // already deleted
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => {
+                // The record was deleted. If it were only archived, its job would count as done.
+                return self.advance_to_log_start(&mut self.state.lock()).map(|()| None);
+            }
             Err(error)
                 if matches!(error.kind(), ErrorKind::CorruptRecord { .. })
                     && self.partition.is_corrupt_in_place(failed.offset) =>

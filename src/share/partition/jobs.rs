@@ -86,6 +86,10 @@ impl SharePartition {
         Ok(())
     }
 
+    pub(crate) fn is_withdrawn(&self, offset: Offset) -> bool {
+        self.state.lock().in_flight.first_withdrawn(offset, offset).is_some()
+    }
+
     /// Makes the record at `offset` available now, if it was deferred.
     pub(crate) fn end_deferral(&self, offset: Offset, wakeups: &mut DeferredWakeups) {
         if self.state.lock().in_flight.end_deferral(offset) {

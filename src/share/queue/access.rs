@@ -62,6 +62,11 @@ impl ShareGroups {
         self.find(group).map_or(Ok(()), |group| group.ensure_share_partitions(topic, 0).map(drop))
     }
 
+    /// Makes all acknowledgements of a group durable. The caller must not hold a lock.
+    pub(crate) fn sync_delivery_state(&self, group: &str) -> Result<()> {
+        self.find(group).iter().flat_map(|group| group.share_partitions()).try_for_each(|share| share.sync_state())
+    }
+
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
         self.context.coordinator.is_share_group(name)
     }

@@ -1,11 +1,14 @@
 //! The file `thalweg.restores`, which lists the backups that a directory descends from.
 //!
 //! The ids of jobs and scheduled records contain offsets, and a restored directory reuses the offsets after its backup. Without this
-//! list, a job that was pushed after the backup would look like one that has finished.
+//! list, a job that was pushed after the backup would look like one that has finished. The same holds for the jobs of a queue that were
+//! acknowledged without a sync and lost in a power cut, so the file lists those crashes too.
 //!
 //! ```text
 //! backup=1767607200000 81723    the time of its first open and the generation that began then, or nothing before that open
 //! mails 17 4                    the end of each partition in that backup, for queues and the schedule
+//! crash=1767693600000 0         the time of the open after a crash
+//! mails 25 9                    the end of each partition then, for queues that do not sync each job
 //! crc32=0a1b2c3d
 //! ```
 
@@ -17,9 +20,11 @@ use super::file_names::RESTORES_FILE;
 use super::layout::DirectoryLayout;
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
+use crate::sync::Arc;
 use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
-use crate::topic::SCHEDULE_TOPIC;
-use crate::types::{Offset, Timestamp};
+use crate::topic::topic_map::TopicMap;
+use crate::topic::{SCHEDULE_TOPIC, Topic};
+use crate::types::{Durability, Offset, Timestamp};
 
 /// Distinguishes the ids of records that were scheduled after different restores. It is 0 in an original directory, and otherwise
 /// random, so that two restores of one backup differ too.
@@ -32,15 +37,25 @@ pub(crate) const CORRUPT_RESTORES_MESSAGE: &str = "the list of restored backups 
 
 const FILE_BYTES_MAX: u64 = 1 << 28;
 
+/// Beyond this number, the oldest crashes are merged, which makes all jobs before them unknown.
+const CRASHES_MAX: usize = 64;
+
+/// The end of a partition that is not loaded. It cannot change before the open that loads it, which replaces this value.
+const UNKNOWN_END: Offset = -1;
+
 /// The backups that a directory descends from, oldest first.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreHistory {
     backups: Result<Vec<RestoredBackup>>,
     generation: Generation,
+    /// Whether the open has added something that it could not write.
+    is_unwritten: bool,
 }
 
 #[derive(Clone, Debug)]
 struct RestoredBackup {
+    /// Whether this is what a crash has left. That starts no generation, because the schedule syncs each record.
+    is_crash: bool,
     first_open: Option<(Timestamp, Generation)>,
     ends: EndsByTopic,
 }
@@ -51,6 +66,13 @@ impl RestoredBackup {
     fn has(&self, topic: &str, partition: i32, offset: Offset) -> bool {
         let end = self.ends.get(topic).and_then(|ends| ends.get(usize::try_from(partition).ok()?));
         end.is_some_and(|end| offset < *end)
+    }
+
+    /// Makes this crash also cover the jobs that an earlier one has lost.
+    fn merge(&mut self, earlier: RestoredBackup) {
+        self.first_open = self.first_open.max(earlier.first_open);
+        self.ends.extend(earlier.ends);
+        self.ends.values_mut().for_each(|ends| ends.fill(0));
     }
 }
 
@@ -63,31 +85,42 @@ impl RestoreHistory {
             Err(error) => Err(Error::io("read", &path, error)),
             Ok(content) => parse(&content).ok_or_else(|| Error::storage(CORRUPT_RESTORES_MESSAGE).at_file(&path)),
         };
-        let generation = match backups.as_deref() {
-            Ok([]) => 0,
-            Ok([.., RestoredBackup { first_open: Some((_, generation)), .. }]) => *generation,
+        let generation = match backups.as_deref().map(|backups| backups.iter().rfind(|backup| !backup.is_crash)) {
+            Ok(None) => 0,
+            Ok(Some(RestoredBackup { first_open: Some((_, generation)), .. })) => *generation,
             _ => 1 + random_uuid().as_fields().0 % GENERATION_MAX,
         };
-        RestoreHistory { backups, generation }
+        RestoreHistory { backups, generation, is_unwritten: false }
     }
 
-    /// Reads the file, and durably records the first open of a backup.
-    pub(in crate::topic) fn open(layout: &DirectoryLayout) -> Self {
+    /// Reads the file, and durably records the first open of a backup, and the open after a crash that may have lost unsynced records.
+    pub(in crate::topic) fn open(layout: &DirectoryLayout, topics: &TopicMap, has_crashed: bool) -> Self {
         let mut history = RestoreHistory::read(layout);
-        if let Ok(backups) = &mut history.backups
-            && let Some(last) = backups.last_mut().filter(|last| last.first_open.is_none())
-        {
-            last.first_open = Some((layout.clock.now(), history.generation));
-            let (path, text) = (layout.dir.join(RESTORES_FILE), to_text(backups));
-            let write = || write_atomically(&*layout.disk, &path, text.as_bytes(), [SyncPoint::Backup; 2]);
-            if let Err(error) = layout.disk_space_reserve.retry_io_releasing_up_to_half(write) {
-                let path = path.display();
-                tracing::warn!(
-                    "cannot write {path}, so after the next open, new jobs are unknown instead of done: {error}"
-                );
+        let Ok(backups) = &mut history.backups else { return history };
+        let (now, ends) = (layout.clock.now(), ends_of_unsynced_queues(topics.values().filter(|_| has_crashed)));
+        let mut has_changed = !ends.is_empty();
+        for (name, ends) in backups.iter_mut().flat_map(|backup| &mut backup.ends) {
+            for (end, current) in ends.iter_mut().zip(topics.get(name).into_iter().flat_map(|topic| ends_of(topic))) {
+                if *end == UNKNOWN_END && current != UNKNOWN_END {
+                    (*end, has_changed) = (current, true);
+                }
             }
         }
+        if let Some(last) = backups.last_mut().filter(|last| last.first_open.is_none()) {
+            (last.first_open, has_changed) = (Some((now, history.generation)), true);
+        }
+        if !ends.is_empty() {
+            add_crash(backups, now, ends);
+        }
+        history.is_unwritten = has_changed && !write(layout, backups);
         history
+    }
+
+    /// Repeats a write that has failed at the open.
+    pub(in crate::topic) fn close(&self, layout: &DirectoryLayout) {
+        if let (true, Ok(backups)) = (self.is_unwritten, &self.backups) {
+            write(layout, backups);
+        }
     }
 
     /// Returns why the file could not be read.
@@ -97,7 +130,7 @@ impl RestoreHistory {
 
     /// Returns the content of the file for a new backup with these ends.
     pub(in crate::topic) fn text_for_backup(&self, ends: EndsByTopic) -> Result<String> {
-        Ok(to_text(&[self.backups()?, &[RestoredBackup { first_open: None, ends }]].concat()))
+        Ok(to_text(&[self.backups()?, &[RestoredBackup { is_crash: false, first_open: None, ends }]].concat()))
     }
 
     /// Returns the generation of newly scheduled records.
@@ -107,11 +140,17 @@ impl RestoreHistory {
 
     /// Returns the generation that has written, or will write, this position of the schedule.
     pub(crate) fn generation_at(&self, slot: i32, offset: Offset) -> Result<Generation> {
-        let earlier = self.backups()?.iter().rfind(|backup| !backup.has(SCHEDULE_TOPIC, slot, offset));
+        let earlier =
+            self.backups()?.iter().rfind(|backup| !backup.is_crash && !backup.has(SCHEDULE_TOPIC, slot, offset));
         Ok(earlier.map_or(0, |backup| backup.first_open.map_or(self.generation, |(_, generation)| generation)))
     }
 
-    /// Returns whether a record of `queue` with this position and timestamp was written between a backup and its restore.
+    /// Returns whether any restore or crash concerns `queue`, or that is unknown.
+    pub(crate) fn may_have_lost_jobs_of(&self, queue: &str) -> bool {
+        self.backups.as_ref().map_or(true, |backups| backups.iter().any(|backup| backup.ends.contains_key(queue)))
+    }
+
+    /// Returns whether a restore or a crash has removed the record of `queue` with this position and timestamp.
     pub(crate) fn has_lost(
         &self,
         queue: &str,
@@ -132,6 +171,40 @@ impl RestoreHistory {
     }
 }
 
+/// Replaces the file durably, and returns whether that has succeeded. A full disk must not keep the directory closed.
+fn write(layout: &DirectoryLayout, backups: &[RestoredBackup]) -> bool {
+    let (path, text) = (layout.dir.join(RESTORES_FILE), to_text(backups));
+    let write = || write_atomically(&*layout.disk, &path, text.as_bytes(), [SyncPoint::Backup; 2]);
+    let written = layout.disk_space_reserve.retry_io_releasing_up_to_half(write);
+    if let Err(error) = &written {
+        tracing::warn!(
+            "cannot write {}, so finished jobs can have a wrong status after the next open: {error}",
+            path.display()
+        );
+    }
+    written.is_ok()
+}
+
+fn ends_of_unsynced_queues<'a>(topics: impl Iterator<Item = &'a Arc<Topic>>) -> EndsByTopic {
+    let queues = topics.filter(|topic| topic.config().get_retention_share_hold());
+    let unsynced = queues.filter(|topic| topic.config().get_durability() != Durability::Fsync);
+    unsynced.map(|topic| (topic.name().to_string(), ends_of(topic).collect())).collect()
+}
+
+fn ends_of(topic: &Topic) -> impl Iterator<Item = Offset> {
+    topic.logs().map(|(_, log)| log.loaded().map_or(UNKNOWN_END, |log| log.log_end()))
+}
+
+fn add_crash(backups: &mut Vec<RestoredBackup>, now: Timestamp, ends: EndsByTopic) {
+    backups.push(RestoredBackup { is_crash: true, first_open: Some((now, 0)), ends });
+    if CRASHES_MAX < backups.iter().filter(|backup| backup.is_crash).count() {
+        let oldest = backups.extract_if(.., |backup| backup.is_crash).next();
+        if let Some((next, oldest)) = backups.iter_mut().find(|backup| backup.is_crash).zip(oldest) {
+            next.merge(oldest);
+        }
+    }
+}
+
 /// Returns whether the file at `path` is a valid list of restored backups.
 pub(crate) fn is_restores_file_valid(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(parse(&read_start(disk, path, FILE_BYTES_MAX)?).is_some())
@@ -139,8 +212,9 @@ pub(crate) fn is_restores_file_valid(disk: &dyn Disk, path: &Path) -> io::Result
 
 fn to_text(backups: &[RestoredBackup]) -> String {
     let mut lines = Vec::new();
-    for RestoredBackup { first_open, ends } in backups {
-        lines.push(first_open.map_or("backup=".to_owned(), |(at, generation)| format!("backup={at} {generation}")));
+    for RestoredBackup { is_crash, first_open, ends } in backups {
+        let kind = if *is_crash { "crash" } else { "backup" };
+        lines.push(first_open.map_or("backup=".to_owned(), |(at, generation)| format!("{kind}={at} {generation}")));
         for (topic, ends) in ends {
             lines.push(format!("{topic} {}", ends.iter().map(Offset::to_string).collect::<Vec<_>>().join(" ")));
         }
@@ -156,14 +230,14 @@ fn parse(content: &[u8]) -> Option<Vec<RestoredBackup>> {
     }
     let mut backups = Vec::new();
     for line in body.lines() {
-        if let Some(fields) = line.strip_prefix("backup=") {
+        if let Some((kind @ ("backup" | "crash"), fields)) = line.split_once('=') {
             let first_open = match fields.split_once(' ') {
                 Some((at, generation)) => {
                     Some((at.parse().ok()?, generation.parse().ok().filter(|it| *it <= GENERATION_MAX)?))
                 }
                 None => None,
             };
-            backups.push(RestoredBackup { first_open, ends: BTreeMap::new() });
+            backups.push(RestoredBackup { is_crash: kind == "crash", first_open, ends: BTreeMap::new() });
         } else {
             let (topic, ends) = line.split_once(' ')?;
             let ends = ends.split(' ').map(|end| end.parse().ok()).collect::<Option<_>>()?;

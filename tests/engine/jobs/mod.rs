@@ -12,6 +12,7 @@ mod logging;
 #[cfg(feature = "cron")]
 mod recurring;
 mod restore;
+mod revival;
 mod status;
 mod threads;
 mod typed;

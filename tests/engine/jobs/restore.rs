@@ -86,3 +86,29 @@ fn corrupt_list_of_restores_is_reported_and_stops_no_job() {
     assert_eq!(w.run_all(), ["job"]);
     assert!(w.q.status(id).unwrap_err().to_string().contains("thalweg.restores"));
 }
+
+#[cfg(feature = "cron")]
+#[test]
+fn occurrence_that_was_due_before_the_restore_is_done_when_it_succeeds() {
+    let w = World::new();
+    w.q.recurring("tick", thalweg::queue::Recurrence::every(HOUR), "job").unwrap();
+    let backup = back_up(&w);
+    w.disk.clock().advance(HOUR);
+    let w = restore(w, backup);
+    w.advance(SECOND);
+    let w = w.restart(Restart::Kill);
+    let job = w.take();
+    let id = job.id();
+    job.accept().wait().unwrap();
+    assert_status(&w.restart(Restart::PowerCut), &[id], &DONE);
+}
+
+#[test]
+fn lost_job_is_not_mistaken_for_an_unsynced_one_at_its_offset() {
+    let w = World::new();
+    let backup = back_up(&w);
+    let lost = w.push("lost");
+    let w = restore(w, backup);
+    w.q.job("next").push().detach();
+    assert_eq!(w.status(lost), JobStatus::Unknown);
+}

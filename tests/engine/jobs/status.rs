@@ -368,3 +368,30 @@ fn queue_that_uses_no_job_feature_stores_no_job_state() {
     Background::of(&w.broker).run().unwrap();
     assert!(w.restart(Restart::Close).broker.topic("__thalweg_jobs").is_err());
 }
+
+#[test]
+fn unsynced_job_stays_unknown_after_the_job_at_its_offset_is_deleted() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    let kept = w.push("kept");
+    let w = w.restart(Restart::Close);
+    let lost = w.push("lost");
+    let mut w = w.restart_after(Restart::PowerCut, SECOND);
+    let next = w.push("next");
+    assert_eq!(w.run_all(), ["kept", "next"]);
+    w.broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(2).unwrap();
+    for restart in RESTARTS {
+        w = w.restart_after(restart, SECOND);
+        assert_eq!([kept, lost, next].map(|id| w.status(id)), [DONE, JobStatus::Unknown, DONE]);
+    }
+}
+
+#[test]
+fn job_that_is_deleted_while_it_runs_and_then_fails_is_unknown() {
+    let w = World::new();
+    let id = w.push("job");
+    let job = w.take();
+    w.broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+    job.reject("no").wait().unwrap();
+    w.advance(SECOND);
+    assert_eq!(w.status(id), JobStatus::Unknown);
+}

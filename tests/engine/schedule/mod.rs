@@ -311,6 +311,37 @@ fn delivered_record_cannot_be_cancelled_after_clock_is_set_back() {
 }
 
 #[test]
+fn record_that_overtakes_another_after_clock_is_set_back_is_sent_once() {
+    let mut world = ScheduleFixture::new(1, no_fsync());
+    schedule(world.broker(), "first", now(&world.disk));
+    world.advance(Duration::from_secs(1));
+    for _ in 0..2 {
+        world.disk.clock().set_wall_clock(-HOUR_MS);
+        schedule(world.broker(), "waits", now(&world.disk) + 60_000);
+        schedule(world.broker(), "overtakes", now(&world.disk));
+        world.advance(Duration::from_secs(1));
+    }
+    world.reopen(false, Duration::ZERO);
+    world.advance(4 * HOUR);
+    assert_eq!(values(world.broker()), ["first", "overtakes", "overtakes", "waits", "waits"]);
+}
+
+#[test]
+fn record_scheduled_after_a_brief_clock_error_is_on_time_after_a_kill() {
+    let mut world = ScheduleFixture::new(1, no_fsync());
+    for error in [0, 72 * HOUR_MS] {
+        world.disk.clock().set_wall_clock(error);
+        schedule(world.broker(), "wakes the wheel", now(&world.disk));
+        world.advance(Duration::from_millis(1));
+        world.disk.clock().set_wall_clock(-error);
+    }
+    schedule(world.broker(), "last", now(&world.disk) + 5000);
+    world.reopen(true, Duration::ZERO);
+    world.advance(Duration::from_secs(6));
+    assert_eq!(values(world.broker()).last().unwrap(), "last");
+}
+
+#[test]
 fn cancel_of_unknown_id_returns_false() {
     let world = ScheduleFixture::new(1, no_fsync());
     let cancel = |text: &str| world.broker().cancel_scheduled(text.parse().unwrap()).unwrap();

@@ -1,0 +1,42 @@
+//! The order in which unfinished jobs with the same key run.
+//!
+//! A key normally has one job. It has more if a reset or a power cut has revived one that had already freed it.
+
+use std::collections::BTreeMap;
+
+use super::keys::KeyHash;
+use crate::share::JobLocation;
+
+/// The unfinished records with a key that workers have reached. Only the first of each key may be delivered.
+///
+/// They are in the order in which they were reached. Any other order could contradict that of their record keys, so that two
+/// jobs would wait for each other.
+#[derive(Debug, Default)]
+pub(super) struct KeyTurns {
+    in_order: BTreeMap<(KeyHash, u64), JobLocation>,
+    by_location: BTreeMap<JobLocation, (KeyHash, u64)>,
+    added: u64,
+}
+
+impl KeyTurns {
+    /// Adds a record after the others with its key, unless it has a turn already.
+    pub(super) fn add(&mut self, hash: KeyHash, location: JobLocation) {
+        self.added += 1;
+        self.in_order.insert(*self.by_location.entry(location).or_insert((hash, self.added)), location);
+    }
+
+    pub(super) fn first(&self, hash: KeyHash) -> Option<JobLocation> {
+        self.in_order.range((hash, 0)..=(hash, u64::MAX)).next().map(|(_, location)| *location)
+    }
+
+    /// Removes a record, and returns the first of those that remain with its key.
+    pub(super) fn remove(&mut self, location: JobLocation) -> Option<JobLocation> {
+        let turn = self.by_location.remove(&location)?;
+        self.in_order.remove(&turn);
+        self.first(turn.0)
+    }
+
+    pub(super) fn locations(&self) -> Vec<JobLocation> {
+        self.by_location.keys().copied().collect()
+    }
+}

@@ -1,0 +1,196 @@
+//! Jobs that a reset, a crash or a disk error brings back after they have ended.
+
+use std::time::Duration;
+
+use thalweg::TopicPartition;
+use thalweg::admin::OffsetReset;
+use thalweg::queue::{JobStatus, Priority, QueueConfig};
+use thalweg::simulation::{Fault, OperationKind, Survival};
+
+use super::world::{DONE, HOUR, RESTARTS, Restart, SECOND, World};
+
+/// Resets the queue to its first record.
+fn rewind(mut w: World) -> World {
+    w.q.close(Duration::ZERO).unwrap();
+    w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Earliest).unwrap();
+    w.q = w.broker.queue("q").unwrap();
+    w
+}
+
+fn reject_next(w: &World) {
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+}
+
+fn redrive(w: &World) -> usize {
+    w.broker.redrive("q", |_| true, None).unwrap().sent
+}
+
+#[test]
+fn reset_runs_no_job_whose_cancellation_has_expired() {
+    for restart in RESTARTS {
+        let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+        let ids = [w.push("plain"), w.q.job("moved").delay(SECOND).push().wait().unwrap().id];
+        w.advance(2 * SECOND);
+        assert!(ids.iter().all(|id| w.q.cancel(*id).unwrap() == JobStatus::Cancelled));
+        w.push("done");
+        w.run_all();
+        (0..5).for_each(|_| w.advance(HOUR));
+        let w = w.restart(restart);
+        w.advance(HOUR);
+        assert!(ids.iter().all(|id| w.status(*id) == JobStatus::Unknown));
+        assert_eq!(rewind(w).run_all(), ["done"], "{restart:?}");
+    }
+}
+
+#[test]
+fn expired_cancellation_is_deleted_after_its_record() {
+    let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+    w.q.cancel(w.push("job")).unwrap();
+    let partition = |topic| w.broker.partition(&TopicPartition::new(topic, 0)).unwrap();
+    let tombstones_after_some_hours = || {
+        (0..5).for_each(|_| w.advance(HOUR));
+        let stored = partition("__thalweg_jobs").fetch(0, &thalweg::FetchOptions::new()).unwrap();
+        stored.decode(true).unwrap().iter().filter(|record| record.value().is_none()).count()
+    };
+    assert_eq!(tombstones_after_some_hours(), 0);
+    partition("q").delete_records(1).unwrap();
+    assert_eq!(tombstones_after_some_hours(), 1);
+}
+
+#[test]
+fn result_does_not_expire_before_its_acceptance_is_durable() {
+    let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+    w.push("job");
+    let job = w.take();
+    job.set_result("42").unwrap();
+    let accepted = job.accept();
+    w.disk.fail(Fault::of(OperationKind::Sync));
+    accepted.wait().unwrap_err();
+    (0..5).for_each(|_| w.advance(HOUR));
+    assert!(w.restart(Restart::PowerCut).run_all().is_empty());
+}
+
+#[test]
+fn reset_runs_a_redriven_job_once() {
+    for restart in [None, Some(Restart::Kill)] {
+        let w = World::new();
+        let [_, id] = ["first", "redriven"].map(|job| w.push(job));
+        w.take().accept().wait().unwrap();
+        for _ in 0..2 {
+            reject_next(&w);
+            assert_eq!(redrive(&w), 1);
+        }
+        let w = restart.into_iter().fold(rewind(w), World::restart);
+        assert_eq!(w.run_all(), ["first", "redriven"]);
+        assert_eq!(w.status(id), DONE);
+    }
+}
+
+#[test]
+fn redrive_does_not_add_a_job_that_a_reset_has_revived() {
+    for is_cancelled in [false, true] {
+        let w = World::new();
+        let id = w.push("job");
+        reject_next(&w);
+        let w = rewind(w);
+        if is_cancelled {
+            w.q.cancel(id).unwrap();
+        }
+        let expected = usize::from(!is_cancelled);
+        assert_eq!((redrive(&w), w.run_all().len()), (expected, expected));
+        assert_eq!(w.status(id), if is_cancelled { JobStatus::Cancelled } else { DONE });
+        assert!(w.broker.dead_letters("q").unwrap().is_empty());
+    }
+}
+
+#[test]
+fn revived_job_and_its_successor_with_the_same_key_run_in_turn() {
+    let revivals: [fn(World) -> World; 2] = [rewind, |w| w.restart(Restart::PowerCut)];
+    for (revive, priority) in
+        revivals.into_iter().flat_map(|revive| [Priority::Normal, Priority::High].map(|it| (revive, it)))
+    {
+        let w = World::new();
+        w.q.job("creates the topic").priority(priority).push().wait().unwrap();
+        w.take().accept().wait().unwrap();
+        w.broker.partition(&TopicPartition::new("q", 0)).and_then(|log| log.delete_records(log.log_end()?)).unwrap();
+        w.q.job("old").unique("key").push().wait().unwrap();
+        w.take().accept().detach();
+        w.q.job("new").unique("key").priority(priority).push().wait().unwrap();
+        let w = revive(w);
+        let first = w.take();
+        assert!(w.try_take().is_none());
+        first.accept().wait().unwrap();
+        assert_eq!(w.run_all().len(), 1);
+    }
+}
+
+#[test]
+fn due_job_whose_sync_fails_enters_its_queue_once() {
+    for survival in [Survival::Nothing, Survival::Everything] {
+        let w = World::new();
+        w.q.job("creates the next slot").delay(HOUR + 60 * SECOND).push().wait().unwrap();
+        w.q.job("job").delay(5 * SECOND).push().wait().unwrap();
+        (0..4).for_each(|_| w.advance(SECOND));
+        let start = w.disk.operations();
+        w.disk.fail(Fault::of(OperationKind::Sync));
+        (0..3).for_each(|_| w.advance(SECOND));
+
+        for at in start..=w.disk.operations() {
+            let w = w.after_cut(at, survival, SECOND);
+            w.advance(SECOND);
+            assert_eq!(w.q.len().unwrap(), 1, "{survival:?} at {at}");
+            (0..3).for_each(|_| w.advance(HOUR));
+            assert_eq!(w.run_all().iter().filter(|job| *job == "job").count(), 1, "{survival:?} at {at}");
+        }
+    }
+}
+
+#[test]
+fn turns_of_a_key_follow_the_order_of_record_keys_after_a_restart() {
+    let w = World::with(QueueConfig::new().concurrency_per_key(1));
+    for job in ["old", "new"] {
+        w.q.job(job).key("customer").unique("key").push().wait().unwrap();
+        assert_eq!(w.run_all(), [job]);
+    }
+    let w = rewind(w);
+    w.take().fail("busy").wait().unwrap();
+    let w = w.restart(Restart::Close);
+    assert!(w.try_take().is_none());
+    w.advance(HOUR);
+    assert_eq!(w.run_all(), ["old", "new"]);
+}
+
+#[test]
+fn finished_job_is_kept_until_the_schedule_has_committed_that_it_was_sent() {
+    let topic = thalweg::TopicConfig::new().retention(Some(Duration::ZERO));
+    let w = World::with(QueueConfig::new().topic(topic));
+    for job in ["committed at once", "committed a second later"] {
+        w.q.job(job).delay(SECOND / 10).push().wait().unwrap();
+        w.advance(SECOND / 5);
+        assert_eq!(w.run_all(), [job]);
+    }
+    let log_start = |w: &World| {
+        w.broker.enforce_retention().unwrap();
+        w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap()
+    };
+    assert!(log_start(&w) < 2);
+    let w = w.restart(Restart::Kill);
+    assert!(log_start(&w) < 2);
+    w.advance(2 * SECOND);
+    assert_eq!((w.run_all().len(), log_start(&w)), (0, 2));
+}
+
+#[test]
+fn replaced_job_does_not_run_if_its_cancellation_cannot_be_stored() {
+    let w = World::new();
+    let old = w.q.job("old").replace("key").push().wait().unwrap().id;
+    w.disk.fail(Fault::of(OperationKind::Sync).after(1));
+    w.q.job("new").replace("key").push().wait().unwrap();
+    w.push("other");
+    assert_eq!(w.status(old), JobStatus::Cancelled);
+    assert_eq!(w.run_all(), ["other"]);
+    let w = w.restart(Restart::Kill);
+    w.advance(SECOND);
+    assert_eq!(w.run_all(), ["new"]);
+}
