@@ -46,7 +46,7 @@ pub(crate) fn run(world: Arc<World>, disabled_syncs: &'static [SyncPoint]) {
     scheduler::move_wall_clock(pick(&[0, 2_795_000, 2_799_000, 2_799_500]));
     for (index, ending) in endings.iter().enumerate() {
         machine.run_process(Some(*ending), 1 + below(2 * CALLS / endings.len()), 0 < index);
-        thread::sleep(millis(&[0, 0, 500, 20_000]));
+        thread::sleep(millis(&[1, 1, 500, 20_000]));
         if one_in(4) && matches!(ending, Feature::Kills | Feature::PowerCuts) {
             machine.crash_during_recovery(*ending);
         }

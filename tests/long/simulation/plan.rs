@@ -19,12 +19,12 @@ macro_rules! features {
 }
 
 features! {
-    OF_LOGS: Transactions Fetches Groups ScheduledRecords Suspends Compaction Retention DeletedRecords DeletedTopics;
+    OF_LOGS: Transactions Fetches Groups ScheduledRecords Suspends Compaction Retention DeletedRecords DeletedTopics Contention;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
         CompactedQueue DeletedQueue;
-    FAULTS: Closes Kills PowerCuts Restores IoErrors FullDisk SlowSyncs ClockJumps UnavailablePartitions;
+    FAULTS: Closes Kills PowerCuts Restores IoErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions;
 }
 
 /// The ways in which a process can end.
@@ -70,6 +70,7 @@ impl Plan {
         }
         if has_jobs {
             features.remove(&Feature::Suspends); // the model of jobs assumes that no window of a key ends
+            features.remove(&Feature::Contention); // the load would end before the first handler
         }
         if !ENDINGS.iter().any(|ending| features.contains(ending)) {
             features.remove(&Feature::IoErrors); // a failed partition needs a restart
@@ -132,6 +133,7 @@ impl Plan {
 
     /// Returns whether nothing delays the broker, so that a late answer shows a lost wake-up.
     pub(crate) fn is_punctual(&self) -> bool {
-        !self.has_stalls && !self.has_any(&[Feature::SlowSyncs, Feature::IoErrors, Feature::FullDisk])
+        !self.has_stalls
+            && !self.has_any(&[Feature::SlowSyncs, Feature::UnevenSyncs, Feature::IoErrors, Feature::FullDisk])
     }
 }

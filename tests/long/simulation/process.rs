@@ -11,7 +11,8 @@ use thalweg::{Error, ErrorKind, scheduler};
 use crate::executor::Signal;
 use crate::history::{History, Moment};
 use crate::models::{Models, Span};
-use crate::plan::Plan;
+use crate::plan::{Feature, Plan};
+use crate::random::millis;
 
 /// Locks a mutex even after a failed check has poisoned it.
 #[track_caller]
@@ -154,6 +155,9 @@ impl Process {
         };
         if calls_left == 0 {
             self.has_made_its_calls.set();
+        }
+        if self.plan.has(Feature::UnevenSyncs) {
+            self.disk.set_sync_time(millis(&[0, 0, 1, 20])); // so that one sync can outlast a whole later call
         }
         let what = what.into();
         let event = lock(&self.world.history).begin(what.clone());

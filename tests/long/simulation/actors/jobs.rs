@@ -128,6 +128,10 @@ impl Actors<'_> {
 
     fn push(&self, queue: &Queue) -> Option<()> {
         let (process, plan) = (self.process, &self.process.plan);
+        if plan.has(Recurring) && timestamp() % RECURRENCE_MS == 0 {
+            // If this job were lost, a missed occurrence could get its offset with the same time, and thus its id.
+            thalweg::scheduler::thread::sleep(Duration::from_millis(1));
+        }
         let options = JobOptions {
             key: plan.pick(&[UniqueKeys, KeyWindows, Replacement]).filter(|_| !one_in(3)).map(
                 |feature| match feature {

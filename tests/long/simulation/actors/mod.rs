@@ -78,7 +78,15 @@ impl<'a> Actors<'a> {
             if step().is_none() {
                 thread::sleep(Duration::from_millis(100));
             }
-            random::pause();
+            self.pause();
+        }
+    }
+
+    fn pause(&self) {
+        if self.process.plan.has(Feature::Contention) && !one_in(50) {
+            thread::sleep(Duration::from_micros(below(3) as u64 * 100))
+        } else {
+            random::pause()
         }
     }
 
@@ -97,6 +105,9 @@ impl<'a> Actors<'a> {
     pub(crate) fn settle(&self) {
         if let Some(producer) = &self.producer {
             producer.flush().unwrap();
+            if self.broker.topic(operator::TOPICS[1]).is_err() {
+                let _ = self.broker.delete_topic(operator::TOPICS[1]); // a deletion that has failed blocks the name until it is repeated
+            }
             self.create_topics();
             self.check_appends_resume(producer);
             self.audit_logs();

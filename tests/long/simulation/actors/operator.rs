@@ -8,7 +8,7 @@ use super::{Actors, schedule};
 use crate::models::Span;
 use crate::models::logs::{FLUSH_INTERVAL, Place};
 use crate::plan::Feature::{self, *};
-use crate::random::{below, one_in, pause};
+use crate::random::{below, one_in};
 
 pub(super) const TOPICS: [&str; 2] = ["stable", "changing"];
 
@@ -48,6 +48,9 @@ impl Actors<'_> {
     }
 
     pub(super) fn random_place(&self) -> Place {
+        if self.process.plan.has(Contention) && !one_in(16) {
+            return (1, 0);
+        }
         (below(2), below(self.process.plan.partitions as usize) as i32)
     }
 
@@ -83,7 +86,7 @@ impl Actors<'_> {
     pub(super) fn operate(&self, _: usize) {
         let (process, broker) = (self.process, self.broker);
         self.repeat(|| {
-            (0..below(4)).for_each(|_| pause());
+            (0..below(4)).for_each(|_| self.pause());
             match process.plan.pick(TASKS)? {
                 Compaction | CompactedQueue => {
                     process.call("compact", || broker.compact_now().map(|done| done.records_removed)).map(drop)

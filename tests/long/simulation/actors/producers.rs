@@ -96,6 +96,7 @@ impl Actors<'_> {
         // Other threads of a shared producer can hide a lost wake-up.
         let own = one_in(2).then(|| self.open_producer(None)).flatten();
         let (process, producer) = (self.process, own.as_ref().or(self.producer.as_ref()).unwrap());
+        let flushes = one_in(2);
         let (sender, pending_callbacks) = (process.now(), Arc::new(AtomicUsize::new(0)));
         self.repeat(|| {
             let common_place = one_in(2).then(|| self.random_place());
@@ -117,17 +118,22 @@ impl Actors<'_> {
                     }
                 }
             }
-            if one_in(3) {
+            if flushes && one_in(2) {
                 process.call("flush", || producer.flush())?;
                 assert!(pending_callbacks.load(Ordering::Relaxed) == 0, "flush has returned before a callback has run");
-            } else if one_in(2) {
-                // A flush or another send would hide a lost wake-up.
-                let is_pending = || 0 < pending_callbacks.load(Ordering::Relaxed) && process.phase() < Phase::Closing;
-                self.wait_until_none(|| is_pending().then(|| "a callback has not run".to_owned()));
+            } else if one_in(8) {
+                self.wait_for_callbacks(&pending_callbacks);
             }
             Some(())
         });
+        self.wait_for_callbacks(&pending_callbacks);
         process.call("flush", || producer.flush());
+    }
+
+    /// Waits without a flush, which would hide a lost wake-up.
+    fn wait_for_callbacks(&self, pending: &AtomicUsize) {
+        let is_pending = || 0 < pending.load(Ordering::Relaxed) && self.process.phase() < Phase::Closing;
+        self.wait_until_none(|| is_pending().then(|| "a callback has not run".to_owned()));
     }
 
     pub(super) fn check_appends_resume(&self, producer: &Producer) {

@@ -67,7 +67,9 @@ impl Actors<'_> {
         let job = job?;
         let (id, end) = (job.id(), block_on(self.handle(&job)));
         let number = process.models().jobs.number_of(id)?;
-        let is_success = end == End::Accept;
+        // A close, also that by a failed `work`, releases the job. Its acknowledgement is then ignored (D22).
+        let may_be_released = job.is_cancelled() && (process.is_faulty() || process.phase() == Phase::Closing);
+        let is_success = end == End::Accept && !may_be_released;
         let is_expected = |kind: &ErrorKind| {
             matches!(kind, ErrorKind::InvalidRecordState { .. })
                 && (process.plan.has(Purge) || process.phase() == Phase::Closing)

@@ -81,12 +81,7 @@ impl Jobs {
             JobStatus::Dead { .. } => assert!(self.may_be_dead(job, now), "job#{number} is dead with attempts left"),
             _ => {}
         }
-        // Until a new job at the same offset is synced, the engine takes it for the lost one.
-        assert!(
-            job.absence.is_none() || *status == JobStatus::Waiting,
-            "job#{number} is {status}, but {}",
-            job.absence.unwrap()
-        );
+        assert!(job.absence.is_none(), "job#{number} is {status}, but {}", job.absence.unwrap());
         // A handler that overruns can still succeed.
         let is_late_success = is_done && job.runs.iter().any(|run| run.may_have_timed_out(now));
         let earlier = job.status_before(start).filter(|_| !is_late_success).unwrap_or(status.name());
@@ -126,8 +121,9 @@ impl Jobs {
             job.may_be_cancelled || job.runs.iter().any(Run::has_succeeded) || self.may_be_dead(job, now);
         let has_result = job.status_before(start) == Some("done")
             && job.runs.iter().all(|run| run.ending() == Some(Ending::Succeeded { has_result: true }));
-        // A job that was overdue at its push can be older than what the queue remembers.
-        let may_be_forgotten = job.is_overdue && 0 < job.disruptions
+        // A job that is older than its push may need a stored outcome, which a failed store cannot give it.
+        let may_lack_outcome = (job.is_recurring || job.options.due.is_some()) && self.plan.has(Feature::IoErrors);
+        let may_be_forgotten = may_lack_outcome && !has_result
             || self.plan.has(Feature::ShortRetention)
             || !has_result && self.plan.has_any(&[Feature::ClockJumps, Feature::Purge]);
         assert!(!job.is_stored_before(start) || may_have_ended && may_be_forgotten, "D21: job#{number} is unknown");

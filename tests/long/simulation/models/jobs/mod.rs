@@ -75,7 +75,6 @@ struct Run {
 struct Job {
     options: JobOptions,
     is_recurring: bool,
-    is_overdue: bool,
     id: Option<JobId>,
     pushed: Moment,
     /// When the job was known to be stored, unless it may have been lost or purged since.
@@ -170,7 +169,6 @@ impl Jobs {
 
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
         let mut new = Job { options, pushed: now, disruptions: usize::from(self.is_faulty) * 100, ..Job::default() };
-        new.is_overdue = options.due.is_some_and(|due| due <= (wall_clock() + SLACK).as_millis() as i64);
         if matches!(options.key, Some(JobKey::Replace(_))) {
             for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
                 other.may_be_cancelled = true;
@@ -285,6 +283,8 @@ impl Jobs {
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
             job.cancelled = restart.keep(job.cancelled);
             let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
+            // The schedule sends a job again if its record was lost, even if it had run by then (D20).
+            let is_end_kept = is_end_kept && !(may_lose_jobs && job.options.due.is_some());
             job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.disruptions += usize::from(!restart.is_after_close);
