@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use thalweg::scheduler::locks::Mutex;
 use thalweg::scheduler::{elapsed, thread};
+use thalweg::simulation::SimulatedDisk;
 use thalweg::{
-    Broker, Durability, ErrorKind, FetchFuture, FetchOptions, Fetcher, Partition, ProducerConfig, ProducerRecord,
-    TopicConfig, TopicPartition,
+    Broker, BrokerConfig, Durability, ErrorKind, FetchFuture, FetchOptions, Fetcher, Partition, ProducerConfig,
+    ProducerRecord, TopicConfig, TopicPartition,
 };
 
 use crate::search_size::search_size;
@@ -28,8 +29,15 @@ fn dir() -> tempfile::TempDir {
 }
 
 fn open(partitions: i32) -> (tempfile::TempDir, Broker, Vec<Arc<Partition>>) {
+    open_with(partitions, |path| Broker::open(path))
+}
+
+fn open_with(
+    partitions: i32,
+    open: fn(&std::path::Path) -> thalweg::Result<Broker>,
+) -> (tempfile::TempDir, Broker, Vec<Arc<Partition>>) {
     let dir = dir();
-    let broker = Broker::open(dir.path()).unwrap();
+    let broker = open(dir.path()).unwrap();
     broker.create_topic("t", partitions, TopicConfig::new().durability(Durability::Os)).unwrap();
     let partitions = (0..partitions).map(|number| broker.partition(&TopicPartition::new("t", number)).unwrap());
     let partitions = partitions.collect();
@@ -252,7 +260,9 @@ fn completed_fetch_future_can_be_polled_again() {
 #[test]
 fn fetcher_works_after_its_futures_are_leaked() {
     in_virtual_time(|| {
-        let (_dir, broker, partitions) = open(2);
+        // The futures would keep the threads of a real disk alive, and a simulation waits until all threads have ended.
+        let (_dir, broker, partitions) =
+            open_with(2, |path| SimulatedDisk::new().open_broker_with_threads(path, BrokerConfig::new()));
         let mut fetcher = Fetcher::new(wait(HOUR).min_bytes(150));
         for partition in &partitions {
             fetcher.add(Arc::clone(partition), 0).unwrap();
@@ -277,7 +287,6 @@ fn fetcher_works_after_its_futures_are_leaked() {
     });
 }
 
-/// This uses real threads, because the future keeps those of the disk alive, and a simulation waits until all have ended.
 #[test]
 fn broker_closes_after_a_fetch_future_is_leaked() {
     let (_dir, broker, partitions) = open(1);
