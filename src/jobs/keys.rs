@@ -160,7 +160,11 @@ impl KeyTable {
     }
 
     pub(super) fn is_being_replaced(&self, id: JobId) -> bool {
-        self.pending_replacements.contains_key(&id) || self.stalled_replacements.contains(&id)
+        self.pending_replacements.contains_key(&id) || self.is_replacement_stalled(id)
+    }
+
+    pub(super) fn is_replacement_stalled(&self, replaced: JobId) -> bool {
+        self.stalled_replacements.contains(&replaced)
     }
 
     pub(super) fn stall_replacement(&mut self, replaced: JobId) {

@@ -300,7 +300,7 @@ impl ScheduleObserver for Jobs {
         }
     }
 
-    fn on_progress_committed(&self) {
+    fn release_sent_records(&self) {
         let _released = std::mem::take(&mut *self.context.uncommitted_sends.lock());
     }
 

@@ -79,10 +79,12 @@ impl LeftSlots {
         (!is_stored).then(|| (slot_topic_partition(slot), offset, metadata))
     }
 
-    /// Records that the [commit for a deferral](LeftSlots::commit_for_deferral) is durable.
-    pub(super) fn add_deferred(&mut self, slot: i32) {
-        self.progress_by_slot.insert(slot, self.resume(slot, 0));
-        self.uncommitted.remove(&slot);
+    /// Records that due entries are deferred to `slot`, and whether [its commit](LeftSlots::commit_for_deferral) is stored.
+    pub(super) fn add_deferred(&mut self, slot: i32, is_stored: bool) {
+        self.insert(slot, self.resume(slot, 0));
+        if is_stored {
+            self.uncommitted.remove(&slot);
+        }
     }
 
     /// Forgets a slot whose processed entries are deleted.

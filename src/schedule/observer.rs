@@ -22,8 +22,8 @@ pub(crate) trait ScheduleObserver: Send + Sync {
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
     fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]);
 
-    /// Reports that the records which were sent or skipped so far are not sent again after a restart.
-    fn on_progress_committed(&self);
+    /// Lets the records that were sent or skipped so far be deleted, because the progress covers them or their space is needed.
+    fn release_sent_records(&self);
 
     /// Reports that records were dropped because they are corrupt, or because their topic rejected them.
     fn on_records_lost(&self);

@@ -405,11 +405,15 @@ impl Schedule {
 
     /// Makes the next open visit `slot`, before a due entry is copied there. After a crash, it would otherwise stay for an hour.
     pub(super) fn prepare_deferral(&self, slot: i32) -> Result<()> {
-        let commit = self.left_slots.lock().commit_for_deferral(slot);
-        if let Some(commit) = commit {
-            commit_and_sync(&self.topics, &self.coordinator, &[commit])?;
-            self.left_slots.lock().add_deferred(slot);
-        }
+        let Some(commit) = self.left_slots.lock().commit_for_deferral(slot) else { return Ok(()) };
+        // The commit must not replace the progress of a wheel that is a whole revolution behind.
+        let is_own_slot = slot == wheel_slot_of_hour(self.overdue.lock().wheel_progress().hour);
+        let is_stored = !is_own_slot
+            && match commit_and_sync(&self.topics, &self.coordinator, &[commit]) {
+                Err(error) if FailureAction::for_error(&error) == FailureAction::Retry => return Err(error),
+                committed => committed.is_ok(), // a failed log must not hold back the records of other topics
+            };
+        self.left_slots.lock().add_deferred(slot, is_stored);
         Ok(())
     }
 

@@ -154,8 +154,8 @@ impl DueEntriesSender {
         let mut processed = HashSet::default();
         let appended = self.append_unsent(context, unsent_entries, &mut processed);
         self.unsent.retain(|key| !processed.contains(key));
-        appended?;
-        self.make_durable(context)
+        // Sync after an error too. In a full store, workers must see the first jobs to make space for the others.
+        appended.and(self.make_durable(context))
     }
 
     fn append_unsent(

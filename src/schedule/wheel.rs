@@ -154,6 +154,9 @@ impl TimingWheel {
         if *error.kind() == ErrorKind::Closed {
             return None;
         }
+        if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) {
+            schedule.observer().inspect(|observer| observer.release_sent_records()); // the wheel may be waiting for their space
+        }
         if !std::mem::replace(&mut self.has_logged_error, true) {
             tracing::error!("cannot send scheduled records; retrying every second: {error}");
         }
@@ -536,7 +539,7 @@ impl TimingWheel {
         schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
         schedule.left_slots.lock().mark_committed();
         if let Some(observer) = schedule.observer().filter(|_| !self.is_sending()) {
-            observer.on_progress_committed();
+            observer.release_sent_records();
         }
         (self.last_commit, self.last_commit_at, self.records_sent_since_commit) =
             (Some(self.progress), Some(schedule.clock.instant()), 0);

@@ -61,7 +61,10 @@ impl Tracker {
                 };
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
                 let locked = self.lock();
-                let has_ended = locked.binding_outcome(id).is_some() || locked.state.keys.is_being_replaced(id);
+                // The successor in a stalled replacement may be lost.
+                let is_replaced =
+                    locked.state.keys.is_being_replaced(id) && !locked.state.keys.is_replacement_stalled(id);
+                let has_ended = locked.binding_outcome(id).is_some() || is_replaced;
                 drop(locked);
                 if !has_ended {
                     visit(ExportedJob { id, record, used_attempts, due_at })?;

@@ -98,3 +98,17 @@ fn dead_letter_is_written_after_two_failed_creations_of_its_topic_and_a_restart(
         assert_eq!(w.broker.dead_letters("q").unwrap().len(), 1, "{creations}");
     }
 }
+
+#[test]
+fn store_full_of_scheduled_jobs_with_ids_drains_in_several_batches() {
+    let w = World::with_broker(broker_config().store_max_bytes(Some(2 << 20)), QueueConfig::new());
+    let pushed = (0..100).map_while(|_| w.q.job(vec![b'x'; 50_000]).delay(MINUTE).push().wait().ok()).count();
+    assert!((20..100).contains(&pushed), "{pushed}");
+    let run_next_batch = |_| {
+        w.advance(MINUTE);
+        let count = w.run_all().len();
+        w.q.job(vec![b'x'; 500_000]).push().wait().unwrap_err(); // frees the space of finished jobs
+        count
+    };
+    assert_eq!((0..10).map(run_next_batch).sum::<usize>(), pushed);
+}
