@@ -301,7 +301,12 @@ impl PartitionCheck<'_> {
         let dir = &self.context.dir;
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
         let mut leftovers: Vec<_> = files.iter().filter(|name| is_segment_swap_or_delete_file(name)).cloned().collect();
-        if leftovers.is_empty() && self.checkpoint.is_none_or(|known| known.offset_gaps_allowed_below == 0) {
+        let may_have_discarded =
+            !self.context.is_live && SwapRecoveryPlan::may_find_discarded_segment(&files, self.checkpoint);
+        if leftovers.is_empty()
+            && self.checkpoint.is_none_or(|known| known.offset_gaps_allowed_below == 0)
+            && !may_have_discarded
+        {
             return Ok(entries);
         }
         let plan = match SwapRecoveryPlan::from_directory(&self.disk, dir, &files, self.checkpoint) {

@@ -29,7 +29,6 @@
 pub(super) mod after_kill;
 pub(super) mod decision;
 pub(super) mod device_cache;
-mod discarded_segments;
 pub(super) mod losses;
 pub(super) mod missing_segments;
 mod preallocated_tail;

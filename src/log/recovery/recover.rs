@@ -42,12 +42,10 @@
 //! The sync before the scan is not for this process's writes. A sync that failed before the crash can have left pages
 //! in the cache that never reached the device, so reading such a page proves nothing.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
-use super::discarded_segments::quarantine_discarded_segments;
 use super::losses::{EMPTIED_LOG_MESSAGE, LossRecorder};
 use super::missing_segments::{MissingSegment, apply_policy_to_missing_segments};
 use super::report::{DamagedFile, PartitionRecovery};
@@ -140,15 +138,6 @@ impl Log {
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
         recovery.damaged_files.extend(accepted);
         let own = checkpoint.filter(|_| damage.is_none());
-        if let Some(own) = own.filter(|_| last_shutdown != LastShutdown::Kill) {
-            // Truncation deletes the index files, which sealed segments have.
-            let indexed: BTreeSet<_> =
-                names.iter().filter_map(|name| SegmentFile::OffsetIndex.parse_base_offset(name)).collect();
-            let is_suspect = |base| base != own.active_segment_base_offset && !indexed.contains(&base);
-            let discarded =
-                quarantine_discarded_segments(&context, &mut found, is_suspect, |base| epochs.epoch_at(base));
-            recovery.damaged_files.extend(discarded.map_err(|error| io_error("look for obsolete segments in", error))?);
-        }
         let checkpoint = checkpoint.or_else(|| {
             // Raise an imported log start offset to the first segment. A Kafka broker deletes segments before it
             // records the new log start offset, so the recorded one may be too low.

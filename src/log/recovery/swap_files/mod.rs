@@ -9,7 +9,7 @@
 //! | `.cleaned` | a replacement that was being written | deleted |
 //! | `.deleted` | a segment that Kafka removed from the log | deleted |
 //! | `thalweg-segment.tmp`, `thalweg-inherited.tmp` | a copy of a segment that was being written | deleted |
-//! | `.log` within the offsets of an earlier segment | a segment that was replaced | quarantined and reported |
+//! | `.log` within the offsets of an earlier segment | a segment that was replaced, or that an earlier recovery cut off | quarantined and reported |
 //!
 //! A leftover with offsets that no segment contains is never deleted. By default the log then fails to open, and
 //! nothing is changed. With `on.corruption` set to `truncate` or `quarantine`, and in a log from Kafka, the file is
@@ -18,6 +18,7 @@
 //! Corresponds to Kafka's `LogLoader`, which decides by the file names alone.
 
 mod content;
+mod discarded;
 mod plan;
 mod superseded;
 
@@ -76,7 +77,10 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
                 && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
         }
     });
+    let may_have_discarded =
+        last_shutdown != LastShutdown::Kill && SwapRecoveryPlan::may_find_discarded_segment(names, checkpoint);
     if !may_have_superseded
+        && !may_have_discarded
         && !names.iter().any(|name| is_segment_swap_temp_file(name) || SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()))
     {
         return Ok(SwapRecoveryOutcome::default());
@@ -187,7 +191,7 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
             Some(_) if SegmentFile::Log.parse_base_offset(name).is_some() => {
                 steps.push(SwapCleanupStep::Quarantine(
                     name.clone(),
-                    "this segment is obsolete, because compaction merged it into an earlier segment".to_owned(),
+                    "this segment is obsolete, because an earlier segment has replaced it".to_owned(),
                 ));
             }
             Some(_) => steps.push(SwapCleanupStep::Remove(name.clone())),

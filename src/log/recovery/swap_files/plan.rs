@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::content::{SegmentFileScan, first_stored_offset_in_ranges, subtract_ranges};
+use super::discarded::{find_discarded_segments, suspect_segments};
 use super::superseded::find_superseded_segments;
 use super::{DELETED_SUFFIX, SEGMENT_COPY_TEMP_FILES, parse_base_offset};
 use crate::log::flush::checkpoint::Checkpoint;
@@ -24,7 +25,7 @@ pub(crate) struct SwapRecoveryPlan {
     /// the kind of damage.
     pub(crate) corrupt_swap_file: Option<(String, SegmentEnd, Damage)>,
     /// Base offsets of old segments whose files still exist, although compaction has merged their records into an
-    /// earlier segment.
+    /// earlier segment, or recovery has cut them off.
     pub(crate) superseded_base_offsets: Vec<Offset>,
     /// The files left by an interrupted segment replacement that must not be deleted, because they hold records that no
     /// segment has. Each file name is paired with the first such offset.
@@ -45,13 +46,17 @@ impl SwapRecoveryPlan {
     ) -> io::Result<Self> {
         let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect();
         bases.sort_unstable();
-        let superseded = find_superseded_segments(
+        let mut superseded = find_superseded_segments(
             disk,
             dir,
             &bases,
             checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below),
         )?;
         bases.retain(|base| !superseded.contains(base));
+        if let Some(checkpoint) = checkpoint {
+            superseded.extend(find_discarded_segments(disk, dir, names, &bases, checkpoint)?);
+            bases.retain(|base| !superseded.contains(base));
+        }
         let cleaned = names.iter().filter_map(|name| parse_base_offset(name.strip_suffix(CLEANED_SUFFIX)?));
         let plan = SwapRecoveryPlan {
             superseded_base_offsets: superseded,
@@ -69,6 +74,11 @@ impl SwapRecoveryPlan {
         planner.choose_swap_files_to_install(names)?;
         planner.find_files_with_unique_records(names)?;
         Ok(planner.plan)
+    }
+
+    /// Returns whether `names` may include a segment that an earlier recovery has cut off. It reads no file.
+    pub(crate) fn may_find_discarded_segment(names: &[String], checkpoint: Option<Checkpoint>) -> bool {
+        checkpoint.is_some_and(|checkpoint| !suspect_segments(names, checkpoint).is_empty())
     }
 
     /// Returns whether the `.log.swap` at `base` becomes a segment.

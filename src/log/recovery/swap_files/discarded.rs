@@ -3,54 +3,68 @@
 //! New records have reused their offsets since. Readers would look for those in the old file, because it starts later than the
 //! segment that has them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
+use std::path::Path;
 
-use super::quarantine::quarantine_file;
-use super::report::DamagedFile;
-use crate::log::log::LogContext;
+use crate::log::{Checkpoint, DamageClassifier, LeaderEpochs};
 use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
-use crate::sys::OpenMode;
+use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
 
-/// The base offset and the file length of a segment.
-type FoundSegment = (Offset, FilePos);
-
-/// Quarantines such files, and removes them from `segments`. `is_suspect` selects the segments to examine, by their base offsets.
-/// `epoch_at` returns the leader epoch of an offset, which rises whenever records are cut off. An obsolete file therefore
-/// starts with an older epoch, or with no valid batch.
-pub(super) fn quarantine_discarded_segments(
-    context: &LogContext,
-    segments: &mut Vec<FoundSegment>,
-    is_suspect: impl Fn(Offset) -> bool,
-    epoch_at: impl Fn(Offset) -> Option<i32>,
-) -> io::Result<Vec<DamagedFile>> {
-    let (mut quarantined, mut kept) = (Vec::new(), Vec::new());
-    for (base, len) in std::mem::take(segments) {
-        // Reading a segment later reports an error that occurs here.
-        if let Some(previous) = kept.last().filter(|_| is_suspect(base))
-            && let Ok(epoch) = stored_epoch_at(context, (base, len), base)
-            && epoch < epoch_at(base).or(Some(0))
-            && stored_epoch_at(context, *previous, base).is_ok_and(|overlapping| epoch < overlapping)
-        {
-            let path = segment_path(&context.dir, base, SegmentFile::Log);
-            let moved = quarantine_file(&*context.disk, &path, len.into())?;
-            let what = "this segment is obsolete, because an earlier recovery truncated the log before it";
-            quarantined.extend(moved.map(|path| DamagedFile::new(path, what)));
-        } else {
-            kept.push((base, len));
-        }
-    }
-    *segments = kept;
-    Ok(quarantined)
+/// Returns the base offsets of the segments that may be such files. Truncation deletes the index files, which sealed segments have.
+pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> BTreeSet<Offset> {
+    let bases_of = |file: SegmentFile| names.iter().filter_map(move |name| file.parse_base_offset(name));
+    let indexed: BTreeSet<_> = bases_of(SegmentFile::OffsetIndex).collect();
+    bases_of(SegmentFile::Log)
+        .filter(|base| *base != checkpoint.active_segment_base_offset && !indexed.contains(base))
+        .collect()
 }
 
-/// Returns the epoch of the first batch that ends after `offset`, if the segment is valid up to there.
-fn stored_epoch_at(context: &LogContext, (base, len): FoundSegment, offset: Offset) -> io::Result<Option<i32>> {
-    let file = context.disk.open(&segment_path(&context.dir, base, SegmentFile::Log), OpenMode::Read)?;
-    let offset_gaps_allowed_below = context.offset_gaps_allowed_below;
+/// Returns those of the ascending `bases` that are such files. The leader epoch rises whenever records are cut off, so an obsolete
+/// file starts with an older epoch than the segment that overlaps it, or with no valid batch.
+pub(super) fn find_discarded_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    names: &[String],
+    bases: &[Offset],
+    checkpoint: Checkpoint,
+) -> io::Result<Vec<Offset>> {
+    let suspects = suspect_segments(names, checkpoint);
+    if suspects.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (epochs, _) = LeaderEpochs::load(disk, dir)?;
+    let stored_epoch = |base, offset| stored_epoch_at(disk, dir, base, offset, checkpoint.offset_gaps_allowed_below);
+    let below_start = DamageClassifier(Some(checkpoint)).count_segments_below_log_start(bases.iter().copied());
+    let (mut discarded, mut last_kept) = (Vec::new(), None);
+    for &base in bases.iter().skip(below_start) {
+        // Reading a segment later reports an error that occurs here.
+        if let Some(previous) = last_kept.filter(|_| suspects.contains(&base))
+            && let Ok(epoch) = stored_epoch(base, base)
+            && epoch < epochs.epoch_at(base).or(Some(0))
+            && stored_epoch(previous, base).is_ok_and(|overlapping| epoch < overlapping)
+        {
+            discarded.push(base);
+        } else {
+            last_kept = Some(base);
+        }
+    }
+    Ok(discarded)
+}
+
+/// Returns the epoch of the first batch that ends after `offset`, if the segment at `base` is valid up to there.
+fn stored_epoch_at(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: Offset,
+    offset: Offset,
+    offset_gaps_allowed_below: Offset,
+) -> io::Result<Option<i32>> {
+    let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let expected = ExpectedOffsets { segment_base_offset: base, first_batch_offset: base, offset_gaps_allowed_below };
-    let mut found = None;
+    let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
     scan_until(&*file, 0..len, expected, |_, batch| {
         found = (offset < batch.next_offset()).then(|| batch.leader_epoch());
         if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -95,6 +109,9 @@ mod tests {
             assert!(!second.join(name).exists());
             fs::write(second.join(name), if is_empty { Vec::new() } else { fs::read(first.join(name)).unwrap() })
                 .unwrap();
+
+            let verification = crate::verify(&second).unwrap();
+            assert_eq!((verification.worst(), verification.records), (Some(crate::Severity::Warning), 20));
 
             let reopened = Broker::open(&second).unwrap();
             let fetched = reopened.partition(&TopicPartition::new("t", 0)).unwrap().fetch(2, &FetchOptions::new());
