@@ -346,7 +346,7 @@ impl Topics {
     pub(crate) fn close(&self) -> Result<()> {
         self.admin.lock().closed = true;
         self.on_demand_creation.lock().closed = true;
-        self.restores.close(&self.layout);
+        self.restores.retry_write(&self.layout);
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));

@@ -14,8 +14,9 @@ use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
     ExpectedTopic, FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES,
-    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC,
-    Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
+    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RESTORES_TEMP, TEMP_FILE_NAME,
+    TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir,
+    topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -77,8 +78,16 @@ pub(in crate::broker) fn write_backup(
 /// Returns whether writing a backup can create an entry with this name in its directory.
 pub(super) fn is_backup_entry(name: &str) -> bool {
     COPIED_FILES.contains(&name)
-        || [BACKUP_MARKER, RESTORES_FILE, CLEAN_SHUTDOWN, TEMP_FILE_NAME, ON_DEMAND_TOPIC_TEMP, WALL_CLOCK_TEMP]
-            .contains(&name)
+        || [
+            BACKUP_MARKER,
+            RESTORES_FILE,
+            CLEAN_SHUTDOWN,
+            TEMP_FILE_NAME,
+            ON_DEMAND_TOPIC_TEMP,
+            WALL_CLOCK_TEMP,
+            RESTORES_TEMP,
+        ]
+        .contains(&name)
         || parse_partition_dir(name).is_some()
         || topic_name_from_file_name(name).is_some()
         || is_backup_export(name)

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::error::{Error, Result};
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, FileOwner, TEMP_FILE_NAME, access, owner};
-use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, parse_partition_dir, topic_name_from_file_name};
+use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, RESTORES_TEMP, parse_partition_dir, topic_name_from_file_name};
 
 /// Fails unless the current user can write to the data directory, each partition directory, each active segment, and
 /// any leftover temporary files. `names` holds the names of the data directory's entries. Other files need no check:
@@ -34,7 +34,7 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
                 .into_iter()
                 .chain(temp_files)
                 .try_for_each(|name| check_write_access(&path.join(name), false))?;
-        } else if [TEMP_FILE_NAME, PRODUCER_IDS_TEMP, METRICS_TEMP].contains(&name.as_str()) {
+        } else if [TEMP_FILE_NAME, PRODUCER_IDS_TEMP, METRICS_TEMP, RESTORES_TEMP].contains(&name.as_str()) {
             check_write_access(&path, false)?;
         }
     }

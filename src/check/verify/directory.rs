@@ -14,9 +14,9 @@ use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, ExpectedTopic,
     KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RecoveredEnds, SOCKET,
-    TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
-    is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RESTORES_TEMP, RecoveredEnds,
+    SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
     is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
@@ -177,9 +177,8 @@ impl<'a> DirectoryCheck<'a> {
                 BACKUP_MARKER => continue,
                 marker if ExpectedTopic::ALL.iter().any(|topic| topic.marker == marker) => continue,
                 export if is_backup_export(export) => "a backup for another process; the next open removes it",
-                TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
-                    "a temporary file left by an interrupted write"
-                }
+                TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP
+                | RESTORES_TEMP => "a temporary file left by an interrupted write",
                 known
                     if KNOWN_FILE_NAMES.contains(&known)
                         || JournalDirectory::is_journal_name(known)

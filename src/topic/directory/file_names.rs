@@ -36,6 +36,8 @@ pub(crate) const SOCKET: &str = "thalweg.sock";
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
 /// The file that lists the backups that the directory descends from.
 pub(crate) const RESTORES_FILE: &str = "thalweg.restores";
+/// The temporary file for replacing [`RESTORES_FILE`].
+pub(crate) const RESTORES_TEMP: &str = "thalweg.restores.tmp";
 /// The file that lists the partitions in which an operator has given up jobs or their outcomes.
 pub(crate) const DROPPED_JOBS_FILE: &str = "thalweg.dropped-jobs";
 /// The file that marks a backup as incomplete. Nothing opens, verifies or repairs a directory that has it.

@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::file_names::RESTORES_FILE;
+use super::file_names::{RESTORES_FILE, RESTORES_TEMP};
 use super::layout::DirectoryLayout;
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
-use crate::sync::Arc;
-use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
+use crate::sync::{Arc, Mutex};
+use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
 use crate::topic::topic_map::TopicMap;
 use crate::topic::{SCHEDULE_TOPIC, Topic};
 use crate::types::{Durability, Offset, Timestamp};
@@ -44,12 +44,12 @@ const CRASHES_MAX: usize = 64;
 const UNKNOWN_END: Offset = -1;
 
 /// The backups that a directory descends from, oldest first.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct RestoreHistory {
     backups: Result<Vec<RestoredBackup>>,
     generation: Generation,
     /// Whether the open has added something that it could not write.
-    is_unwritten: bool,
+    is_unwritten: Mutex<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl RestoreHistory {
             Ok(Some(RestoredBackup { first_open: Some((_, generation)), .. })) => *generation,
             _ => 1 + random_uuid().as_fields().0 % GENERATION_MAX,
         };
-        RestoreHistory { backups, generation, is_unwritten: false }
+        RestoreHistory { backups, generation, is_unwritten: Mutex::new(false) }
     }
 
     /// Reads the file, and durably records the first open of a backup, and the open after a crash that may have lost unsynced records.
@@ -112,14 +112,15 @@ impl RestoreHistory {
         if !ends.is_empty() {
             add_crash(backups, now, ends);
         }
-        history.is_unwritten = has_changed && !write(layout, backups);
+        *history.is_unwritten.get_mut() = has_changed && !write(layout, backups);
         history
     }
 
-    /// Repeats a write that has failed at the open.
-    pub(in crate::topic) fn close(&self, layout: &DirectoryLayout) {
-        if let (true, Ok(backups)) = (self.is_unwritten, &self.backups) {
-            write(layout, backups);
+    /// Repeats a write that has failed at the open. Until it succeeds, only the records at reused offsets show that jobs were lost.
+    pub(in crate::topic) fn retry_write(&self, layout: &DirectoryLayout) {
+        let mut is_unwritten = self.is_unwritten.lock();
+        if let (true, Ok(backups)) = (*is_unwritten, &self.backups) {
+            *is_unwritten = !write(layout, backups);
         }
     }
 
@@ -174,7 +175,7 @@ impl RestoreHistory {
 /// Replaces the file durably, and returns whether that has succeeded. A full disk must not keep the directory closed.
 fn write(layout: &DirectoryLayout, backups: &[RestoredBackup]) -> bool {
     let (path, text) = (layout.dir.join(RESTORES_FILE), to_text(backups));
-    let write = || write_atomically(&*layout.disk, &path, text.as_bytes(), [SyncPoint::Backup; 2]);
+    let write = || write_via_temporary(&*layout.disk, RESTORES_TEMP, &path, text.as_bytes(), [SyncPoint::Backup; 2]);
     let written = layout.disk_space_reserve.retry_io_releasing_up_to_half(write);
     if let Err(error) = &written {
         tracing::warn!(
@@ -245,4 +246,25 @@ fn parse(content: &[u8]) -> Option<Vec<RestoredBackup>> {
         }
     }
     Some(backups)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_crashes_still_cover_their_lost_jobs() {
+        let mut backups = Vec::new();
+        for crash in 1..200 {
+            let queue = if crash == 1 { "first" } else { "later" };
+            add_crash(&mut backups, 1000 * crash, [(queue.to_owned(), vec![10 * crash])].into());
+        }
+        assert_eq!(backups.len(), CRASHES_MAX);
+        let backups = Ok(parse(to_text(&backups).as_bytes()).unwrap());
+        let history = RestoreHistory { backups, generation: 0, is_unwritten: Mutex::new(false) };
+        let has_lost = |queue, offset, at| history.has_lost(queue, queue, 0, offset, at).unwrap();
+        assert!(has_lost("first", 10, 999));
+        assert!((2..200).all(|crash| has_lost("later", 10 * crash, 1000 * crash - 1)));
+        assert!(!has_lost("later", 1989, 198_999) && !has_lost("later", 1990, 199_000));
+    }
 }

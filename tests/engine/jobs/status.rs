@@ -395,3 +395,26 @@ fn job_that_is_deleted_while_it_runs_and_then_fails_is_unknown() {
     w.advance(SECOND);
     assert_eq!(w.status(id), JobStatus::Unknown);
 }
+
+#[test]
+fn lost_job_stays_unknown_if_the_open_cannot_record_the_crash() {
+    let topic = TopicConfig::new().retention(Some(Duration::ZERO));
+    let w = World::with(QueueConfig::new().topic(topic).durability(Durability::Os));
+    // A directory in the place of the temporary file makes the write fail.
+    let obstacle = |w: &World| w.data().join("thalweg.restores.tmp");
+    let lost = w.push("lost");
+    let (disk, dir) = (thalweg::simulation::SimulatedDisk::new(), tempfile::tempdir().unwrap());
+    let cut = thalweg::simulation::Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 };
+    w.disk.cut(&cut).write(w.data(), dir.path().join("data")).unwrap();
+    std::fs::create_dir(dir.path().join("data/thalweg.restores.tmp")).unwrap();
+    disk.clock().advance(SECOND);
+    let w = World::open(disk, dir);
+    assert!(!w.data().join("thalweg.restores").exists());
+    std::fs::remove_dir(obstacle(&w)).unwrap();
+    w.push("next");
+    w.run_all();
+    w.advance(SECOND);
+    w.broker.enforce_retention().unwrap();
+    assert_eq!(w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap(), 1);
+    assert_eq!(w.restart(Restart::Kill).status(lost), JobStatus::Unknown);
+}
