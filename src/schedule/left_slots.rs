@@ -58,7 +58,7 @@ impl LeftSlots {
     /// Returns the progress with which the wheel starts to process `slot` in `hour`.
     pub(super) fn resume(&self, slot: i32, hour: Hour) -> WheelProgress {
         let left = self.progress_by_slot.get(&slot);
-        left.map_or(WheelProgress::at_start_of_hour(hour), |left| WheelProgress { hour, ..*left })
+        left.map_or(WheelProgress::at_start_of_hour(hour), |left| WheelProgress { hour, heading_for: None, ..*left })
     }
 
     /// Returns the progress of any slot, given that of the wheel.

@@ -22,6 +22,9 @@ pub(super) struct WheelProgress {
     /// The late records that have overtaken one that was not due. Each pair covers those that were due by its time, and are below
     /// its offset. Each further step back of the clock needs another pair; without a free one, a restart sends records again.
     pub(super) overtaking: [Option<DueTimeAndOffset>; 4],
+    /// The hour up to which the wheel may have advanced since this was committed. The slots up to there can hold entries that are
+    /// due earlier, so the wheel must get there even if the clock has been set back.
+    pub(super) heading_for: Option<Hour>,
 }
 
 impl WheelProgress {
@@ -33,6 +36,7 @@ impl WheelProgress {
             late_entries_start_offset: 0,
             sent_or_moved_below_offset: 0,
             overtaking: [None; 4],
+            heading_for: None,
         }
     }
 
@@ -77,7 +81,8 @@ impl WheelProgress {
         let WheelProgress { hour, sent_below_key: (time, offset), sent_or_moved_below_offset, .. } = self;
         let overtaking: String =
             self.overtaking.iter().flatten().map(|(time, end)| format!(" late={time} end={end}")).collect();
-        format!("hour={hour} time={time} offset={offset} moved={sent_or_moved_below_offset}{overtaking}")
+        let heading = self.heading_for.map(|hour| format!(" next={hour}")).unwrap_or_default();
+        format!("hour={hour} time={time} offset={offset} moved={sent_or_moved_below_offset}{overtaking}{heading}")
     }
 
     pub(super) fn from_commit_metadata(text: &str, late_entries_start_offset: Offset) -> Option<Self> {
@@ -90,6 +95,7 @@ impl WheelProgress {
             late_entries_start_offset,
             sent_or_moved_below_offset: number("moved")?,
             overtaking: std::array::from_fn(|_| number("late").zip(number("end"))),
+            heading_for: text.split_once(" next=").and_then(|(_, hour)| hour.parse().ok()),
         })
     }
 }
@@ -108,6 +114,7 @@ mod tests {
                 late_entries_start_offset: 23,
                 sent_or_moved_below_offset: 5,
                 overtaking: [Some((9, 30)), Some((7, 40)), None, None],
+                heading_for: Some(485_072),
                 ..initial
             },
         ] {

@@ -78,6 +78,9 @@ pub(super) struct WheelPosition {
     /// Which records of the current hour the timing wheel has started to send. If the wall clock was set back, this can
     /// include records that are due after `last_clock_check`.
     pub(super) taken_for_sending: WheelProgress,
+    /// Why the wheel could not commit that it has left its earlier hour. Its slot accepts no entry of another hour meanwhile, because
+    /// the next open might not look for it there.
+    pub(super) unannounced: Option<Error>,
 }
 
 impl WheelPosition {
@@ -196,6 +199,7 @@ impl Schedule {
                 current_wheel_hour: topic_exists.then(|| wheel.hour()),
                 last_clock_check: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
                 taken_for_sending: wheel.progress(),
+                unannounced: None,
             }),
             wheel_cell: Mutex::new(TimingWheelHolder { wheel: Some(Box::new(wheel)), taken_by: None }),
             wheel_returned: Condvar::new(),
@@ -340,6 +344,9 @@ impl Schedule {
         if position.current_wheel_hour.is_some_and(|current| current.max(hour_of(entry.due_at)) != slot.hour) {
             return Ok(None);
         }
+        if let Some(error) = position.unannounced.as_ref().filter(|_| hour_of(entry.due_at) < slot.hour) {
+            return Err(error.clone());
+        }
         let appended = slot.partition.append(&mut entry.batch, Durability::Os, false)?;
         drop((topic_deletions, position));
         let due = Duration::from_millis(u64::try_from(entry.due_at.saturating_sub(self.clock.now())).unwrap_or(0));
@@ -404,16 +411,16 @@ impl Schedule {
     }
 
     /// Makes the next open visit `slot`, before a due entry is copied there. After a crash, it would otherwise stay for an hour.
+    ///
+    /// If the log of the progress has failed too, the wheel therefore stops here, as it would after 1000 more records.
     pub(super) fn prepare_deferral(&self, slot: i32) -> Result<()> {
         let Some(commit) = self.left_slots.lock().commit_for_deferral(slot) else { return Ok(()) };
         // The commit must not replace the progress of a wheel that is a whole revolution behind.
         let is_own_slot = slot == wheel_slot_of_hour(self.overdue.lock().wheel_progress().hour);
-        let is_stored = !is_own_slot
-            && match commit_and_sync(&self.topics, &self.coordinator, &[commit]) {
-                Err(error) if FailureAction::for_error(&error) == FailureAction::Retry => return Err(error),
-                committed => committed.is_ok(), // a failed log must not hold back the records of other topics
-            };
-        self.left_slots.lock().add_deferred(slot, is_stored);
+        if !is_own_slot {
+            commit_and_sync(&self.topics, &self.coordinator, &[commit])?;
+        }
+        self.left_slots.lock().add_deferred(slot, !is_own_slot);
         Ok(())
     }
 
@@ -643,7 +650,7 @@ fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<Stor
 }
 
 /// Commits offsets of the schedule's group, and syncs them regardless of `offsets.topic.durability`.
-fn commit_and_sync(
+pub(super) fn commit_and_sync(
     topics: &Topics,
     coordinator: &GroupCoordinator,
     commits: &[(TopicPartition, Offset, String)],

@@ -50,13 +50,21 @@ pub(super) fn initial_wheel_hour(wall_clock_hour: Hour) -> Hour {
 /// - If the clock was set back by less than a revolution, the wheel waits until the clock has caught up.
 /// - If the clock was set back further, the wheel restarts relative to the new time. Otherwise all newly scheduled
 ///   records would pile up in one partition.
-pub(super) fn next_hour_to_process(hour: Hour, wall_clock_hour: Hour) -> Option<Hour> {
+fn next_hour_to_process(hour: Hour, wall_clock_hour: Hour) -> Option<Hour> {
     if hour < wall_clock_hour {
         Some(initial_wheel_hour(wall_clock_hour).max(hour + 1))
     } else if wall_clock_hour <= hour - HOURS_PER_WHEEL_REVOLUTION {
         Some(initial_wheel_hour(wall_clock_hour))
     } else {
         None
+    }
+}
+
+/// Like [`next_hour_to_process`], but also lets the wheel reach the hour that it was heading for when the clock was set back.
+pub(super) fn next_hour_towards(hour: Hour, wall_clock_hour: Hour, heading_for: Option<Hour>) -> Option<Hour> {
+    match heading_for.filter(|target| hour.max(wall_clock_hour) < *target) {
+        Some(target) => next_hour_to_process(target, wall_clock_hour).or(next_hour_to_process(hour, target)),
+        None => next_hour_to_process(hour, wall_clock_hour),
     }
 }
 

@@ -56,6 +56,11 @@ impl UnsentEntries {
         }
     }
 
+    /// Returns whether a cancellation concerns a record that is due after `now`. That record may be in another slot.
+    pub(super) fn has_cancellation_after(&self, now: Timestamp) -> bool {
+        self.cancelled.iter().any(|id| now < id.at())
+    }
+
     pub(super) fn is_cancelled(&self, id: &ScheduledId) -> bool {
         self.cancelled.contains(id)
     }
@@ -117,6 +122,11 @@ impl UnsentEntries {
     /// Returns whether an entry is due at `now` that was added after the wheel had passed its time.
     pub(super) fn has_due_late_entry(&self, now: Timestamp) -> bool {
         self.added_after_due_time.values().any(|time| *time <= now)
+    }
+
+    /// Returns the earliest due time among all entries. It visits each late one.
+    pub(super) fn earliest_due_time(&self) -> Option<Timestamp> {
+        self.added_after_due_time.values().copied().chain(self.next_due_time()).min()
     }
 
     /// Returns the earliest due time among the entries, ignoring those that were already overdue when they were added.

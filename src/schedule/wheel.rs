@@ -10,19 +10,20 @@
 //! Progress is committed after a second or 1000 records, whichever comes first, and never before the records are
 //! durable in their topics. After a crash that loses no commit, at most 1000 records are therefore sent twice.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
-use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
+use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, commit_and_sync, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction};
-use super::slot::{Hour, hour_of, next_hour_to_process, wheel_slot_of_hour};
+use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::error::{ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 
 /// The group whose committed offsets store the wheel's progress.
 pub(super) const PROGRESS_GROUP_ID: &str = "__schedule";
@@ -74,12 +75,14 @@ pub(super) struct TimingWheel {
     has_logged_error: bool,
 }
 
-/// The sending of the entries of a left slot that are due at the open.
+/// The sending of the entries of a left slot whose hour the wheel has already reached.
 #[derive(Debug)]
 struct SlotVisit {
     slot: Arc<Partition>,
     /// A wheel that stays at this slot, and neither commits nor changes the schedule's position.
     wheel: TimingWheel,
+    /// The next due time, if nothing else remains to be done. Entries can be left before that time if the clock was ahead.
+    idle_until: Option<Timestamp>,
 }
 
 /// The state of an hour that has ended, while its partition of the schedule topic is being emptied.
@@ -223,35 +226,34 @@ impl TimingWheel {
         if self.visits.is_none() {
             self.visits = Some(self.plan_visits(schedule, topic));
         }
-        if self.visits.as_ref().is_none_or(Vec::is_empty) {
-            return Ok(false);
-        }
+        let mut visits = self.visits.iter().flatten();
+        let Some(index) = visits.position(|visit| visit.has_work(schedule)) else { return Ok(false) };
         self.commit(schedule)?; // the progress of the previous step
         let visits = self.visits.get_or_insert_default();
-        let Some(visit) = visits.last_mut() else { return Ok(false) };
-        match visit.advance(schedule, self.progress.hour + 1) {
+        match visits[index].advance(schedule, self.progress.hour + 1) {
             Ok(true) => return Ok(true),
             Ok(false) => {}
             Err(error) if FailureAction::for_error(&error) == FailureAction::Retry => return Err(error),
             Err(error) => tracing::error!("cannot send overdue scheduled records; the next open tries again: {error}"),
         }
-        visits.pop();
+        visits.remove(index);
         Ok(true)
     }
 
-    /// Returns the visits of the loaded left slots that the wheel is not about to reach anyway, with the oldest last.
+    /// Returns the visits of the loaded left slots that the wheel is not about to reach anyway, oldest first.
     fn plan_visits(&self, schedule: &Schedule, topic: &Topic) -> Vec<SlotVisit> {
         let (left, now) = (schedule.left_slots.lock().clone(), hour_of(schedule.clock.now()));
+        let last_hour = now.max(self.progress.heading_for.unwrap_or(self.progress.hour));
         let hours_ahead = |slot: i32| (slot - wheel_slot_of_hour(self.progress.hour)).rem_euclid(SCHEDULE_PARTITIONS);
         let mut slots = left.slots();
         slots.retain(|slot| now.saturating_sub(self.progress.hour).max(0) < hours_ahead(*slot).into());
-        slots.sort_by_key(|slot| -hours_ahead(*slot));
+        slots.sort_by_key(|slot| hours_ahead(*slot));
         let visit = |number| {
             let offsets = loaded_offsets(topic, number)?;
-            let mut wheel = TimingWheel::new(Some(left.resume(number, now)), now);
+            let mut wheel = TimingWheel::new(Some(left.resume(number, last_hour)), last_hour);
             wheel.slot_read_offset = Some(offsets.start.max(wheel.progress.sent_or_moved_below_offset));
             wheel.slot_read_target_offset = offsets.end;
-            Some(SlotVisit { slot: Arc::clone(topic.partition(number).ok()?), wheel })
+            Some(SlotVisit { slot: Arc::clone(topic.partition(number).ok()?), wheel, idle_until: None })
         };
         slots.into_iter().filter_map(visit).collect()
     }
@@ -266,7 +268,10 @@ impl TimingWheel {
         self.start_at_first_scheduled_hour(schedule);
         loop {
             let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
-            let next = next_hour_to_process(self.progress.hour, hour_of(now));
+            let next = next_hour_towards(self.progress.hour, hour_of(now), self.progress.heading_for);
+            if let Some(next) = next.filter(|next| self.progress.heading_for.unwrap_or(self.progress.hour) < *next) {
+                self.announce_advance(schedule, topic, next..hour_of(now));
+            }
             let mut position = schedule.position.write();
             position.last_clock_check = now;
             let (start, end) = match slot.availability().loaded() {
@@ -302,6 +307,20 @@ impl TimingWheel {
         }
     }
 
+    /// Commits that the wheel is heading for the first of `hours` whose slot has entries, or else for their end.
+    ///
+    /// The wheel advances even if that fails, because the commit may need the space that this frees.
+    fn announce_advance(&mut self, schedule: &Schedule, topic: &Topic, hours: Range<Hour>) {
+        let has_entries =
+            |hour: &Hour| loaded_offsets(topic, wheel_slot_of_hour(*hour)).is_some_and(|offsets| !offsets.is_empty());
+        // A wheel that skips hours must complete its revolution, because their slots come last.
+        let stop = hours.clone().find(has_entries).filter(|_| hours.start <= self.progress.hour + 1);
+        self.progress.heading_for = stop.or(Some(hours.end));
+        if let Err(error) = self.commit(schedule) {
+            schedule.position.write().unannounced = Some(error);
+        }
+    }
+
     /// If the wheel has no committed progress, moves it to the hour in which the first record was scheduled.
     fn start_at_first_scheduled_hour(&mut self, schedule: &Schedule) {
         if std::mem::replace(&mut self.is_start_hour_provisional, false)
@@ -324,7 +343,11 @@ impl TimingWheel {
             Some(progress) => left.insert(slot, progress),
             None => left.remove(slot),
         }
-        self.progress = left.resume(wheel_slot_of_hour(hour), hour);
+        let heading_for = self.progress.heading_for.filter(|target| self.progress.hour < hour && hour < *target);
+        self.progress = WheelProgress { heading_for, ..left.resume(wheel_slot_of_hour(hour), hour) };
+        if let Some(visits) = &mut self.visits {
+            visits.retain(|visit| visit.slot.name().partition() != wheel_slot_of_hour(hour));
+        }
         (self.slot_read_offset, self.slot_read_target_offset, self.cancellation_search_offset) = (None, 0, 0);
         self.unsent = UnsentEntries::new(self.max_entries_in_memory);
         (self.has_entries_for_later_revolution, self.hour_rollover) = (false, None);
@@ -421,8 +444,11 @@ impl TimingWheel {
     ) -> Result<()> {
         let from = self.first_unprocessed_offset(slot)?;
         // Before the partition is emptied, move out the records that are still needed. These are records for a later
-        // revolution of the wheel and, if the clock was set back, unsent records of this hour.
-        if from < hour_rollover.slot_end_offset && (self.has_entries_for_later_revolution || !self.unsent.is_empty()) {
+        // revolution of the wheel and, if the clock was set back, unsent records of this hour and their cancellations.
+        let has_entries_to_keep = self.has_entries_for_later_revolution
+            || !self.unsent.is_empty()
+            || self.unsent.has_cancellation_after(schedule.position.read().last_clock_check);
+        if from < hour_rollover.slot_end_offset && has_entries_to_keep {
             return self.move_unsent_entries(schedule, slot, from, hour_rollover);
         }
         self.sync_moved_entries(schedule)?;
@@ -466,13 +492,16 @@ impl TimingWheel {
         let now = schedule.position.read().last_clock_check;
         let mut records = schedule.read(slot, from, &FetchOptions::new())?;
         let mut moved = 0;
+        // Entries skip the hours that the wheel only passes through.
+        let stop = self.progress.heading_for.filter(|stop| *stop < hour_of(now) + Hour::from(SCHEDULE_PARTITIONS));
+        let first_hour = stop.unwrap_or(Hour::MIN).max(hour_rollover.next_hour);
         while moved < RECORDS_PER_COMMIT {
             let target = |entry: &Record<'_>| {
                 let hour = hour_of(entry.timestamp());
                 let key = (entry.timestamp(), entry.offset());
                 let is_processed =
                     if cancelled_id(entry).is_some() { key.0 <= now } else { self.progress.is_sent_or_moved(key) };
-                (self.progress.hour < hour || !is_processed).then_some(hour.max(hour_rollover.next_hour))
+                (self.progress.hour < hour || !is_processed).then_some(hour.max(first_hour))
             };
             let rest = || records.iter().take_while(|entry| entry.offset() < hour_rollover.slot_end_offset);
             let Some(hour) = rest().next().map(|first| target(&first)) else {
@@ -501,19 +530,21 @@ impl TimingWheel {
 
     /// Returns the delay until the wheel must run again.
     fn delay_until_next_wakeup(&self, schedule: &Schedule) -> Duration {
-        let next = self.unsent.next_due_time().map(|next| next.saturating_sub(schedule.clock.now()).max(1));
+        let of_visits = self.visits.iter().flatten().filter_map(|visit| visit.idle_until);
+        let next = of_visits
+            .chain(self.unsent.next_due_time())
+            .min()
+            .map(|next| next.saturating_sub(schedule.clock.now()).max(1));
         let next = next.and_then(|next| u64::try_from(next).ok()).map(Duration::from_millis);
         next.unwrap_or(CLOCK_CHECK_INTERVAL).min(CLOCK_CHECK_INTERVAL)
     }
 
-    /// Commits the progress if it has changed and the last commit is at least a second old, or of another hour.
+    /// Commits the progress if it has changed and the last commit is at least a second old.
     fn commit_periodically(&mut self, schedule: &Schedule) -> Result<()> {
         let is_commit_due = |last_commit_at: Instant| {
             CLOCK_CHECK_INTERVAL <= schedule.clock.instant().saturating_duration_since(last_commit_at)
         };
-        // If the clock is set back, new entries stay in this hour's slot, where only a wheel that resumes here finds them in time.
-        let is_new_hour = self.last_commit.is_some_and(|last| last.hour != self.progress.hour);
-        if !self.is_committed(schedule) && (is_new_hour || self.last_commit_at.is_none_or(is_commit_due)) {
+        if !self.is_committed(schedule) && self.last_commit_at.is_none_or(is_commit_due) {
             self.commit(schedule)
         } else {
             Ok(())
@@ -521,10 +552,11 @@ impl TimingWheel {
     }
 
     fn is_committed(&self, schedule: &Schedule) -> bool {
-        self.last_commit == Some(self.progress) && schedule.left_slots.lock().is_committed()
+        let is_announced = schedule.position.read().unannounced.is_none();
+        self.last_commit == Some(self.progress) && is_announced && schedule.left_slots.lock().is_committed()
     }
 
-    /// Commits the progress. On return, the commit is as durable as `offsets.topic.durability` requires.
+    /// Commits the progress. On return, the commit is at least as durable as `offsets.topic.durability` requires.
     pub(super) fn commit(&mut self, schedule: &Schedule) -> Result<()> {
         if schedule.topic()?.is_none() {
             return Ok(());
@@ -536,7 +568,12 @@ impl TimingWheel {
         schedule.store_clamps()?;
         self.sync_moved_entries(schedule)?;
         let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
-        schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
+        if self.progress.heading_for.is_some() || schedule.position.read().unannounced.is_some() {
+            commit_and_sync(&schedule.topics, &schedule.coordinator, &offsets)?;
+            schedule.position.write().unannounced = None;
+        } else {
+            schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
+        }
         schedule.left_slots.lock().mark_committed();
         if let Some(observer) = schedule.observer().filter(|_| !self.is_sending()) {
             observer.release_sent_records();
@@ -548,9 +585,14 @@ impl TimingWheel {
 }
 
 impl SlotVisit {
+    fn has_work(&self, schedule: &Schedule) -> bool {
+        self.idle_until.is_none_or(|due_at| due_at <= schedule.position.read().last_clock_check)
+    }
+
     /// Does a bounded amount of work, and returns whether more remains. Entries are deferred to hour `next`.
     fn advance(&mut self, schedule: &Schedule, next: Hour) -> Result<bool> {
-        let SlotVisit { slot, wheel } = self;
+        let SlotVisit { slot, wheel, idle_until } = self;
+        *idle_until = None;
         if wheel.sending.is_none() {
             if !wheel.read_slot(schedule, slot)? {
                 return Ok(true);
@@ -560,6 +602,10 @@ impl SlotVisit {
         }
         if wheel.continue_sending(schedule, slot, next)? {
             schedule.left_slots.lock().insert(slot.name().partition(), wheel.progress);
+            return Ok(true);
+        }
+        *idle_until = wheel.unsent.earliest_due_time();
+        if idle_until.is_some() {
             return Ok(true);
         }
         // Otherwise the processed entries stay until the wheel reaches this slot.

@@ -342,6 +342,62 @@ fn record_scheduled_after_a_brief_clock_error_is_on_time_after_a_kill() {
 }
 
 #[test]
+fn record_is_refused_or_on_time_if_the_disk_fails_while_the_clock_is_ahead() {
+    for (hours, good_writes) in [72, 9000].into_iter().flat_map(|hours| (0..6).map(move |writes| (hours, writes))) {
+        let mut world = ScheduleFixture::new(1, no_fsync());
+        schedule(world.broker(), "starts the wheel", now(&world.disk));
+        world.advance(Duration::from_secs(2));
+        world.disk.clock().set_wall_clock(hours * HOUR_MS);
+        world.disk.fail(Fault::of(OperationKind::Write).after(good_writes));
+        world.advance(Duration::from_secs(1));
+        world.disk.heal();
+        world.disk.clock().set_wall_clock(-hours * HOUR_MS);
+        let scheduled = producer(world.broker()).schedule(ProducerRecord::new("t", "last"), now(&world.disk) + 5000);
+        let is_accepted = scheduled.and_then(|ack| ack.wait()).is_ok();
+        world.reopen(true, Duration::ZERO);
+        world.advance(Duration::from_secs(6));
+        assert_eq!(values(world.broker()).last().unwrap() == "last", is_accepted, "{hours} {good_writes}");
+        assert!(is_accepted || good_writes < 5);
+    }
+}
+
+#[test]
+fn record_that_was_deferred_while_the_clock_was_ahead_is_on_time_after_a_restart() {
+    let mut world = ScheduleFixture::new(1, TopicConfig::new());
+    let due_at = now(&world.disk) + 600_000;
+    schedule(world.broker(), "deferred", due_at);
+    world.advance(Duration::from_secs(2));
+    crate::support::send_each(world.broker(), ["reserves producer ids"]);
+    world.disk.fail(Fault::of(OperationKind::Sync));
+    let append = producer(world.broker()).send(ProducerRecord::new("t", "fails the partition"));
+    append.and_then(|ack| ack.wait()).unwrap_err();
+    world.disk.clock().set_wall_clock(72 * HOUR_MS);
+    world.advance(Duration::from_secs(1));
+    world.disk.clock().set_wall_clock(-72 * HOUR_MS);
+    world.reopen(true, Duration::ZERO);
+    world.advance(Duration::from_millis((due_at - 100 - now(&world.disk)).try_into().unwrap()));
+    assert!(!values(world.broker()).contains(&"deferred".to_owned()));
+    world.advance(Duration::from_millis(100));
+    assert_eq!(values(world.broker()).last().unwrap(), "deferred");
+}
+
+#[test]
+fn cancellation_follows_its_record_while_the_wheel_catches_up_with_an_earlier_clock_error() {
+    let mut world = ScheduleFixture::new(1, no_fsync());
+    schedule(world.broker(), "first", now(&world.disk));
+    world.advance(Duration::from_secs(2));
+    world.disk.clock().set_wall_clock(72 * HOUR_MS);
+    world.advance(Duration::from_secs(1));
+    world.disk.clock().set_wall_clock(-72 * HOUR_MS);
+    let id = schedule(world.broker(), "cancelled", now(&world.disk) + 2 * HOUR_MS);
+    world.stop(true);
+    world.broker = Some(world.disk.open_broker(world.store.dir.path(), config()).unwrap());
+    assert!(world.broker().cancel_scheduled(id).unwrap());
+    [Duration::from_secs(1), 3 * HOUR].into_iter().for_each(|time| world.advance(time));
+    assert_eq!(values(world.broker()), ["first"]);
+}
+
+#[test]
 fn cancel_of_unknown_id_returns_false() {
     let world = ScheduleFixture::new(1, no_fsync());
     let cancel = |text: &str| world.broker().cancel_scheduled(text.parse().unwrap()).unwrap();

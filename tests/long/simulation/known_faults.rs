@@ -33,10 +33,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("clock_ahead_stops_recurring", &[&[ClockJumps], &[Recurring]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
-    (
-        "clock_ahead_delays_entries_after_crash",
-        &[&[ClockJumps], &[Delays, ScheduledRecords], ENDINGS, &[IoErrors, FullDisk, SlowSyncs, UnevenSyncs]],
-    ),
     // Limits and settings hold.
     ("missed_run_has_old_payload", &[&[NewPayloads]]),
     ("new_job_timeout_ignored", &[&[NewTimeouts]]),
