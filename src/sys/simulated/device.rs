@@ -154,7 +154,7 @@ impl Device {
                         let (content, tail) =
                             content.after_power_loss(chance, &mut SeededRandom::new(cut.seed, *inode as u64 + 2));
                         survived.files.insert(*inode, content);
-                        if tail.iter().any(|byte| *byte != 0) {
+                        if tail != vec![0; tail.len()] {
                             survived.stale_bytes_past_eof.insert(*inode, tail);
                         }
                     }

@@ -291,7 +291,6 @@ impl Disk for SimulatedDisk {
         state.check_faults(kind).map_err(|failed| failed.error)?;
         state.check_readable(path)?;
         let known = state.look_up(path).map(|(_, inode)| inode);
-        let entry_name = state.entry_name(path);
         let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
         let file = RealDisk::default().open(path, real_mode)?;
         let inode = match known {
@@ -302,7 +301,10 @@ impl Disk for SimulatedDisk {
                 }
                 inode
             }
-            None => state.create(entry_name?, false, Operation::new("create", path)),
+            None => {
+                let entry_name = state.entry_name(path)?;
+                state.create(entry_name, false, Operation::new("create", path))
+            }
         };
         Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file, mode == OpenMode::Direct)))
     }

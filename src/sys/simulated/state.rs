@@ -1,5 +1,6 @@
 //! The simulated page cache: the files and names that the process sees, and the log of all changes.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
@@ -177,14 +178,16 @@ impl DiskState {
 
     /// Resolves `path` to its link and inode, or returns `None` if it does not exist.
     pub(super) fn look_up(&mut self, path: &Path) -> Option<(HardLinkId, Inode)> {
-        let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows this includes the drive
-        let (mut current, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
-        for name in path_components(path) {
-            walked.push(&name);
-            let known = self.tree.get(&current.1).and_then(|dir| dir.get(&name)).copied();
-            current = match known {
-                Some(entry) => entry,
-                None => self.register_from_real_disk(&walked, EntryName { dir: current.1, name })?,
+        let (mut current, names) = ((0, ROOT), path_components(path));
+        for (depth, name) in names.iter().enumerate() {
+            current = match self.tree.get(&current.1).and_then(|dir| dir.get(&**name)) {
+                Some(entry) => *entry,
+                None => {
+                    let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows this includes the drive
+                    let mut walked = root.map_or_else(|| PathBuf::from("/"), Path::to_owned);
+                    walked.extend(names[..=depth].iter().map(|name| &**name));
+                    self.register_from_real_disk(&walked, EntryName { dir: current.1, name: name.to_string() })?
+                }
             };
         }
         Some(current)
@@ -255,7 +258,7 @@ impl DiskState {
 
     /// Splits `path` into the inode of its parent directory and its file name.
     pub(super) fn entry_name(&mut self, path: &Path) -> io::Result<EntryName> {
-        let name = path_components(path).pop().ok_or(io::ErrorKind::InvalidInput)?;
+        let name = path_components(path).pop().ok_or(io::ErrorKind::InvalidInput)?.into_owned();
         let dir = path.parent().and_then(|dir| self.look_up(dir)).ok_or(io::ErrorKind::NotFound)?.1;
         Ok(EntryName { dir, name })
     }
@@ -380,11 +383,11 @@ impl DiskState {
 }
 
 /// Returns the normalized components of `path`.
-fn path_components(path: &Path) -> Vec<String> {
-    let mut names = Vec::new();
+fn path_components(path: &Path) -> Vec<Cow<'_, str>> {
+    let mut names = Vec::with_capacity(8);
     for component in path.components() {
         match component {
-            Component::Normal(name) => names.push(name.to_string_lossy().into_owned()),
+            Component::Normal(name) => names.push(name.to_string_lossy()),
             Component::ParentDir => _ = names.pop(),
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
