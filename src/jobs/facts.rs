@@ -30,6 +30,11 @@ impl UnreadSources {
         self.slots.check_none().and(self.partition.clone().map_or(Ok(()), Err))
     }
 
+    /// Fails if the job `id`, which is in the schedule, may also be in an unread partition. The schedule forgets its last sends in a crash.
+    pub(super) fn check_not_sent(&self, id: JobId, now: Timestamp) -> Result<()> {
+        self.partition.clone().filter(|_| id.timestamp() <= now).map_or(Ok(()), Err)
+    }
+
     /// Fails if an unread source could hold the job `id`.
     pub(super) fn check_none_holds(&self, id: JobId) -> Result<()> {
         id.scheduled_id().map_or(Ok(()), |id| self.slots.check_none_holds(id))?;
@@ -57,6 +62,8 @@ pub(super) struct JobFacts<'a> {
     pub(super) id: JobId,
     pub(super) now: Timestamp,
     pub(super) queue: QueueRecord,
+    /// The time for which outcomes are kept, in milliseconds.
+    pub(super) retention: Timestamp,
     pub(super) queue_name: &'a str,
     pub(super) restores: &'a RestoreHistory,
     pub(super) lost: &'a LostJobs,
@@ -82,6 +89,12 @@ pub(super) enum Answer {
 }
 
 impl QueueRecord {
+    /// Returns whether the outcome of a job is too old to be reported.
+    pub(super) fn has_expired(&self, id: JobId, outcome: OutcomeEntry, now: Timestamp, retention: Timestamp) -> bool {
+        outcome.ended_at <= now.saturating_sub(retention)
+            && (outcome.kind == OutcomeKind::Done || id.timestamp() < self.remembered_since)
+    }
+
     /// Returns whether a finished job without an outcome is known to have succeeded. Fails if it may be in an unread source.
     pub(super) fn remembers(&self, id: JobId, now: Timestamp, unread: Option<&UnreadSources>) -> Result<bool> {
         unread.map_or(Ok(()), |unread| unread.check_none_holds(id))?;
@@ -110,7 +123,10 @@ impl JobFacts<'_> {
         let is_running = matches!(self.place, Place::Queue(RecordProgress::Acquired { .. }));
         let has_ended = is_gone || self.binding.is_some_and(|kind| kind == OutcomeKind::Done || !is_running);
         if let Some(outcome) = self.outcome.filter(|_| has_ended) {
+            let has_expired = self.queue.has_expired(self.id, outcome, self.now, self.retention);
             return Ok(match outcome.kind {
+                // An expired cancellation is kept only so that no reset revives its record.
+                OutcomeKind::Cancelled | OutcomeKind::Replaced if has_expired => Answer::Settled(JobStatus::Unknown),
                 OutcomeKind::Cancelled | OutcomeKind::Replaced => Answer::Settled(JobStatus::Cancelled),
                 OutcomeKind::Done | OutcomeKind::Dead => Answer::Stored(outcome),
             });
@@ -146,7 +162,10 @@ impl JobFacts<'_> {
                 JobStatus::Retrying { attempts, next_attempt_at: due_at, last_failure: reason }
             }
             Place::Queue(RecordProgress::Waiting) => JobStatus::Waiting,
-            Place::Schedule => JobStatus::Scheduled { due_at: self.id.timestamp() },
+            Place::Schedule => {
+                self.unread.map_or(Ok(()), |unread| unread.check_not_sent(self.id, self.now))?;
+                JobStatus::Scheduled { due_at: self.id.timestamp() }
+            }
         }))
     }
 }

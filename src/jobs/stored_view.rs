@@ -17,8 +17,8 @@ use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
 use crate::share::{
-    JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
-    read_dead_letter_topic, redrive_tracking_group_id,
+    JobLimits, JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
+    read_queue_settings, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
 use crate::topic::{
@@ -34,6 +34,8 @@ pub(crate) struct StoredQueueView {
     restores: Arc<RestoreHistory>,
     lost: Arc<LostJobs>,
     read_at: Timestamp,
+    /// The time for which outcomes are kept, in milliseconds. None expires while the settings are unreadable.
+    retention: Timestamp,
     state: StoredQueue,
     /// The partition of `__thalweg_jobs`, if it exists.
     store: Option<Arc<Partition>>,
@@ -96,8 +98,11 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     let mut read_queue = |name: &str, topic: &TopicDescription| {
         let topic_id = Uuid::from_bytes(topic.id());
         let (store, loaded) = store.as_mut().map_err(|error| error.clone())?;
-        let dead_letters = read_dead_letter_topic(layout, name).and_then(|letters| {
-            let letters = letters.unwrap_or_else(|| format!("dlq.{name}"));
+        let settings = read_queue_settings(layout, name);
+        let limits = settings.clone().map(|settings| JobLimits::new(&settings.unwrap_or_default()));
+        let dead_letters = settings.and_then(|settings| {
+            let letters =
+                settings.and_then(|settings| settings.get_dead_letter_topic()).unwrap_or_else(|| format!("dlq.{name}"));
             open_topic(&redrive_tracking_group_id(&letters), &letters)?.into_iter().collect()
         });
         let mut view = StoredQueueView {
@@ -106,6 +111,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             restores: Arc::clone(&restores),
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
+            retention: limits.map_or(Timestamp::MAX, |limits| limits.outcome_retention_ms),
             state: loaded.queues.remove(&topic_id).unwrap_or_default(),
             store: store.clone(),
             partitions: Vec::new(),
@@ -258,6 +264,7 @@ impl QueueView for StoredQueueView {
             id,
             now: self.read_at,
             queue: self.state.record.unwrap_or_default(),
+            retention: self.retention,
             queue_name: &self.name,
             restores: &self.restores,
             lost: &self.lost,

@@ -85,7 +85,8 @@ impl ReadOnlyBroker {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
             Err(error) => Err(error),
         };
-        let stored = crate::share::read_dead_letter_topic(self.layout(), group)?;
+        let stored =
+            crate::share::read_queue_settings(self.layout(), group)?.and_then(|config| config.get_dead_letter_topic());
         let mut found = stored.map(|name| partitions(&name)).transpose()?.flatten();
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;

@@ -61,6 +61,6 @@ pub(crate) use queue::{
 };
 pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 pub(crate) use retention::RetainedRecords;
-pub(crate) use settings::queue::read_dead_letter_topic;
+pub(crate) use settings::queue::read_queue_settings;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};
 pub(crate) use wakeups::DeferredWakeups;

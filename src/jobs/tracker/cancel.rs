@@ -105,6 +105,11 @@ impl Locked<'_> {
     fn can_cancel(&self, id: JobId) -> Result<bool> {
         let kind = self.state.outcomes.get(&id).map(|outcome| outcome.kind);
         let has_ended = matches!(kind, Some(OutcomeKind::Done | OutcomeKind::Cancelled));
+        if let Some(unread) = self.unread().filter(|_| kind.is_none())
+            && matches!(self.whereabouts(id)?, Whereabouts::OnItsWay)
+        {
+            unread.check_not_sent(id, self.now())?;
+        }
         Ok(!has_ended && self.is_unfinished(id)? && !self.is_position_reused(id)?)
     }
 

@@ -136,8 +136,9 @@ impl Locked<'_> {
     fn take_turn(&mut self, hash: KeyHash, location: JobLocation) -> bool {
         self.state.turns.add(hash, location);
         while let Some(first) = self.state.turns.first(hash).filter(|first| *first != location) {
-            // A job that has ended need not be archived first.
-            let may_run = |job: &WatchedJob| self.record_at(first).is_ok_and(|found| self.may_run_from(job.id, &found));
+            // A job that has ended need not be archived first. One that cannot be looked up may still be running.
+            let may_run =
+                |job: &WatchedJob| self.record_at(first).map_or(true, |found| self.may_run_from(job.id, &found));
             if self.state.watched.get(&first).is_some_and(may_run) {
                 return false;
             }

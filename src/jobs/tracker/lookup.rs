@@ -15,7 +15,7 @@ use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
 use crate::topic::{Availability, Partition, Topic};
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 use crate::wait::Waiter;
 
 /// Where the loaded sources have a job, regardless of its outcome.
@@ -308,6 +308,7 @@ impl Locked<'_> {
             id,
             now: self.now(),
             queue: self.state.record,
+            retention: outcome.map_or(Timestamp::MAX, |_| self.tracker.limits().outcome_retention_ms),
             queue_name: self.tracker.name(),
             restores: &self.tracker.context.topics.restores,
             lost: &self.tracker.context.lost,
@@ -330,12 +331,6 @@ impl Locked<'_> {
         let (store, queue) = (&self.tracker.context.store, self.tracker.topic_id());
         Ok(match facts.status()? {
             Answer::Unsettled(status) => (status, false),
-            // An expired cancellation is kept only so that no reset revives its record.
-            Answer::Settled(_)
-                if outcome.is_some_and(|outcome| self.has_expired(id, outcome, self.tracker.retention_ms())) =>
-            {
-                (JobStatus::Unknown, true)
-            }
             Answer::Settled(status) => (status, true),
             Answer::Stored(entry) => (store.read_outcome(queue, id, entry, |outcome| outcome.to_status())?, true),
         })

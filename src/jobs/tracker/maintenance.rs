@@ -13,7 +13,7 @@ use super::{Locked, Tracker};
 use crate::error::Result;
 use crate::jobs::id::JobId;
 use crate::jobs::store::OutcomeEntry;
-use crate::jobs::store::record::{ExpiryMark, OutcomeKind, QueueRecord, StoredKey};
+use crate::jobs::store::record::{ExpiryMark, QueueRecord, StoredKey};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::Timestamp;
@@ -114,7 +114,7 @@ impl Tracker {
         if needs_store {
             self.context.store.create()?;
         }
-        let retention = self.retention_ms();
+        let retention = self.limits().outcome_retention_ms;
         let mut locked = self.lock();
         if locked.state.is_record_unwritten {
             locked.write_record(locked.state.record)?;
@@ -133,10 +133,6 @@ impl Tracker {
         drop(locked);
         self.delete_outcomes(expired, retention)?;
         Ok(next.into_iter().flatten().min())
-    }
-
-    pub(super) fn retention_ms(&self) -> Timestamp {
-        Timestamp::try_from(self.limits().outcome_retention.as_millis()).unwrap_or(Timestamp::MAX)
     }
 
     /// Deletes expired outcomes, after making the ends of their records durable. A crash could otherwise run those jobs again.
@@ -227,9 +223,8 @@ impl Locked<'_> {
         id.scheduled_id().map_or(Ok(false), |scheduled| self.tracker.context.schedule.may_still_store(scheduled))
     }
 
-    pub(super) fn has_expired(&self, id: JobId, outcome: OutcomeEntry, retention: Timestamp) -> bool {
-        outcome.ended_at <= self.now().saturating_sub(retention)
-            && (outcome.kind == OutcomeKind::Done || id.timestamp() < self.state.record.remembered_since)
+    fn has_expired(&self, id: JobId, outcome: OutcomeEntry, retention: Timestamp) -> bool {
+        self.state.record.has_expired(id, outcome, self.now(), retention)
             && matches!(self.whereabouts(id), Ok(Whereabouts::Finished | Whereabouts::Nonexistent))
     }
 

@@ -92,7 +92,7 @@ impl ShareGroups {
         let stored = self.context.settings.for_group(&self.context, queue).and_then(|stored| decode(queue, &stored));
         match stored {
             Ok(stored) => JobLimits::new(&stored.unwrap_or_default()),
-            Err(_) => JobLimits { outcome_retention: std::time::Duration::MAX, ..JobLimits::new(&Default::default()) },
+            Err(_) => JobLimits { outcome_retention_ms: i64::MAX, ..JobLimits::new(&Default::default()) },
         }
     }
 

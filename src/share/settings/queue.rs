@@ -111,14 +111,14 @@ impl ShareGroups {
     }
 }
 
-/// Returns the dead-letter topic in the stored settings of a queue, for a directory that another process may have open.
-pub(crate) fn read_dead_letter_topic(layout: &DirectoryLayout, name: &str) -> Result<Option<String>> {
+/// Returns the stored settings of a queue, for a directory that another process may have open.
+pub(crate) fn read_queue_settings(layout: &DirectoryLayout, name: &str) -> Result<Option<ShareConsumerConfig>> {
     let mut cache = SettingsCache::default();
     match layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(None),
         partition => cache.read_to_end(&*partition?)?,
     }
-    Ok(decode(name, &cache.for_group(name)?)?.and_then(|config| config.get_dead_letter_topic()))
+    decode(name, &cache.for_group(name)?)
 }
 
 fn encode(config: &ShareConsumerConfig) -> SettingsMap {

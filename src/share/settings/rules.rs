@@ -38,16 +38,16 @@ pub(crate) struct GroupRules {
 /// The settings of a queue that the jobs layer and the async workers apply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JobLimits {
-    pub(crate) outcome_retention: Duration,
+    pub(crate) outcome_retention_ms: i64,
     pub(crate) max_result_bytes: usize,
     pub(crate) max_unique_keys: usize,
     pub(crate) cancel_grace: Duration,
 }
 
 impl JobLimits {
-    pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
+    pub(crate) fn new(config: &ShareConsumerConfig) -> Self {
         JobLimits {
-            outcome_retention: config.get_queue_outcome_retention(),
+            outcome_retention_ms: config.get_queue_outcome_retention().as_millis().try_into().unwrap_or(i64::MAX),
             max_result_bytes: config.get_queue_result_max_bytes(),
             max_unique_keys: config.get_queue_unique_max_keys(),
             cancel_grace: config.get_queue_cancel_grace(),

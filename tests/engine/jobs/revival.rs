@@ -39,6 +39,8 @@ fn reset_runs_no_job_whose_cancellation_has_expired() {
         let w = w.restart(restart);
         w.advance(HOUR);
         assert!(ids.iter().all(|id| w.status(*id) == JobStatus::Unknown));
+        let stored = thalweg::ReadOnlyBroker::open(w.data()).unwrap().browse_jobs().unwrap();
+        assert!(ids.iter().all(|id| stored.job("q", *id).unwrap().status == JobStatus::Unknown));
         assert_eq!(rewind(w).run_all(), ["done"], "{restart:?}");
     }
 }
@@ -147,6 +149,24 @@ fn due_job_whose_sync_fails_enters_its_queue_once() {
 }
 
 #[test]
+fn due_job_runs_after_a_restart_if_its_queue_and_the_progress_have_failed() {
+    let w = World::new();
+    w.q.job("job").delay(5 * SECOND).push().wait().unwrap();
+    (0..4).for_each(|_| w.advance(SECOND));
+    w.disk.fail(Fault::of(OperationKind::Sync).for_ever());
+    w.broker
+        .reset_group_offsets("fails the offsets", &[TopicPartition::new("q", 0)], OffsetReset::Earliest)
+        .unwrap_err();
+    w.q.job("fails the queue").push().wait().unwrap_err();
+    w.disk.heal();
+    (0..3).for_each(|_| w.advance(SECOND));
+    let w = w.restart(Restart::Kill);
+    w.advance(SECOND);
+    assert_eq!(w.run_all().last().unwrap(), "job");
+    assert_eq!(w.q.len().unwrap(), 0);
+}
+
+#[test]
 fn turns_of_a_key_follow_the_order_of_record_keys_after_a_restart() {
     let w = World::with(QueueConfig::new().concurrency_per_key(1));
     for job in ["old", "new"] {
@@ -179,6 +199,23 @@ fn finished_job_is_kept_until_the_schedule_has_committed_that_it_was_sent() {
     assert!(log_start(&w) < 2);
     w.advance(2 * SECOND);
     assert_eq!((w.run_all().len(), log_start(&w)), (0, 2));
+}
+
+#[test]
+fn finished_job_is_not_scheduled_again_while_its_partition_is_unreadable() {
+    let w = World::new();
+    let [_, id] = ["committed at once", "committed a second later"].map(|job| {
+        let id = w.q.job(job).delay(SECOND / 10).push().wait().unwrap().id;
+        w.advance(SECOND / 5);
+        assert_eq!(w.run_all(), [job]);
+        id
+    });
+    let (disk, dir) = w.stop(Restart::Kill);
+    disk.make_unreadable(dir.path().join("data/q-0")).unwrap();
+    let w = World::open(disk, dir);
+    for answer in [w.q.status(id), w.q.cancel(id)] {
+        assert!(answer.unwrap_err().to_string().contains("q-0"));
+    }
 }
 
 #[test]
