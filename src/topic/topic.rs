@@ -49,8 +49,8 @@ impl Topic {
 
     /// Returns the topic file that describes this topic.
     pub(super) fn to_topic_file(&self) -> TopicFile {
-        let materialized = self.partitions.iter().filter(|partition| partition.has_directory());
-        let all_materialized = self.partitions.iter().all(|partition| partition.has_directory());
+        let materialized = self.partitions.iter().filter(|partition| partition.belongs_in_topic_file());
+        let all_materialized = self.partitions.iter().all(|partition| partition.belongs_in_topic_file());
         TopicFile {
             state: TopicState::Live,
             id: self.id,

@@ -332,7 +332,7 @@ impl DirectoryLayout {
         Arc::new(self.new_partition(name, file.id, Ok(log)).without_directory())
     }
 
-    fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
+    pub(super) fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
         let (flusher, fetch_limits) = (Arc::clone(&self.flusher), Arc::clone(&self.fetch_limits));
         Partition::new(name.clone(), id, log, flusher, fetch_limits, Arc::clone(&self.clock))
     }

@@ -260,6 +260,9 @@ impl<'a> TopicLoader<'a> {
                     return self.layout.partition_without_directory(&partition, file);
                 }
                 let log = self.open_log(&partition, &file.config, exists, origin);
+                if log.is_err() && !file.has_partition_directory(number) {
+                    return Arc::new(self.layout.new_partition(&partition, file.id, log).with_unconfirmed_directory());
+                }
                 if origin == TopicOrigin::Native && log.is_ok() {
                     self.repair_partition_metadata(&partition, file.id);
                 }

@@ -67,6 +67,8 @@ pub struct Partition {
     /// and its log is empty and gets no appends until then. The flag is set once, after the topic file lists the
     /// partition. A stale `false` is harmless, because `Topics::create_partition` checks again under a lock.
     has_directory: AtomicBool,
+    /// Whether the directory is not in the topic file and could not be opened. It may be what an interrupted creation has left.
+    is_directory_unconfirmed: bool,
     /// The value of `Topics::topic_map_version`, which counts topic changes, when this partition became visible to
     /// clients. It is 0 if the partition existed when the broker was opened, and [`u64::MAX`] while the partition is
     /// not visible yet.
@@ -104,6 +106,7 @@ impl Partition {
             clock,
             flush_state: FlushState::new(),
             has_directory: AtomicBool::new(true),
+            is_directory_unconfirmed: false,
             added_in_topic_map_version: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
             fork_guard: is_owned.then(ForkGuard::current),
@@ -115,6 +118,16 @@ impl Partition {
     pub(super) fn without_directory(mut self) -> Self {
         self.has_directory = AtomicBool::new(false);
         self
+    }
+
+    pub(super) fn with_unconfirmed_directory(mut self) -> Self {
+        self.is_directory_unconfirmed = true;
+        self
+    }
+
+    /// Returns whether the topic file must list the partition, after which a directory without a log counts as a loss.
+    pub(super) fn belongs_in_topic_file(&self) -> bool {
+        self.has_directory() && !self.is_directory_unconfirmed
     }
 
     /// Returns whether the partition's directory has been created.

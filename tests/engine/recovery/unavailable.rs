@@ -304,3 +304,22 @@ fn progress_is_lowered_even_if_one_copy_of_the_log_ends_is_missing_or_empty() {
         }
     }
 }
+
+#[test]
+fn half_created_partition_that_was_unreadable_once_is_not_reported_as_lost() {
+    let store = TestDir::new();
+    let commit = |broker: &Broker, group| consumer(broker, group).commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
+    commit(&store.open_with_topic(1, no_fsync()), "a");
+    let leftover = store.dir.path().join(format!("{OFFSETS}-0"));
+    fs::create_dir(&leftover).unwrap();
+
+    let disk = SimulatedDisk::new();
+    disk.make_unreadable(&leftover).unwrap();
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    assert_eq!(broker.recovery().failed.len(), 1);
+    commit(&broker, "b"); // rewrites the topic file
+    drop(broker);
+
+    assert!(store.open().recovery().failed.is_empty());
+    assert!(!leftover.exists());
+}
