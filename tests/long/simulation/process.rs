@@ -165,9 +165,10 @@ impl Process {
         let text = match &result {
             _ if self.phase() == Phase::Dead => "interrupted".to_owned(),
             Ok(value) => format!("{value:?}"),
-            Err(error) => format!("error: {error}").replace(self.world.root.to_str().unwrap(), ""),
+            Err(error) => format!("error: {error}"),
         };
-        lock(&self.world.history).end(event, text);
+        // The name of the directory is random, and appears in errors and in the failures of jobs.
+        lock(&self.world.history).end(event, text.replace(self.world.root.to_str().unwrap(), ""));
         if let Err(error) = &result {
             assert!(is_expected(error.kind()) || self.explains(error), "no fault explains an error: {what}: {error}");
         }

@@ -265,8 +265,9 @@ impl Actors<'_> {
             let len = queue.len().unwrap();
             let holds_jobs = |state: &thalweg::queue::SharePartitionDescription| {
                 let log = self.broker.partition(&state.partition).unwrap();
-                // The active segment may stay.
-                let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap();
+                // The active segment may stay. So may a job that was sent by a wrong clock, until the schedule reaches it again.
+                let may_keep_job = self.process.models().jobs.has_job_due_after(timestamp() + 60_000);
+                let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap() && !may_keep_job;
                 0 < len || state.start != state.end || has_old_segment
             };
             let partitions = queue.describe().unwrap().partitions;

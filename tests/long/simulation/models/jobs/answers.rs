@@ -21,7 +21,8 @@ impl Jobs {
             let may_have_ended =
                 0 < job.disruptions || job.runs.iter().any(|run| run.end.is_some() || run.may_have_timed_out(now));
             match key {
-                JobKey::Replace(_) => job.cancelled = job.cancelled.or((!may_have_ended).then_some(now)),
+                JobKey::Replace(_) if may_have_ended || job.cancelled.is_some() => {}
+                JobKey::Replace(_) => (job.cancelled, job.is_only_replaced) = (Some(now), true),
                 JobKey::Window(_) if job.status_before(pushed) == Some("done") && !job.may_be_cancelled => {
                     panic!("job#{number} is stored during the window of job#{other}")
                 }
@@ -54,6 +55,7 @@ impl Jobs {
         }
         if matches!(status, JobStatus::Running { .. } | JobStatus::Cancelled) {
             self.jobs[number].cancelled.get_or_insert(now);
+            self.jobs[number].is_only_replaced = false;
         } else {
             let is_redriven = self.jobs[number].redriven > Some(start);
             assert!(

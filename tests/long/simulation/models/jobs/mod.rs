@@ -86,6 +86,8 @@ struct Job {
     may_be_cancelled: bool,
     /// When a cancellation was known to be durable.
     cancelled: Option<Moment>,
+    /// Whether only a `replace` push has cancelled the job, so that the loss of that push revives it.
+    is_only_replaced: bool,
     /// When the job was known to have ended, and its status then.
     ended: Option<(Moment, &'static str)>,
     is_end_durable: bool,
@@ -182,6 +184,10 @@ impl Jobs {
     /// Returns the jobs whose ids are known.
     pub(crate) fn ids(&self) -> Vec<(usize, JobId)> {
         self.jobs.iter().enumerate().filter_map(|(number, job)| Some((number, job.id?))).collect()
+    }
+
+    pub(crate) fn has_job_due_after(&self, time: i64) -> bool {
+        self.jobs.iter().any(|job| Some(time) < job.options.due)
     }
 
     pub(crate) fn number_of(&self, id: JobId) -> Option<usize> {
@@ -281,7 +287,7 @@ impl Jobs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
             }
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
-            job.cancelled = restart.keep(job.cancelled);
+            job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
             // The schedule sends a job again if its record was lost, even if it had run by then (D20).
             let is_end_kept = is_end_kept && !(may_lose_jobs && job.options.due.is_some());
