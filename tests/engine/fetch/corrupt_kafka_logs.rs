@@ -89,7 +89,16 @@ fn mutate_batch(path: &Path, rng: &mut Rng) {
     std::fs::write(path, content).unwrap();
 }
 
-type ReadOutcome = (Vec<String>, Option<String>);
+type ReadOutcome = (Vec<RecordFields>, Option<String>);
+
+/// The offset and the timestamp of a record, followed by its key, its value, and the keys and values of its headers.
+type RecordFields = (Offset, i64, Vec<Option<Vec<u8>>>);
+
+fn fields_of(record: thalweg::Record<'_>) -> RecordFields {
+    let headers = record.headers().flat_map(|header| [Some(header.key_bytes()), header.value()]);
+    let bytes = [record.key(), record.value()].into_iter().chain(headers);
+    (record.offset(), record.timestamp(), bytes.map(|bytes| bytes.map(<[u8]>::to_vec)).collect())
+}
 
 fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, borrowed: bool) -> ReadOutcome {
     let mut seen = Vec::new();
@@ -104,7 +113,7 @@ fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, borro
             let mut batches = fetched.batches(true);
             loop {
                 match batches.next_batch() {
-                    Ok(Some(records)) => seen.extend(records.map(|record| format!("{record:?}"))),
+                    Ok(Some(records)) => seen.extend(records.map(fields_of)),
                     Ok(None) => break,
                     Err(error) => return (seen, Some(format!("{:?}", std::mem::discriminant(error.kind())))),
                 }
@@ -113,7 +122,7 @@ fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, borro
         } else {
             match fetched.decode(true) {
                 Ok(records) => {
-                    seen.extend(records.iter().map(|record| format!("{record:?}")));
+                    seen.extend(records.iter().map(fields_of));
                     records.next_offset()
                 }
                 Err(error) => return (seen, Some(format!("{:?}", std::mem::discriminant(error.kind())))),
