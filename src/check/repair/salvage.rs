@@ -152,7 +152,10 @@ impl SegmentSalvage<'_> {
                 if matches!(records, Ok(_) | Err(Malformed::UnsupportedCompression(_))) {
                     let start = SegmentEnd { offset: batch.base_offset(), file_pos };
                     let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
-                    match chain.consecutive_ranges.last_mut().filter(|run| run.end == start) {
+                    // Batches beyond the end of the segment are dropped, and must not take the earlier ones with them.
+                    let passes_end =
+                        self.known_end_offset.is_some_and(|limit| (start.offset..end.offset).contains(&limit));
+                    match chain.consecutive_ranges.last_mut().filter(|run| run.end == start && !passes_end) {
                         Some(run) => (run.end, run.are_offsets_corroborated) = (end, true),
                         None => chain.consecutive_ranges.push(ConsecutiveBatches {
                             start,

@@ -96,6 +96,18 @@ fn repair_drops_only_the_corrupt_batch_whichever_field_is_damaged() {
 }
 
 #[test]
+fn repair_loses_no_record_of_a_segment_that_overlaps_the_next() {
+    let store = store();
+    let logs = logs(&store);
+    let (_, first) = batches(&store).into_iter().find(|(log, _)| *log == logs[1]).unwrap();
+    fs::write(&logs[0], [&fs::read(&logs[0]).unwrap(), &fs::read(&logs[1]).unwrap()[first]].concat()).unwrap();
+    assert_eq!(verify(store.dir.path()).unwrap().worst(), Some(Severity::Error));
+    let report = run(&store, &drop_damaged());
+    assert!(report.lost.is_empty() && report.left.is_empty(), "{report}");
+    assert_eq!(crate::support::all_values(&store.open()), (0..COUNT).map(value).collect::<Vec<_>>());
+}
+
+#[test]
 fn repair_drops_only_batches_that_overlap_zeroed_disk_pages() {
     let values: Vec<_> = (0..300).map(|offset| vec![offset as u8 | 1; 100]).collect();
     for has_index in [true, false] {
