@@ -23,7 +23,7 @@ use super::journal::CLEAN_SHUTDOWN;
 use super::log::{DamagedRange, Log, LogContext, RecoveredState};
 use super::recovery::missing_segments::MissingSegment;
 use super::recovery::recover::corruption_error;
-use super::recovery::swap_files::SwapRecoveryPlan;
+use super::recovery::swap_files::{SwapRecoveryPlan, find_discarded_segments};
 use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
@@ -466,7 +466,7 @@ fn without_replaced_segments(
     checkpoint: Option<Checkpoint>,
 ) -> Result<Option<Vec<ListedSegment>>> {
     if !listed.iter().any(|file| file.id.has_swap_suffix) {
-        return Ok(Some(listed.to_vec()));
+        return without_discarded_segments(context, listed, checkpoint).map(Some);
     }
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
     let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
@@ -488,6 +488,20 @@ fn without_replaced_segments(
         SegmentFileId { base, .. } => !plan.replaces_segment_at(base) && !plan.superseded_base_offsets.contains(&base),
     };
     Ok(Some(listed.iter().filter(is_current).copied().collect()))
+}
+
+/// Leaves out the segments that an earlier recovery has cut off. They would hide the records that have reused their offsets.
+fn without_discarded_segments(
+    context: &LogContext,
+    listed: &[ListedSegment],
+    checkpoint: Option<Checkpoint>,
+) -> Result<Vec<ListedSegment>> {
+    let Some(checkpoint) = checkpoint.filter(|_| 1 < listed.len()) else { return Ok(listed.to_vec()) };
+    let (disk, dir) = (&*context.disk, &context.dir);
+    let bases: Vec<_> = listed.iter().map(|file| file.id.base).collect();
+    let discarded = disk.names(dir).and_then(|names| find_discarded_segments(disk, dir, &names, &bases, checkpoint));
+    let discarded = discarded.map_err(|error| directory_error(context, error))?;
+    Ok(listed.iter().filter(|file| !discarded.contains(&file.id.base)).copied().collect())
 }
 
 fn segment_file_ids(listed: &[ListedSegment]) -> Vec<SegmentFileId> {

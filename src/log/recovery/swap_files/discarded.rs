@@ -24,7 +24,7 @@ pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> BTre
 
 /// Returns those of the ascending `bases` that are such files. The leader epoch rises whenever records are cut off, so an obsolete
 /// file starts with an older epoch than the segment that overlaps it, or with no valid batch.
-pub(super) fn find_discarded_segments(
+pub(in crate::log) fn find_discarded_segments(
     disk: &dyn Disk,
     dir: &Path,
     names: &[String],
@@ -113,10 +113,13 @@ mod tests {
             let verification = crate::verify(&second).unwrap();
             assert_eq!((verification.worst(), verification.records), (Some(crate::Severity::Warning), 20));
 
-            let reopened = Broker::open(&second).unwrap();
-            let fetched = reopened.partition(&TopicPartition::new("t", 0)).unwrap().fetch(2, &FetchOptions::new());
-            let records = fetched.unwrap().decode(true).unwrap();
-            assert_eq!(records.iter().map(|record| record.value().unwrap()).collect::<Vec<_>>(), [b"new"; 18]);
+            let check = |partition: &crate::Partition| {
+                let records = partition.fetch(2, &FetchOptions::new()).unwrap().decode(true).unwrap();
+                assert_eq!(records.iter().map(|record| record.value().unwrap()).collect::<Vec<_>>(), [b"new"; 18]);
+            };
+            let name = TopicPartition::new("t", 0);
+            check(&crate::ReadOnlyBroker::open(&second).unwrap().partition(&name).unwrap());
+            check(&Broker::open(&second).unwrap().partition(&name).unwrap());
         }
     }
 }

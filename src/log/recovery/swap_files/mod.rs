@@ -26,6 +26,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+pub(in crate::log) use self::discarded::find_discarded_segments;
 pub(crate) use self::plan::SwapRecoveryPlan;
 use super::losses::LossRecorder;
 use super::quarantine::quarantine_file;
