@@ -160,3 +160,19 @@ fn read_only_log_ignores_preallocated_zeros_after_compaction() {
     assert_eq!(read(&reader), read(&log));
     assert_eq!(sizes(&log), sizes(&reader));
 }
+
+#[test]
+fn close_just_before_a_replacement_leaves_no_cleaned_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path(), config());
+    append_hundred_values(&log);
+    let segments = log.view.load().segments().to_vec();
+    let group = swap::SegmentGroup { segments: segments[..1].to_vec(), next_segment_base_offset: segments[1].base() };
+    let cleaner = Cleaner::acquire(&log).unwrap();
+    let replacement = ReplacementSegment::create(log.new_segment_context(0), &log.context.disk_space_reserve).unwrap();
+    let path = dir.path().join("00000000000000000000.log.cleaned");
+    assert!(path.exists());
+    log.retention.close();
+    assert!(cleaner.replace_segments(&group, vec![replacement], DAY).is_err());
+    assert!(!path.exists());
+}

@@ -47,13 +47,13 @@ impl Cleaner<'_> {
         replacements: Vec<ReplacementSegment>,
         now: Timestamp,
     ) -> std::result::Result<(u64, u64), CleanerAbort> {
-        let Ok(_removing) = self.log.retention.lock_for_deletion(self.log) else { return Err(CleanerAbort::Cancelled) };
+        let removing = self.log.retention.lock_for_deletion(self.log);
         let bases: Vec<_> = replacements.iter().map(ReplacementSegment::base).collect();
-        if !self.contains_segments(&group.segments) {
+        if removing.is_err() || !self.contains_segments(&group.segments) {
             for replacement in replacements {
                 replacement.discard();
             }
-            return Err(CleanerAbort::Cancelled); // retention has deleted a segment of the group
+            return Err(CleanerAbort::Cancelled); // the log is closing, or retention has deleted a segment of the group
         }
         let next_bases = bases.iter().skip(1).copied().chain([group.next_segment_base_offset]);
         let segments =
