@@ -18,7 +18,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
     ("redrive_prefers_replaced_version", &[&[Redrive], &[Replacement]]),
-    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
+    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS, &[ShortRetention, ClockJumps]]),
     // One handler runs for a key.
     ("high_priority_starves_behind_key", &[&[Priorities], &[KeyLimit]]),
     ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),

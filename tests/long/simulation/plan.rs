@@ -21,7 +21,7 @@ macro_rules! features {
 features! {
     OF_LOGS: Transactions Fetches Groups ScheduledRecords Suspends Compaction Retention DeletedRecords DeletedTopics Contention;
     WORKERS: ThreadedWorkers AsyncWorkers;
-    OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures
+    OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
         CompactedQueue DeletedQueue;
     FAULTS: Closes Kills PowerCuts Restores IoErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions;

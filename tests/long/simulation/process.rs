@@ -12,7 +12,10 @@ use crate::executor::Signal;
 use crate::history::{History, Moment};
 use crate::models::{Models, Span};
 use crate::plan::{Feature, Plan};
-use crate::random::millis;
+use crate::random::{millis, pick};
+
+/// The number of calls for which the end of a process waits for a certain caller.
+const EXTRA_CALLS_MAX: usize = 40;
 
 /// Locks a mutex even after a failed check has poisoned it.
 #[track_caller]
@@ -54,11 +57,24 @@ pub(crate) struct Process {
 #[derive(Default)]
 struct State {
     phase: Phase,
-    calls_left: usize,
+    /// The calls until the process ends, or `None` while nothing waits for that.
+    calls_left: Option<usize>,
+    /// The start of the name of the thread whose call must be the last one.
+    last_caller: &'static str,
     phase_start: Moment,
     /// Whether a fault was injected, after which any call may fail.
     is_faulty: bool,
     backup: Option<(PathBuf, Span)>,
+}
+
+impl State {
+    /// Counts a call of this thread, and returns whether it is the last one.
+    fn count_call(&mut self) -> bool {
+        let Some(left) = &mut self.calls_left else { return false };
+        *left -= 1;
+        let is_awaited = || std::thread::current().name().is_some_and(|name| name.starts_with(self.last_caller));
+        self.calls_left.take_if(|left| *left == 0 || *left <= EXTRA_CALLS_MAX && is_awaited()).is_some()
+    }
 }
 
 impl Process {
@@ -117,9 +133,13 @@ impl Process {
         lock(&self.state).backup.clone()
     }
 
-    /// Waits until the actors begin their `count`th call from now, or have been too slow for that.
+    /// Waits until the actors begin their `count`th call from now, or have been too slow for that. Sometimes it then waits for a
+    /// call of the operator, whose calls are few, but have the most steps to interrupt.
     pub(crate) fn wait_for_calls(&self, count: usize) {
-        lock(&self.state).calls_left = count;
+        let last_caller = pick(&["", "", "operator"]);
+        let mut state = lock(&self.state);
+        (state.calls_left, state.last_caller) = (Some(count + EXTRA_CALLS_MAX), last_caller);
+        drop(state);
         self.has_made_its_calls.wait(Some(scheduler::now() + Duration::from_secs(30)));
     }
 
@@ -148,12 +168,7 @@ impl Process {
         is_expected: impl Fn(&ErrorKind) -> bool,
         call: impl FnOnce() -> thalweg::Result<T>,
     ) -> Option<thalweg::Result<T>> {
-        let calls_left = {
-            let mut state = Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?;
-            state.calls_left = state.calls_left.wrapping_sub(1);
-            state.calls_left
-        };
-        if calls_left == 0 {
+        if Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?.count_call() {
             self.has_made_its_calls.set();
         }
         if self.plan.has(Feature::UnevenSyncs) {

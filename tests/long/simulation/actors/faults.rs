@@ -12,6 +12,9 @@ use crate::random::{below, millis, one_in, pause, pick};
 
 const HOUR_MS: i64 = 3_600_000;
 
+/// `EINTR`, `EAGAIN`, `ENOMEM`, `EMFILE`, `ENOSPC` and `EDQUOT` on Linux.
+const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, 24, 28, 122];
+
 impl Actors<'_> {
     pub(super) fn inject_faults(&self, _: usize) {
         let Process { plan, disk, .. } = &**self.process;
@@ -23,10 +26,7 @@ impl Actors<'_> {
             match fault {
                 _ if self.process.phase() != Phase::Running => return,
                 Feature::IoErrors if self.has_successor => {
-                    let kinds =
-                        [OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir, OperationKind::Open];
-                    let fault = if one_in(2) { Fault::any() } else { Fault::of(pick(&kinds)) }.after(below(10));
-                    let fault = if one_in(4) { fault.for_ever() } else { fault };
+                    let fault = choose_io_error();
                     self.process.announce_fault(format!("{fault:?}"));
                     disk.fail(fault);
                 }
@@ -47,6 +47,18 @@ impl Actors<'_> {
             stop(disk, plan);
             self.process.note(format!("{fault:?} ends"));
         }
+    }
+}
+
+fn choose_io_error() -> Fault {
+    use OperationKind::{Create, Open, SetLen, Sync, SyncDir, Write};
+    let fault =
+        if one_in(3) { Fault::any() } else { Fault::of(pick(&[Write, Write, Sync, SyncDir, Open, Create, SetLen])) };
+    let fault = if one_in(3) { fault.written(below(300)) } else { fault }.after(below(10));
+    match below(4) {
+        0 => fault.for_ever(),
+        1 => fault,
+        _ => fault.errno(pick(TRANSIENT_ERRNOS)),
     }
 }
 

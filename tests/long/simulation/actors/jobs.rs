@@ -175,7 +175,7 @@ impl Actors<'_> {
         let process = self.process;
         match task {
             _ if process.models().jobs.is_being_deleted() => {}
-            Redrive => self.redrive()?,
+            Redrive if !process.plan.has(Outage) || one_in(4) => self.redrive()?,
             Pause => self.set_paused(queue, one_in(3))?,
             Triggers if process.plan.has(Recurring) => {
                 thalweg::scheduler::thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
@@ -237,16 +237,12 @@ impl Actors<'_> {
             });
             assert!(queue.remove_recurring(ENTRY).unwrap());
         }
-        // A job that was pushed while the clock was ahead is not due yet.
-        let is_far =
-            |status: &JobStatus| matches!(status, JobStatus::Scheduled { due_at } if timestamp() + 60_000 < *due_at);
-        let ids = process.models().jobs.ids();
-        for &job in &ids {
-            self.wait_until_none(|| {
-                let status = self.ask(queue, job).unwrap();
-                (!status.is_finished() && !is_far(&status)).then(|| format!("D21: job#{} is {status}", job.0))
-            });
+        self.wait_for_jobs(queue);
+        if plan.sometimes(Redrive, 2) {
+            self.redrive().expect("a redrive fails after the faults");
+            self.wait_for_jobs(queue);
         }
+        let ids = process.models().jobs.ids();
         self.check_state_shrinks(queue);
         let letters: Vec<_> = self.broker.dead_letters(QUEUE).unwrap().iter().filter_map(DeadLetter::job_id).collect();
         process.models().jobs.check_settled(&letters);
@@ -254,6 +250,19 @@ impl Actors<'_> {
             let is_remembered = |(_, id): &&(usize, JobId)| queue.status(*id).unwrap() != JobStatus::Unknown;
             self.wait_until_none(|| {
                 ids.iter().find(is_remembered).map(|job| format!("job#{} is still remembered", job.0))
+            });
+        }
+    }
+
+    fn wait_for_jobs(&self, queue: &Queue) {
+        // A job that was pushed while the clock was ahead is not due yet.
+        let is_far =
+            |status: &JobStatus| matches!(status, JobStatus::Scheduled { due_at } if timestamp() + 60_000 < *due_at);
+        let ids = self.process.models().jobs.ids();
+        for job in ids {
+            self.wait_until_none(|| {
+                let status = self.ask(queue, job).unwrap();
+                (!status.is_finished() && !is_far(&status)).then(|| format!("D21: job#{} is {status}", job.0))
             });
         }
     }

@@ -105,6 +105,7 @@ impl<'a> Actors<'a> {
     pub(crate) fn settle(&self) {
         if let Some(producer) = &self.producer {
             producer.flush().unwrap();
+            self.check_buffer_is_freed(producer);
             if self.broker.topic(operator::TOPICS[1]).is_err() {
                 let _ = self.broker.delete_topic(operator::TOPICS[1]); // a deletion that has failed blocks the name until it is repeated
             }

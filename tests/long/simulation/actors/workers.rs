@@ -119,6 +119,8 @@ impl Actors<'_> {
         }
         execution.ending = if is_stopped {
             pick(&[if process.phase() == Phase::Closing { Ending::Closed } else { Ending::Failed }, Ending::Postponed])
+        } else if !is_settling && plan.has(Outage) && plan.has(Redrive) {
+            Ending::Rejected
         } else if !is_settling && plan.has_any(&[Failures, Redrive]) && one_in(2) {
             pick(&[
                 Ending::Failed,

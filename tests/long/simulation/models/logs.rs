@@ -51,6 +51,8 @@ pub(crate) struct Sent {
 struct Record {
     sent: Sent,
     offset: Option<i64>,
+    /// When this process knew the record to be written. With `acks=1`, it need not be visible or durable then.
+    written: Option<Moment>,
     /// When the record was known to be in its log, unless a crash may have removed it since.
     stored: Option<Moment>,
     is_durable: bool,
@@ -115,16 +117,23 @@ impl Logs {
     }
 
     pub(crate) fn send(&mut self, sent: Sent) -> usize {
-        self.records.push(Record { sent, offset: None, stored: None, is_durable: false, absence: None });
+        self.records.push(Record { sent, offset: None, written: None, stored: None, is_durable: false, absence: None });
         self.records.len() - 1
     }
 
-    /// Records that a record was acknowledged or read at `offset`. In mode `Fsync`, either shows that it is durable (D1, D4).
-    pub(crate) fn confirm(&mut self, number: usize, offset: i64, was_synced: bool, now: Moment) {
+    /// Records that a record was written at `offset`, so that it survives a kill (D3).
+    pub(crate) fn confirm_write(&mut self, number: usize, offset: i64, now: Moment) {
         let record = &mut self.records[number];
         assert!(record.absence.is_none(), "record#{number} is in its log, but {}", record.absence.unwrap());
         let known = *record.offset.get_or_insert(offset);
         assert!(known == offset, "D6: record#{number} has the offsets {known} and {offset}");
+        record.written.get_or_insert(now);
+    }
+
+    /// Records that a record was acknowledged or read at `offset`. In mode `Fsync`, either shows that it is durable (D1, D4).
+    pub(crate) fn confirm(&mut self, number: usize, offset: i64, was_synced: bool, now: Moment) {
+        self.confirm_write(number, offset, now);
+        let record = &mut self.records[number];
         record.stored.get_or_insert(now);
         record.is_durable |= was_synced || self.plan.topic_durability[record.sent.place.0] == Durability::Fsync;
     }
@@ -287,6 +296,7 @@ impl Logs {
             let is_flushed = self.plan.topic_durability[record.sent.place.0] == Durability::Interval
                 && self.plan.is_punctual()
                 && record.stored.is_some_and(|stored| stored.time + 2 * FLUSH_INTERVAL < restart.stopped.time);
+            record.stored = record.stored.or(record.written.take().filter(|_| !restart.is_restore()));
             record.is_durable |= record.stored.is_some() && (restart.is_after_close || is_flushed); // D2, D13
             record.stored = restart.keep(record.stored).filter(|_| record.is_durable || !restart.may_lose_unsynced);
             self.unaudited_losses.extend(restart.may_lose_unsynced.then_some(record.sent.place));
