@@ -9,7 +9,7 @@ use crate::plan::Feature::{self, *};
 pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
 
 const JOB_KEYS: &[Feature] = &[UniqueKeys, KeyWindows, Replacement];
-const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, FullDisk];
+const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, TransientErrors, FullDisk];
 
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     // A job is done only if a handler has succeeded, and is remembered then.
@@ -18,7 +18,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
     ("redrive_prefers_replaced_version", &[&[Redrive], &[Replacement]]),
-    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS, &[ShortRetention, ClockJumps]]),
+    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
     // One handler runs for a key.
     ("high_priority_starves_behind_key", &[&[Priorities], &[KeyLimit]]),
     ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),

@@ -24,7 +24,7 @@ features! {
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
         CompactedQueue DeletedQueue;
-    FAULTS: Closes Kills PowerCuts Restores IoErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions;
+    FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions;
 }
 
 /// The ways in which a process can end.
@@ -134,6 +134,12 @@ impl Plan {
     /// Returns whether nothing delays the broker, so that a late answer shows a lost wake-up.
     pub(crate) fn is_punctual(&self) -> bool {
         !self.has_stalls
-            && !self.has_any(&[Feature::SlowSyncs, Feature::UnevenSyncs, Feature::IoErrors, Feature::FullDisk])
+            && !self.has_any(&[
+                Feature::SlowSyncs,
+                Feature::UnevenSyncs,
+                Feature::IoErrors,
+                Feature::TransientErrors,
+                Feature::FullDisk,
+            ])
     }
 }

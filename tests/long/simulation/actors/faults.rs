@@ -18,18 +18,19 @@ const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, 24, 28, 122];
 impl Actors<'_> {
     pub(super) fn inject_faults(&self, _: usize) {
         let Process { plan, disk, .. } = &**self.process;
-        while let Some(fault) =
-            plan.pick(&[Feature::IoErrors, Feature::FullDisk, Feature::SlowSyncs, Feature::ClockJumps])
-        {
+        while let Some(fault) = plan.pick(&[
+            Feature::IoErrors,
+            Feature::TransientErrors,
+            Feature::FullDisk,
+            Feature::SlowSyncs,
+            Feature::ClockJumps,
+        ]) {
             (0..below(12)).for_each(|_| pause());
             let mut clock_error = 0;
             match fault {
                 _ if self.process.phase() != Phase::Running => return,
-                Feature::IoErrors if self.has_successor => {
-                    let fault = choose_io_error();
-                    self.process.announce_fault(format!("{fault:?}"));
-                    disk.fail(fault);
-                }
+                Feature::IoErrors if self.has_successor => self.inject(choose_io_error()),
+                Feature::TransientErrors => self.inject(choose_transient_error()),
                 Feature::FullDisk => {
                     self.process.announce_fault("the disk is full".to_owned());
                     disk.set_capacity(Some(disk.used_bytes() + pick(&[0, 100, 3000])));
@@ -48,6 +49,11 @@ impl Actors<'_> {
             self.process.note(format!("{fault:?} ends"));
         }
     }
+
+    fn inject(&self, fault: Fault) {
+        self.process.announce_fault(format!("{fault:?}"));
+        self.process.disk.fail(fault);
+    }
 }
 
 fn choose_io_error() -> Fault {
@@ -60,6 +66,13 @@ fn choose_io_error() -> Fault {
         1 => fault,
         _ => fault.errno(pick(TRANSIENT_ERRNOS)),
     }
+}
+
+/// Returns a fault that must neither lose a record nor need a restart.
+fn choose_transient_error() -> Fault {
+    use OperationKind::{Create, Open, Write};
+    let fault = Fault::of(pick(&[Write, Write, Write, Create, Open])).after(below(6)).errno(pick(TRANSIENT_ERRNOS));
+    if one_in(2) { fault.written(below(300)) } else { fault }
 }
 
 pub(crate) fn stop(disk: &SimulatedDisk, plan: &Plan) {

@@ -221,7 +221,9 @@ impl Actors<'_> {
             selected.borrow_mut().push(number);
             true
         };
-        process.call("redrive", || self.broker.redrive(QUEUE, select, None))?;
+        let redriven = process.call("redrive", || self.broker.redrive(QUEUE, select, None));
+        process.models().jobs.end_redrive();
+        redriven?;
         process.models().jobs.confirm_redrive(&selected.borrow(), start, process.now());
         Some(())
     }

@@ -67,7 +67,11 @@ impl Unconfirmed {
 fn means_not_written(kind: &ErrorKind) -> bool {
     match kind {
         ErrorKind::Timeout { what } => !what.contains("may be in the log"),
-        other => *other == ErrorKind::StorageFull,
+        ErrorKind::IllegalState { .. } | ErrorKind::IllegalArgument { .. } => {
+            panic!("a valid record fails with {kind:?}")
+        }
+        ErrorKind::StorageFull | ErrorKind::Closed | ErrorKind::BufferExhausted { .. } => true,
+        _ => false,
     }
 }
 
@@ -119,6 +123,7 @@ impl Actors<'_> {
         let what = format!("send record#{number} with {} to {place:?}", sent.key);
         process
             .try_call(what, |kind| may_be_refused && is_deleted(kind), || send().map(|sent| ack = Some(sent)))?
+            .inspect_err(|_| process.models().logs.reject(number))
             .ok()?;
         let durability =
             if transaction.is_some() { requested } else { requested.max(process.plan.topic_durability[place.0]) };
@@ -166,6 +171,9 @@ impl Actors<'_> {
     pub(super) fn check_buffer_is_freed(&self, producer: &Producer) {
         self.wait_until_none(|| {
             let stats = producer.stats();
+            if 0 < stats.record_retry_total {
+                thalweg::scheduler::reach("a batch is retried");
+            }
             (stats.buffer_available_bytes != stats.buffer_total_bytes)
                 .then(|| format!("buffer memory is in use: {stats:?}"))
         });

@@ -139,6 +139,7 @@ impl Logs {
     }
 
     pub(crate) fn reject(&mut self, number: usize) {
+        reach("a record is rejected");
         assert!(self.records[number].offset.is_none(), "D12: record#{number} was read and rejected");
         self.records[number].absence = Some("it was rejected (D12)");
     }

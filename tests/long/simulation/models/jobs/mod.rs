@@ -231,8 +231,11 @@ impl Jobs {
         self.jobs[number].ended.take_if(|(_, status)| *status == "dead");
     }
 
-    pub(crate) fn confirm_redrive(&mut self, selected: &[usize], start: Moment, now: Moment) {
+    pub(crate) fn end_redrive(&mut self) {
         self.is_redriving = false;
+    }
+
+    pub(crate) fn confirm_redrive(&mut self, selected: &[usize], start: Moment, now: Moment) {
         for &old in selected {
             self.jobs[old].redriven = Some(now);
             let key = self.jobs[old].options.key.filter(|key| matches!(key, JobKey::Replace(_)));
