@@ -28,6 +28,8 @@ pub(super) enum Event {
     Notification(usize),
     Exit(ThreadNumber),
     Timeout,
+    /// The thread is stalled, and still counts as busy.
+    Processor,
 }
 
 #[derive(Debug)]
@@ -118,7 +120,7 @@ impl State {
         self.busy_operations += u64::from(self.settings.time_slice);
         if !self.settings.stall_max.is_zero() && self.random.below(PREEMPTIONS_PER_STALL) == 0 {
             let stall = self.settings.stall_max / (1 << self.random.below(14));
-            self.begin_wait(thread, Event::Timeout, Some(self.origin + self.elapsed + stall));
+            self.begin_wait(thread, Event::Processor, Some(self.origin + self.elapsed + stall));
         }
     }
 
@@ -137,7 +139,10 @@ impl State {
             let next = self.waiting.iter().filter_map(|waiting| waiting.deadline).min();
             let next = next.ok_or("deadlock: all threads wait without a deadline")?;
             if self.elapsed < next {
-                (self.elapsed, self.busy_operations) = (next, 0);
+                self.elapsed = next;
+                if self.waiting.iter().all(|waiting| waiting.event != Event::Processor) {
+                    self.busy_operations = 0;
+                }
             }
         }
         if self.settings.time_limit < self.elapsed {
@@ -185,5 +190,35 @@ impl State {
     pub(super) fn move_wall_clock(&mut self, by_ms: i64) {
         let (start, by) = (self.wall_clock_start, Duration::from_millis(by_ms.unsigned_abs()));
         self.wall_clock_start = if by_ms < 0 { start.saturating_sub(by) } else { start.saturating_add(by) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the failure of a run with one thread that takes `step` again and again.
+    fn failure_of(step: impl Fn(&mut State)) -> Option<String> {
+        let settings = Simulation { time_slice: 100_000, stall_max: Duration::from_millis(1), ..Simulation::new(0) };
+        let mut state = State::new(settings);
+        state.add_thread();
+        (0..1000).find_map(|_| {
+            step(&mut state);
+            state.next_thread().err()
+        })
+    }
+
+    #[test]
+    fn deadlock_busy_loop_and_endless_run_are_reported() {
+        let sleep = |seconds| {
+            move |state: &mut State| {
+                let until = state.read_monotonic_clock() + Duration::from_secs(seconds);
+                state.begin_wait(0, Event::Timeout, Some(until));
+            }
+        };
+        assert_eq!(failure_of(sleep(1)), None);
+        assert!(failure_of(sleep(3600)).unwrap().contains("has not ended"));
+        assert!(failure_of(|state| state.begin_wait(0, Event::Unlock(1), None)).unwrap().contains("deadlock"));
+        assert!(failure_of(|state| state.preempt(0)).unwrap().contains("busy loop"));
     }
 }
