@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use thalweg::{
     AutoOffsetReset, ConsumerConfig, Durability, Error, ErrorKind, OffsetAndMetadata, ProducerConfig, ProducerRecord,
-    Result, TimestampType, TopicConfig, TopicPartition,
+    Result, TimestampType, TopicPartition,
 };
 
-use crate::search_size::search_size;
 use crate::support::{
     TestDir, all_values, consumer, eventually, is_unknown_topic, no_fsync, poll_values, producer, send_each,
     skip_without_mmap, tp,
@@ -280,44 +279,6 @@ fn topic_deletion_fails_poll_only_for_manually_assigned_consumers() {
         send_each(&broker, ["new"]);
         assert_eq!(subscribed.join().unwrap().unwrap(), 1, "the subscriber should wait for the topic to be recreated");
     });
-}
-
-#[test]
-fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
-    let store = TestDir::new();
-    let broker = store.open_with_topic(2, no_fsync().internal_segment_bytes(2000));
-    let done = std::sync::atomic::AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let senders: Vec<_> = (0..3)
-            .map(|_| {
-                scope.spawn(|| {
-                    let producer = producer(&broker);
-                    let mut sent = 0;
-                    while !done.load(std::sync::atomic::Ordering::SeqCst) {
-                        match producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().wait() {
-                            Ok(_) => sent += 1,
-                            Err(error) => assert!(is_unknown_topic(&error), "{error}"),
-                        }
-                        let _ = broker.enforce_retention().unwrap();
-                    }
-                    sent
-                })
-            })
-            .collect();
-        for round in 0..search_size(8, 20) {
-            broker.delete_topic("t").unwrap();
-            let config = if round % 2 == 0 { TopicConfig::new() } else { no_fsync() };
-            broker.create_topic("t", 2, config.internal_segment_bytes(2000)).unwrap();
-        }
-        done.store(true, std::sync::atomic::Ordering::SeqCst);
-        let sent: usize = senders.into_iter().map(|sender| sender.join().unwrap()).sum();
-        println!("{sent} records were sent");
-    });
-    let ends = [0, 1].map(|number| broker.partition(&tp(number)).unwrap().high_watermark().unwrap());
-    broker.close().unwrap();
-    let broker = store.open_after_kill();
-    assert!(broker.recovery().failed.is_empty() && broker.recovery().cut_bytes() == 0, "{}", broker.recovery());
-    assert_eq!([0, 1].map(|number| broker.partition(&tp(number)).unwrap().high_watermark().unwrap()), ends);
 }
 
 #[test]

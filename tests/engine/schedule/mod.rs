@@ -343,6 +343,7 @@ fn record_scheduled_after_a_brief_clock_error_is_on_time_after_a_kill() {
 
 #[test]
 fn record_is_refused_or_on_time_if_the_disk_fails_while_the_clock_is_ahead() {
+    let mut has_refused = false;
     for (hours, good_writes) in [72, 9000].into_iter().flat_map(|hours| (0..6).map(move |writes| (hours, writes))) {
         let mut world = ScheduleFixture::new(1, no_fsync());
         schedule(world.broker(), "starts the wheel", now(&world.disk));
@@ -358,7 +359,9 @@ fn record_is_refused_or_on_time_if_the_disk_fails_while_the_clock_is_ahead() {
         world.advance(Duration::from_secs(6));
         assert_eq!(values(world.broker()).last().unwrap() == "last", is_accepted, "{hours} {good_writes}");
         assert!(is_accepted || good_writes < 5);
+        has_refused |= !is_accepted;
     }
+    assert!(has_refused);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset
 #[test]
 fn records_acknowledged_as_durable_survive_random_power_cuts() {
     let _watchdog = Watchdog::for_search("records_acknowledged_as_durable_survive_random_power_cuts");
-    let mut error_counts: BTreeMap<String, usize> = BTreeMap::new();
+
     for seed in 1..search_size(3, 12u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -121,18 +121,14 @@ fn records_acknowledged_as_durable_survive_random_power_cuts() {
                     due.map(|(_, end)| *end).max().unwrap_or(0)
                 })
                 .collect();
-            if let Ok(found) = verify(&to) {
-                for finding in &found.findings {
-                    if finding.severity == Severity::Error {
-                        *error_counts.entry(format!("{finding}")).or_default() += 1;
-                    }
-                }
-            }
+            let is_sound = verify(&to).is_ok_and(|found| found.worst() != Some(Severity::Error));
+            assert!(is_sound || due == [0, 0], "seed {seed}, {cut}: {:?}", verify(&to));
             let mut out = Vec::new();
             for partition in 0..2 {
                 let _ = thalweg::dump(to.join(format!("t-{partition}")), &Default::default(), &mut out);
             }
             let read_only = ReadOnlyBroker::open(&to).ok().and_then(|broker| broker.partition(&tp(0)).ok());
+            assert!(read_only.is_some() || due[0] == 0, "seed {seed}, {cut}: the read-only broker does not open");
             if let Some(partition) = read_only {
                 // A read-only broker runs no recovery, so the log may have a hole after the durable offset.
                 let (found, _) = values_before_error(&partition);
@@ -146,9 +142,7 @@ fn records_acknowledged_as_durable_survive_random_power_cuts() {
             match number % 3 {
                 0 => {
                     let report = repair(&to, &RepairOptions::new());
-                    if let Err(error) = &report {
-                        *error_counts.entry(format!("repair: {error}")).or_default() += 1;
-                    }
+                    assert!(report.is_ok() || due == [0, 0], "seed {seed}, {cut}: {report:?}");
                 }
                 1 => {
                     for partition in 0..2 {
@@ -178,10 +172,6 @@ fn records_acknowledged_as_durable_survive_random_power_cuts() {
                 }
             }
         }
-    }
-    println!("{} distinct errors from verify and repair", error_counts.len());
-    for (error_text, count) in error_counts.iter().take(12) {
-        println!("{count} {error_text}");
     }
 }
 
