@@ -129,6 +129,7 @@ impl Machine {
             undoes_changes_after: Moment::NEVER,
             may_lose_unsynced: self.has_had_io_errors,
             is_after_close: is_closed,
+            was_faulty: process.is_faulty(),
         };
         if let Some((path, taken)) = process.backup().filter(|_| ending == Feature::Restores) {
             process.note("* restore the last backup");

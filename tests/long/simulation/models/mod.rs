@@ -31,6 +31,8 @@ pub(crate) struct Restart {
     pub(crate) may_lose_unsynced: bool,
     /// Whether `close` has succeeded.
     pub(crate) is_after_close: bool,
+    /// Whether a fault was injected into the process that has ended.
+    pub(crate) was_faulty: bool,
 }
 
 impl Restart {

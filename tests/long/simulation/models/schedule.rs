@@ -60,7 +60,8 @@ impl Schedule {
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
-        self.has_crashed |= !restart.is_after_close || restart.may_lose_unsynced;
+        // A close succeeds even if it cannot commit the progress.
+        self.has_crashed |= !restart.is_after_close || restart.may_lose_unsynced || restart.was_faulty;
         for entry in &mut self.entries {
             (entry.acknowledged, entry.cancelled) = (restart.keep(entry.acknowledged), restart.keep(entry.cancelled));
         }
