@@ -8,7 +8,7 @@
 //! The end offsets are stored as the metadata of an offset commit in the schedule's group, for the pseudo-partition
 //! `__schedule.deleted.<topic>-0`. That commit is deleted once no records remain below the saved offsets.
 //!
-//! A partition that is not loaded accepts no entries, so its end is saved as the highest possible offset. The first open that loads
+//! A partition that has failed or is not loaded accepts no entries, so its end is saved as the highest possible offset. The first open that loads
 //! it lowers that to its real end.
 
 use std::collections::BTreeMap;

@@ -375,7 +375,13 @@ impl Schedule {
         let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return Ok(()) };
         let range_of = |slot| loaded_offsets(slots.as_ref().ok()?, slot);
         let end_if_used = |slot| {
-            let offsets = range_of(slot).unwrap_or(0..Offset::MAX);
+            // Recovery can find a failed write beyond the end.
+            let has_failed = || {
+                slots
+                    .as_ref()
+                    .is_ok_and(|slots| slots.partition(slot).and_then(|slot| slot.log()?.check_not_failed()).is_err())
+            };
+            let offsets = range_of(slot).filter(|_| !has_failed()).unwrap_or(0..Offset::MAX);
             (!offsets.is_empty()).then_some((slot, offsets.end))
         };
         let (commit, ends, obsolete) = {

@@ -231,3 +231,20 @@ fn replaced_job_does_not_run_if_its_cancellation_cannot_be_stored() {
     w.advance(SECOND);
     assert_eq!(w.run_all(), ["new"]);
 }
+
+#[test]
+fn scheduled_job_whose_write_could_not_be_undone_is_deleted_with_its_queue() {
+    use thalweg::simulation::{Fault, OperationKind};
+    let w = World::new();
+    w.q.push_after(SECOND, "acknowledged").unwrap().wait().unwrap();
+    w.disk.fail(Fault::of(OperationKind::Write).written(1000));
+    w.disk.fail(Fault::of(OperationKind::SetLen).for_ever());
+    let error = w.q.push_after(SECOND, "failed").unwrap_err();
+    assert!(error.to_string().contains("could not be undone"), "{error}");
+    w.disk.heal();
+    w.broker.delete_topic("q").unwrap();
+    let w = w.restart(Restart::Kill);
+    w.q.push_after(SECOND, "new").unwrap().wait().unwrap();
+    w.advance(2 * SECOND);
+    assert_eq!(w.run_all(), ["new"]);
+}
