@@ -7,7 +7,8 @@
 
 use uuid::Uuid;
 
-use super::recurrence::{Calendar, MissedRuns, Recurrence, Times};
+use super::calendar::Calendar;
+use super::recurrence::{MissedRuns, Recurrence, Times};
 use crate::client::ProducerRecord;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};

@@ -3,6 +3,8 @@
 //! An occurrence is appended to the queue and synced, and then the entry's progress is. The job is not deleted in between.
 //! After a crash in between, the broker therefore finds the job by its header, and advances the progress past it.
 
+mod calendar;
+mod cron;
 mod entry;
 mod recurrence;
 
@@ -62,12 +64,19 @@ impl Tracker {
                 format!("the name of a recurring job has {} bytes, but must have 1 to {MAX_NAME_BYTES}", name.len());
             return Err(Error::illegal_argument(reason));
         }
+        let recurrence = recurrence.expand_shorthands()?;
         let (calendar, now) = (recurrence.calendar()?, self.context().clock.now());
         let header = occurrence_header(name, Timestamp::MAX, u16::MAX.into());
         check_record_fits_topic(self.topic()?.config(), &payload.to_record((RECURRING_HEADER, &header)), now)?;
         if calendar.matches_only_gaps(now) {
             let reason = format!("the recurring job {name:?} matches only local times that daylight saving time skips");
             return Err(Error::illegal_argument(reason));
+        }
+        if let Some(expression) = recurrence.get_cron()
+            && let Some(cause) = cron::likely_mistake(expression)
+        {
+            let (queue, next_runs) = (&**self.name(), calendar.describe_next_runs(now));
+            tracing::warn!(queue, name, expression, next_runs, "a recurring job may not run when intended: {cause}");
         }
         let next_due = calendar.next_after(now, now);
         let mut record =

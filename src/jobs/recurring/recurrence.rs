@@ -1,15 +1,14 @@
-//! When a recurring job is due. This is the only file that uses `croner` and `jiff`.
+//! When a recurring job is due.
 
 use std::time::Duration;
 
-use croner::Cron;
-use croner::parser::{CronParser, FixedTimeRule};
-use jiff::ZonedDateTime;
-use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::SignedDuration;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
+use super::calendar::Calendar;
+use super::cron::{self, shorten};
 use crate::error::{Error, Result};
 use crate::share::Priority;
-use crate::types::Timestamp;
 
 /// When and how a [recurring job](crate::queue::Queue::recurring) is pushed. Requires the feature `cron`.
 ///
@@ -52,8 +51,7 @@ pub enum MissedRuns {
 }
 
 const MAX_CATCH_UP_RUNS: u16 = 10_000;
-const MAX_CONSECUTIVE_GAPS: usize = 12;
-const MAX_EXPRESSION_BYTES: usize = 1024;
+const DEFAULT_TIME_ZONE: &str = "UTC";
 
 /// The shortest interval. Each occurrence takes two syncs on the timer thread.
 const MIN_INTERVAL_MS: i64 = 100;
@@ -64,7 +62,16 @@ impl Recurrence {
     /// The expression has the five fields minute, hour, day of month, month and day of week, optionally after a field for
     /// seconds. Names such as `MON-FRI` and `@daily`, and the extensions `L`, `W` and `#`, are accepted. Sunday is 0 or 7.
     /// A seventh field is the year. If both kinds of day are given, either may match; write `+MON` to require both. A range
-    /// cannot wrap around, and a step needs `*` or a range before it.
+    /// can wrap around, as in `22-2`, and `5/15` means every 15 from 5 on. The prefix `CRON_TZ=Europe/Berlin` sets the
+    /// [time zone](Recurrence::time_zone), and `@every 1h30m` is the same as [`every`](Recurrence::every).
+    ///
+    /// A declaration logs a warning with the next three runs if its expression probably means something else than intended:
+    ///
+    /// | expression | runs | write instead |
+    /// |---|---|---|
+    /// | `0 9 */1 * MON` | daily, whereas crontab requires both days if one starts with `*` | `0 9 */1 * +MON` |
+    /// | `*/90 * * * *` | hourly, because a step does not carry over | `@every 90m` |
+    /// | `0 0 9 ? * 2-6` | from Tuesday to Saturday, whereas Sunday is 1 in Quartz | `0 0 9 ? * MON-FRI` |
     ///
     /// A job at a fixed local time runs once when the clocks change: directly after a gap, or in the first pass of a repeated
     /// hour. An expression with `*` or a step in its time fields follows real time instead.
@@ -79,7 +86,7 @@ impl Recurrence {
 
     fn new(times: Times) -> Self {
         let (missed_runs, priority) = Default::default();
-        Recurrence { times, time_zone: "UTC".to_owned(), missed_runs, allows_overlap: false, priority }
+        Recurrence { times, time_zone: DEFAULT_TIME_ZONE.to_owned(), missed_runs, allows_overlap: false, priority }
     }
 
     /// Sets the IANA time zone of the cron expression, such as `Europe/Berlin`. The default is `UTC`.
@@ -139,6 +146,29 @@ impl Recurrence {
         self.allows_overlap
     }
 
+    /// Turns the prefix `CRON_TZ=` and the form `@every` into the settings that they stand for.
+    pub(super) fn expand_shorthands(mut self) -> Result<Self> {
+        let Times::Cron(expression) = self.times.clone() else { return Ok(self) };
+        let mut rest = expression.trim();
+        if let Some(prefixed) = rest.strip_prefix("CRON_TZ=").or_else(|| rest.strip_prefix("TZ=")) {
+            let (zone, fields) = prefixed.split_once(char::is_whitespace).unwrap_or((prefixed, ""));
+            if ![DEFAULT_TIME_ZONE, zone].iter().any(|allowed| allowed.eq_ignore_ascii_case(&self.time_zone)) {
+                let reason =
+                    format!("the time zone is also given as {:?}: remove one of them", shorten(&self.time_zone));
+                return Err(cron::invalid(&expression, &reason));
+            }
+            rest = fields.trim_start();
+            (self.time_zone, self.times) = (zone.to_owned(), Times::Cron(rest.to_owned()));
+        }
+        if let Some((_, interval)) = rest.split_at_checked(6).filter(|(word, _)| word.eq_ignore_ascii_case("@every")) {
+            let interval: SignedDuration = interval.trim_start().to_lowercase().parse().map_err(|_| {
+                cron::invalid(&expression, "write the interval in h, m, s or ms, such as `@every 1h30m`")
+            })?;
+            self.times = Times::EveryMillis(i64::try_from(interval.as_millis()).unwrap_or(i64::MAX));
+        }
+        Ok(self)
+    }
+
     /// Checks all values, and parses the times.
     pub(super) fn calendar(&self) -> Result<Calendar> {
         if let MissedRuns::UpTo(count) = self.missed_runs
@@ -148,7 +178,9 @@ impl Recurrence {
             return Err(Error::illegal_argument(reason));
         }
         let name = &self.time_zone;
-        let zone = (name.len() <= 100).then(|| TimeZone::get(name).ok()).flatten().filter(|zone| !zone.is_unknown());
+        // The system's rules may be newer than the bundled ones, but many systems have only some zones.
+        let find = || TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
+        let zone = (name.len() <= 100).then(find).flatten().filter(|zone| !zone.is_unknown());
         let zone = zone.ok_or_else(|| {
             Error::illegal_argument(format!(
                 "unknown time zone {:?}: expected an IANA name such as Europe/Berlin",
@@ -160,120 +192,7 @@ impl Recurrence {
                 "the interval of a recurring job is {millis} ms, but must be at least {MIN_INTERVAL_MS} ms"
             ))),
             Times::EveryMillis(millis) => Ok(Calendar::Interval(*millis)),
-            Times::Cron(expression) => Ok(Calendar::Cron(Box::new(parse_cron(expression)?), zone)),
+            Times::Cron(expression) => Ok(Calendar::Cron(Box::new(cron::parse(expression)?), zone)),
         }
-    }
-}
-
-fn parse_cron(expression: &str) -> Result<Cron> {
-    let invalid = |reason: &str| {
-        let (expression, reason) = (shorten(expression), reason.replace(char::is_control, "?"));
-        Error::illegal_argument(format!("invalid cron expression {expression:?}: {reason}"))
-    };
-    if MAX_EXPRESSION_BYTES < expression.len() {
-        return Err(invalid("it is longer than 1024 bytes"));
-    }
-    // With this rule, `0 1,13 * * *` counts as a job at fixed times, as in Vixie cron.
-    let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
-    parser.parse(expression).map_err(|error| invalid(&error.to_string()))
-}
-
-/// Returns the start of a text that is quoted in an error.
-fn shorten(text: &str) -> &str {
-    text.char_indices().nth(100).and_then(|(end, _)| text.get(..end)).unwrap_or(text)
-}
-
-/// The parsed times of a [`Recurrence`].
-#[derive(Clone, Debug)]
-pub(super) enum Calendar {
-    Cron(Box<Cron>, TimeZone),
-    Interval(i64),
-}
-
-impl Calendar {
-    /// Returns whether the next matches of an expression all lie in gaps of daylight saving time. The search for an
-    /// occurrence would then visit each of their seconds until the year 5000.
-    pub(super) fn matches_only_gaps(&self, now: Timestamp) -> bool {
-        let Calendar::Cron(cron, zone) = self else { return false };
-        let mut from = whole_second(now, zone).map(|time| time.datetime());
-        (0..MAX_CONSECUTIVE_GAPS).all(|_| {
-            from = from.and_then(|from| {
-                let next = cron.find_next_occurrence(&from, true).ok()?;
-                let candidates = zone.to_ambiguous_timestamp(next);
-                let AmbiguousOffset::Gap { .. } = candidates.offset() else { return None };
-                let gap_end = zone.following(candidates.earlier().ok()?).next()?.timestamp();
-                Some(zone.to_datetime(gap_end))
-            });
-            from.is_some()
-        })
-    }
-
-    /// Returns the first occurrence after `time`, if there is one. `anchor` is any occurrence of an interval.
-    pub(super) fn next_after(&self, time: Timestamp, anchor: Timestamp) -> Option<Timestamp> {
-        match self {
-            Calendar::Cron(cron, zone) => {
-                let next = cron.find_next_occurrence(&whole_second(time, zone)?, false).ok()?;
-                Some(next.timestamp().as_millisecond()).filter(|next| time < *next)
-            }
-            Calendar::Interval(interval) => {
-                time.checked_add(interval - time.checked_sub(anchor)?.rem_euclid(*interval))
-            }
-        }
-    }
-
-    /// Returns up to `count` of the latest occurrences from the occurrence `first` to `now`, earliest first. The time
-    /// does not depend on how many there are.
-    pub(super) fn latest_occurrences(&self, first: Timestamp, now: Timestamp, count: usize) -> Vec<Timestamp> {
-        let at_or_before = |time: Timestamp| match self {
-            Calendar::Cron(cron, zone) => {
-                let previous = cron.find_previous_occurrence(&whole_second(time, zone)?, true).ok()?;
-                Some(previous.timestamp().as_millisecond()).filter(|previous| *previous <= time)
-            }
-            Calendar::Interval(interval) => Some(time - time.checked_sub(first)?.rem_euclid(*interval)),
-        };
-        let later = std::iter::successors(at_or_before(now), |time| at_or_before(time - 1).filter(|_| first < *time));
-        let mut found: Vec<_> = later.take_while(|time| first < *time).chain([first]).take(count).collect();
-        found.reverse();
-        found
-    }
-}
-
-fn whole_second(time: Timestamp, zone: &TimeZone) -> Option<ZonedDateTime> {
-    Some(jiff::Timestamp::from_second(time.div_euclid(1000)).ok()?.to_zoned_datetime(zone.clone()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn millis(time: &str) -> Timestamp {
-        time.parse::<jiff::Timestamp>().unwrap().as_millisecond()
-    }
-
-    /// Searching backward must find the same occurrences as stepping forward, also when the clocks change.
-    #[test]
-    fn latest_occurrences_match_forward_iteration_across_clock_changes() {
-        for zone in ["UTC", "Europe/Berlin", "Australia/Lord_Howe"] {
-            for expression in ["30 2 * * *", "*/20 * * * *", "15 1,2,3 * * *", "0 2 * * SUN"] {
-                let calendar = Recurrence::cron(expression).time_zone(zone).calendar().unwrap();
-                for start in
-                    ["2024-03-29T00:00:00Z", "2024-04-05T00:00:00Z", "2024-10-04T00:00:00Z", "2024-10-25T00:00:00Z"]
-                {
-                    let (start, end) = (millis(start), millis(start) + 4 * 86_400_000 + 1);
-                    let all =
-                        std::iter::successors(calendar.next_after(start, 0), |time| calendar.next_after(*time, 0));
-                    let all: Vec<_> = all.take_while(|time| *time <= end).collect();
-                    assert_eq!(calendar.latest_occurrences(all[0], end, 10_000), all, "{expression} in {zone}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn interval_keeps_its_phase() {
-        let calendar = Recurrence::every(Duration::from_secs(1)).calendar().unwrap();
-        assert_eq!([249, 250, 7300].map(|time| calendar.next_after(time, 5250)), [Some(250), Some(1250), Some(8250)]);
-        assert_eq!(calendar.latest_occurrences(5250, 9000, 2), [7250, 8250]);
-        assert_eq!(calendar.latest_occurrences(5250, 6250, 9), [5250, 6250]);
     }
 }

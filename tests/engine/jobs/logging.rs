@@ -93,3 +93,18 @@ fn handler_runs_in_a_span_and_failures_and_dead_letters_are_logged() {
         lines[4]
     );
 }
+
+#[cfg(feature = "cron")]
+#[test]
+fn doubtful_cron_expression_keeps_its_times_and_logs_them() {
+    let _second_subscriber = tracing::Dispatch::new(Recorder::default());
+    let (w, recorder) = (World::new(), Arc::<Recorder>::default());
+    tracing::subscriber::with_default(Arc::clone(&recorder), || {
+        w.q.cron("plain", "0 9 * * MON", "Europe/Berlin", "job").unwrap();
+        w.q.cron("doubtful", "0 9 */1 * MON", "Europe/Berlin", "job").unwrap();
+    });
+    let mut lines = recorder.lines.lock().unwrap();
+    lines.retain(|line| line.contains("WARN"));
+    let runs = "Wed 2023-11-15 09:00:00 CET, Thu 2023-11-16 09:00:00 CET, Fri 2023-11-17 09:00:00 CET";
+    assert!(lines.len() == 1 && lines[0].contains("write `+MON`") && lines[0].contains(runs), "{lines:#?}");
+}

@@ -202,6 +202,8 @@ fn invalid_declaration_is_rejected_and_changes_nothing() {
         ("n", daily().missed_runs(MissedRuns::UpTo(0)), 0, "the range is 1 to 10000"),
         ("n", Recurrence::every(Duration::ZERO), 0, "at least 100 ms"),
         ("n", Recurrence::every(Duration::MAX), 0, "would never be due"),
+        ("n", Recurrence::cron("@every day"), 0, "such as `@every 1h30m`"),
+        ("n", Recurrence::cron("TZ=Asia/Tokyo @daily").time_zone("Europe/Berlin"), 0, "remove one of them"),
         ("", daily(), 0, "must have 1 to 249"),
         ("n", daily(), 65_536, "at most 64 KiB"),
     ] {
@@ -225,4 +227,16 @@ fn times_that_never_occur_do_not_replace_those_of_an_entry() {
     }
     assert_eq!(w.q.recurring_jobs().unwrap(), before);
     w.q.cron("tick", "* * 2-3 * 3 0L", "Europe/Berlin", "job").unwrap();
+}
+
+#[test]
+fn time_zone_prefix_and_every_become_settings() {
+    let w = World::new();
+    for (expression, expected) in [
+        ("CRON_TZ=Asia/Tokyo  0 9 * * *", Recurrence::cron("0 9 * * *").time_zone("Asia/Tokyo")),
+        ("@every 1h30m", Recurrence::every(90 * MINUTE)),
+    ] {
+        w.q.cron("tick", expression, "UTC", "job").unwrap();
+        assert_eq!(w.q.recurring_jobs().unwrap()[0].recurrence, expected);
+    }
 }
