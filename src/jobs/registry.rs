@@ -42,6 +42,8 @@ pub(super) struct JobsContext {
     /// When the broker was opened.
     #[cfg(feature = "cron")]
     pub(super) opened_at: Timestamp,
+    #[cfg(feature = "cron")]
+    pub(super) started: std::time::Instant,
     pub(super) lost: LostJobs,
     /// The jobs that the schedule would send again after a crash. Only their records show recovery that it must not.
     pub(super) uncommitted_sends: Mutex<Vec<Arc<RetainedRecords>>>,
@@ -102,6 +104,8 @@ impl Jobs {
             store,
             #[cfg(feature = "cron")]
             opened_at: clock.now(),
+            #[cfg(feature = "cron")]
+            started: clock.instant(),
             lost,
             uncommitted_sends: Mutex::default(),
             closed: AtomicBool::new(false),
@@ -252,6 +256,9 @@ impl Jobs {
 
     /// Stops the background work, and fails all waits for jobs.
     pub(crate) fn close(&self) {
+        // A short program that declares nothing would otherwise never get its missed runs.
+        #[cfg(feature = "cron")]
+        self.all_trackers().iter().for_each(|tracker| tracker.push_missed_runs());
         self.context.closed.store(true, Ordering::Release);
         for tracker in self.all_trackers() {
             tracker.close();

@@ -88,8 +88,12 @@ calls! {
         engine.check_open()?;
         engine.describe_share_group(&group)
     };
+    /// Does the timed work that keeps jobs from being available. The name is that of the released protocol.
     42 Idempotent CompleteReplacements { queue: Arc<str> } -> () = |engine: &Engine| {
-        tracker(engine, &queue).map_or(Ok(()), |tracker| tracker.complete_replacements())
+        let Ok(tracker) = tracker(engine, &queue) else { return Ok(()) };
+        #[cfg(feature = "cron")]
+        tracker.push_missed_runs();
+        tracker.complete_replacements()
     };
 }
 

@@ -527,6 +527,7 @@ impl Queue {
                 self.deliveries.work_until(&handler, EmptyCheck::INTERVAL, || check.is_empty())
             });
         }
+        let _ = self.call("work_until_empty", CompleteReplacements { queue: self.shared_name() }); // the timer retries
         self.run_on_threads(workers, || {
             self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
         })

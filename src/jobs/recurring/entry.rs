@@ -3,11 +3,13 @@
 //! After the version, the value has these fields: nullable string cron expression, `int64` interval in ms or 0, string time zone,
 //! `int16` missed runs (-1 for one job, or the maximum number), `int8` overlap, `int8` priority (-1, 0 or 1), `int8` paused,
 //! `int64` next due time or -1, `int64` last due time or -1, `int8` whether a job id follows, nullable bytes payload, and an
-//! array of headers, each a string and nullable bytes.
+//! array of headers, each a string and nullable bytes. An entry of release 58814e4d ends there. Others continue with an array of the
+//! [spans](super::progress) that have passed, each two `int64`, an array of the ids of earlier jobs, and `int8` catching up.
 
 use uuid::Uuid;
 
 use super::calendar::Calendar;
+use super::progress::Progress;
 use super::recurrence::{MissedRuns, Recurrence, Times};
 use crate::client::ProducerRecord;
 use crate::jobs::id::JobId;
@@ -46,12 +48,16 @@ pub(super) struct EntryRecord {
     pub(super) recurrence: Recurrence,
     pub(super) payload: Payload,
     pub(super) is_paused: bool,
-    /// The first occurrence that was neither pushed nor skipped, or `None` if there are no more.
-    pub(super) next_due: Option<Timestamp>,
-    /// The latest occurrence that was pushed or skipped. No later change moves `next_due` back to it.
-    pub(super) last_due: Option<Timestamp>,
+    pub(super) progress: Progress,
     pub(super) last_job: Option<JobId>,
+    /// The jobs before the last one that may be unfinished, after a trigger or a catch-up.
+    pub(super) earlier_jobs: Vec<JobId>,
+    /// Whether more missed runs follow the last job, so that they do not count as overlapping it.
+    pub(super) is_catching_up: bool,
 }
+
+/// The limit of [`EntryRecord::earlier_jobs`]. It is enough for the longest catch-up.
+const EARLIER_JOBS_MAX: usize = 10_000;
 
 /// A recurring job of an open queue.
 #[derive(Debug)]
@@ -66,6 +72,12 @@ pub(in crate::jobs) struct Entry {
     /// The pushed jobs that recovery must find until `record` is written.
     pub(super) retained_jobs: Vec<Arc<RetainedRecords>>,
     pub(super) has_logged_error: bool,
+    /// False until the open has looked for occurrences that the stored progress does not cover.
+    pub(super) is_recovered: bool,
+    /// Whether a missed run waits for the starting program, which may declare another payload.
+    pub(super) awaits_declaration: bool,
+    /// The time at the last check of the wall clock.
+    checked_at: Timestamp,
 }
 
 impl Entry {
@@ -77,6 +89,9 @@ impl Entry {
             unsynced_jobs: Vec::new(),
             retained_jobs: Vec::new(),
             has_logged_error: false,
+            is_recovered: true,
+            awaits_declaration: false,
+            checked_at: Timestamp::MAX,
         }
     }
 
@@ -91,18 +106,54 @@ impl Entry {
         };
         let record = EntryRecord::decode(queue.id(), bytes).inspect_err(|error| report(error)).ok()?;
         let calendar = record.recurrence.calendar().inspect_err(|error| report(error)).ok();
-        Some(Entry::new(record, calendar))
+        Some(Entry { is_recovered: false, ..Entry::new(record, calendar) })
     }
 
     /// Moves the progress past the occurrence `due`.
     pub(super) fn advance_past(&mut self, due: Timestamp) {
-        self.record.last_due = Some(due);
-        self.record.next_due = self.calendar.as_ref().and_then(|calendar| calendar.next_after(due, due));
+        if let Some(calendar) = &self.calendar {
+            self.record.progress.advance_past(calendar, due);
+            (self.record.is_catching_up, self.is_unwritten) = (false, true);
+        }
+    }
+
+    /// Moves the progress back if the wall clock was set back.
+    pub(super) fn check_clock(&mut self, now: Timestamp) {
+        if now < std::mem::replace(&mut self.checked_at, now)
+            && let Some(calendar) = &self.calendar
+        {
+            self.is_unwritten |= self.record.progress.rewind_to(calendar, now);
+        }
+    }
+
+    pub(super) fn add_job(&mut self, id: JobId) {
+        let record = &mut self.record;
+        let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX;
+        record.earlier_jobs.extend(record.last_job.replace(id).filter(|_| is_needed));
         self.is_unwritten = true;
+    }
+
+    /// Records a pushed occurrence. `is_last` is false if more missed runs follow it.
+    pub(super) fn add_occurrence(&mut self, due: Timestamp, is_last: bool, id: JobId) {
+        self.add_job(id);
+        self.advance_past(due);
+        self.record.is_catching_up = !is_last;
     }
 }
 
 impl EntryRecord {
+    pub(super) fn new(recurrence: Recurrence, payload: Payload, progress: Progress) -> Self {
+        EntryRecord {
+            recurrence,
+            payload,
+            is_paused: false,
+            progress,
+            last_job: None,
+            earlier_jobs: Vec::new(),
+            is_catching_up: false,
+        }
+    }
+
     pub(super) fn encode(&self) -> Result<Vec<u8>, TooLong> {
         let (recurrence, mut bytes) = (&self.recurrence, Vec::new());
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
@@ -117,8 +168,8 @@ impl EntryRecord {
         writer.i8(recurrence.allows_overlap.into());
         writer.i8(recurrence.priority.cmp(&Priority::Normal) as i8);
         writer.i8(self.is_paused.into());
-        writer.optional_i64(self.next_due);
-        writer.optional_i64(self.last_due);
+        writer.optional_i64(self.progress.next_due());
+        writer.optional_i64(self.progress.last_due());
         writer.i8(self.last_job.is_some().into());
         if let Some(id) = self.last_job {
             write_id(&mut writer, id);
@@ -129,6 +180,11 @@ impl EntryRecord {
             writer.string(name)?;
             writer.nullable_bytes(value.as_deref())?;
         }
+        writer.array_count(self.progress.passed().len())?;
+        self.progress.passed().iter().flat_map(|span| [span.start(), span.end()]).for_each(|time| writer.i64(*time));
+        writer.array_count(self.earlier_jobs.len())?;
+        self.earlier_jobs.iter().for_each(|id| write_id(&mut writer, *id));
+        writer.i8(self.is_catching_up.into());
         Ok(bytes)
     }
 
@@ -156,7 +212,18 @@ impl EntryRecord {
         for _ in 0..reader.array_count()? {
             payload.headers.push((reader.string()?.to_owned(), reader.nullable_bytes()?.map(<[u8]>::to_vec)));
         }
-        Ok(EntryRecord { recurrence, payload, is_paused, next_due, last_due, last_job })
+        let (mut passed, mut earlier_jobs, mut is_catching_up) = (Vec::new(), Vec::new(), false);
+        if 0 < reader.remaining() {
+            for _ in 0..reader.array_count()? {
+                passed.push(reader.i64()?..=reader.i64()?);
+            }
+            for _ in 0..reader.array_count()? {
+                earlier_jobs.push(read_id(&mut reader, queue)?);
+            }
+            is_catching_up = reader.i8()? != 0;
+        }
+        let progress = Progress::from_stored(next_due, last_due, passed);
+        Ok(EntryRecord { recurrence, payload, is_paused, progress, last_job, earlier_jobs, is_catching_up })
     }
 }
 
@@ -168,7 +235,7 @@ mod tests {
     use crate::jobs::id::QueueTag;
 
     #[test]
-    fn entry_round_trips_and_truncations_are_rejected() {
+    fn entry_round_trips_and_its_only_valid_prefix_is_the_released_form() {
         let queue = Uuid::from_u128(7);
         let payload = Payload::of(&ProducerRecord::new("", "report").header("schema", Some("1")));
         for (recurrence, last_job) in [
@@ -180,10 +247,14 @@ mod tests {
             ),
         ] {
             let (payload, is_paused) = (payload.clone(), last_job.is_some());
-            let record = EntryRecord { recurrence, payload, is_paused, next_due: Some(5), last_due: None, last_job };
+            let released = EntryRecord::new(recurrence, payload, Progress::from_stored(Some(5), Some(3), Vec::new()));
+            let released = EntryRecord { is_paused, last_job, ..released };
+            let (progress, earlier_jobs) =
+                (Progress::from_stored(Some(5), None, vec![1..=3, 8..=9]), Vec::from_iter(last_job));
+            let record = EntryRecord { progress, earlier_jobs, is_catching_up: true, ..released.clone() };
             let bytes = record.encode().unwrap();
-            assert_eq!(EntryRecord::decode(queue, &bytes), Ok(record));
-            assert!((0..bytes.len()).all(|len| EntryRecord::decode(queue, &bytes[..len]).is_err()));
+            let prefixes = (0..=bytes.len()).filter_map(|len| EntryRecord::decode(queue, &bytes[..len]).ok());
+            assert_eq!(prefixes.collect::<Vec<_>>(), [released, record]);
         }
     }
 }

@@ -6,6 +6,7 @@
 mod calendar;
 mod cron;
 mod entry;
+mod progress;
 mod recurrence;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use std::time::Duration;
 pub(super) use self::entry::Entry;
 use self::entry::EntryRecord;
 pub(crate) use self::entry::Payload;
+use self::progress::Progress;
 pub use self::recurrence::{MissedRuns, Recurrence};
 use super::headers::{RECURRING_HEADER, job_header, number};
 use super::id::JobId;
@@ -45,13 +47,16 @@ pub struct RecurringJob {
 
 const MAX_NAME_BYTES: usize = 249;
 
-/// The size limit of a stored entry. The whole entry is rewritten at each occurrence.
-const MAX_ENTRY_BYTES: usize = 64 << 10;
+/// The size limit of a new entry: 64 KiB and its first span. The whole entry is rewritten at each occurrence.
+const MAX_ENTRY_BYTES: usize = (64 << 10) + 25;
 
 const MAX_ENTRIES_PER_QUEUE: usize = 10_000;
 
 /// How late an occurrence can be pushed without counting as missed.
 const ON_TIME_MS: Timestamp = 60_000;
+
+/// How long after the open a missed run waits for the program to declare its entry.
+const DECLARATION_WAIT: Duration = Duration::from_secs(10);
 
 /// The longest interval between two checks of the wall clock, which can be set at any time.
 const CLOCK_CHECK_INTERVAL_MS: Timestamp = 1000;
@@ -78,20 +83,26 @@ impl Tracker {
             let (queue, next_runs) = (&**self.name(), calendar.describe_next_runs(now));
             tracing::warn!(queue, name, expression, next_runs, "a recurring job may not run when intended: {cause}");
         }
-        let next_due = calendar.next_after(now, now);
-        let mut record =
-            EntryRecord { recurrence, payload, is_paused: false, next_due, last_due: None, last_job: None };
-        encode(&record)?;
+        let mut record = EntryRecord::new(recurrence, payload, Progress::new(&calendar, now));
+        encode(&record, MAX_ENTRY_BYTES)?;
         // An entry whose last occurrence has passed can still be declared again.
         let is_unchanged = |old: &Entry| old.record.recurrence.times == record.recurrence.times;
-        if next_due.is_none() && !self.lock_recurring().get(name).is_some_and(is_unchanged) {
+        if record.progress.next_due().is_none() && !self.lock_recurring().get(name).is_some_and(is_unchanged) {
             return Err(Error::illegal_argument(format!(
                 "the recurring job {name:?} would never be due: check its times"
             )));
         }
         self.topic_for(record.recurrence.priority)?;
         self.context().store.create()?;
-        self.run_recurring(); // occurrences that are already due belong to the old declaration
+        // The occurrences that are already due follow the old times, but today's workers must understand their payload.
+        let is_due = self.lock_recurring().get_mut(name).is_some_and(|old| {
+            old.awaits_declaration = false;
+            old.is_unwritten |= std::mem::replace(&mut old.record.payload, record.payload.clone()) != record.payload;
+            has_work(old, now)
+        });
+        if is_due {
+            self.run_recurring();
+        }
 
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let mut entries = self.lock_recurring();
@@ -100,10 +111,10 @@ impl Tracker {
             let (before, after) = (&old.record.recurrence, &record.recurrence);
             let has_same_times =
                 old.calendar.is_some() && (&before.times, &before.time_zone) == (&after.times, &after.time_zone);
-            let from = old.record.last_due.map_or(now, |last_due| last_due.max(now));
-            let next_due = if has_same_times { old.record.next_due } else { calendar.next_after(from, from) };
-            let EntryRecord { is_paused, last_due, last_job, .. } = old.record;
-            record = EntryRecord { is_paused, next_due, last_due, last_job, ..record };
+            record = EntryRecord { recurrence: record.recurrence, payload: record.payload, ..old.record.clone() };
+            if !has_same_times {
+                record.progress.change_calendar(&calendar, now);
+            }
             if record == old.record && old.calendar.is_some() {
                 return self.sync_store(); // the sync of an earlier call may have failed
             }
@@ -143,11 +154,11 @@ impl Tracker {
         self.write_entry(name, entry, &mut wakeups)?;
         let mut record = EntryRecord { is_paused, ..entry.record.clone() };
         let now = self.context().clock.now();
-        if let Some((calendar, due)) = entry.calendar.as_ref().zip(record.next_due)
+        if let Some((calendar, due)) = entry.calendar.as_ref().zip(record.progress.next_due())
             && entry.record.is_paused
             && due <= now
         {
-            record.next_due = calendar.next_after(now, due);
+            record.progress.advance_past(calendar, now);
         }
         self.append_entry(name, Some(&record), &mut wakeups)?;
         entry.record = record;
@@ -161,10 +172,11 @@ impl Tracker {
         let mut wakeups = Wakeups::default();
         let mut entries = self.lock_recurring();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
+        let _ = self.has_unfinished_job(entry); // keeps the list of earlier jobs short
         // The due time -1 keeps recovery from taking this job for an occurrence.
         let id =
             self.push_occurrence(entry, &occurrence_header(name, -1, 0), self.context().clock.now(), &mut wakeups)?;
-        (entry.record.last_job, entry.is_unwritten) = (Some(id), true);
+        entry.add_job(id);
         self.write_entry(name, entry, &mut wakeups).map(|()| id)
     }
 
@@ -172,53 +184,84 @@ impl Tracker {
         Error::illegal_argument(format!("queue {} has no recurring job called {name:?}", self.name()))
     }
 
+    /// Pushes the missed runs that wait for a declaration, because the program is not going to make one.
+    pub(crate) fn push_missed_runs(&self) {
+        let release = |entry: &mut Entry| usize::from(std::mem::take(&mut entry.awaits_declaration));
+        let released: usize = self.lock_recurring().values_mut().map(release).sum();
+        if 0 < released {
+            self.run_recurring();
+        }
+    }
+
     /// Pushes the jobs that are due. Returns the delay until the next call, or `None` if no entry is active.
     pub(super) fn run_recurring(&self) -> Option<Duration> {
-        let context = self.context();
-        let next_work = |entry: &Entry| if entry.is_unwritten { Some(0) } else { next_run(entry) };
-        let earliest = || self.lock_recurring().values().filter_map(next_work).min();
-        if earliest()? <= context.clock.now() {
-            let has_space = self.make_space(0);
-            let mut wakeups = Wakeups::default(); // dropped last
-            let _retained = context.shares.retain_finished_records();
-            let mut entries = self.lock_recurring();
-            let mut has_failed = false;
-            for (name, entry) in entries.iter_mut().filter(|_| self.topic().is_ok()) {
-                let pushed = self.push_due(name, entry, &has_space, &mut wakeups);
-                let result = pushed.and(self.write_entry(name, entry, &mut wakeups));
-                if let Some(error) = result.as_ref().err().filter(|_| !entry.has_logged_error) {
-                    tracing::error!(
-                        queue = &**self.name(),
-                        name,
-                        "cannot push a recurring job; retrying every second: {error}"
-                    );
-                }
-                entry.has_logged_error = result.is_err();
-                has_failed |= result.is_err();
-            }
-            if has_failed {
-                return Some(Duration::from_secs(1));
-            }
+        let (clock, mut is_due) = (&self.context().clock, false);
+        let mut entries =
+            Some(self.lock_recurring()).filter(|entries| entries.values().any(|entry| entry.is_recovered))?;
+        let (now, is_starting) = (clock.now(), clock.instant() < self.context().started + DECLARATION_WAIT);
+        for entry in entries.values_mut() {
+            entry.awaits_declaration &= is_starting;
+            entry.check_clock(now);
+            is_due |= has_work(entry, now);
         }
-        let delay = earliest()?.saturating_sub(context.clock.now()).clamp(0, CLOCK_CHECK_INTERVAL_MS);
-        Some(Duration::from_millis(delay.unsigned_abs()))
+        drop(entries);
+        if is_due && !self.push_all_due() {
+            return Some(Duration::from_secs(1));
+        }
+        let next_check =
+            |entry: &Entry| next_run(entry).map(|due| if entry.awaits_declaration { Timestamp::MAX } else { due });
+        let earliest = self.lock_recurring().values().filter_map(next_check).min()?;
+        Some(Duration::from_millis(
+            earliest.saturating_sub(clock.now()).clamp(0, CLOCK_CHECK_INTERVAL_MS).unsigned_abs(),
+        ))
+    }
+
+    /// Returns whether all entries have succeeded. They take each step together, so that they share its sync.
+    fn push_all_due(&self) -> bool {
+        let has_space = self.make_space(0);
+        let mut wakeups = Wakeups::default(); // dropped last
+        let _retained = self.context().shares.retain_finished_records();
+        let (mut entries, now) = (self.lock_recurring(), self.context().clock.now());
+        let mut due: Vec<_> =
+            entries.iter_mut().filter(|(_, entry)| has_work(entry, now) && self.topic().is_ok()).collect();
+        let pushed: Vec<_> =
+            due.iter_mut().map(|(name, entry)| self.push_due(name, entry, &has_space, &mut wakeups)).collect();
+        let appended: Vec<_> =
+            due.iter_mut().map(|(name, entry)| self.append_progress(name, entry, &mut wakeups)).collect();
+        let mut has_succeeded = true;
+        for (((name, entry), pushed), appended) in due.into_iter().zip(pushed).zip(appended) {
+            let result = pushed.and(appended.and_then(|write| sync_progress(entry, write)));
+            if let Some(error) = result.as_ref().err().filter(|_| !entry.has_logged_error) {
+                tracing::error!(
+                    queue = &**self.name(),
+                    name,
+                    "cannot push a recurring job; retrying every second: {error}"
+                );
+            }
+            entry.has_logged_error = result.is_err();
+            has_succeeded &= result.is_ok();
+        }
+        has_succeeded
     }
 
     /// Appends the jobs of an entry that are due, and advances its progress in memory.
     fn push_due(&self, name: &str, entry: &mut Entry, has_space: &Result<()>, wakeups: &mut Wakeups) -> Result<()> {
         let now = self.context().clock.now();
-        let Some((first, calendar)) = next_run(entry).filter(|due| *due <= now).zip(entry.calendar.as_ref()) else {
+        entry.check_clock(now);
+        let Some((first, calendar)) = overdue_run(entry, now).zip(entry.calendar.as_ref()) else {
             return Ok(());
         };
         self.topic_of_entry(entry)?.loaded_partitions()?; // any of them may already have the occurrence
         let recurrence = &entry.record.recurrence;
         let count = if let MissedRuns::UpTo(count) = recurrence.missed_runs { count.into() } else { 1 };
-        let occurrences = calendar.latest_occurrences(first, now, count);
+        let mut occurrences = calendar.latest_occurrences(first, now, count);
         let latest = occurrences.last().copied().unwrap_or(first);
         let is_missed = first < latest || first < self.context().opened_at || ON_TIME_MS < now.saturating_sub(first);
-        let previous = entry.record.last_job.filter(|_| !recurrence.allows_overlap);
-        let is_overlapping = previous.map_or(Ok(false), |previous| self.is_unfinished(previous))?;
-        if is_overlapping || is_missed && recurrence.missed_runs == MissedRuns::Skip {
+        let is_skipped = is_missed && recurrence.missed_runs == MissedRuns::Skip;
+        occurrences.retain(|due| !is_skipped && entry.record.progress.is_pending(*due, now));
+        let may_overlap = recurrence.allows_overlap || entry.record.is_catching_up;
+        let is_overlapping = !may_overlap && self.has_unfinished_job(entry)?;
+        if is_overlapping || occurrences.is_empty() {
             tracing::debug!(queue = &**self.name(), name, is_overlapping, "skipping the due runs of a recurring job");
             entry.advance_past(latest);
             return Ok(());
@@ -226,9 +269,17 @@ impl Tracker {
         has_space.clone()?;
         for (following, due) in occurrences.iter().rev().enumerate().rev() {
             let id = self.push_occurrence(entry, &occurrence_header(name, *due, following), *due, wakeups)?;
-            record_occurrence(entry, *due, following == 0, id);
+            entry.add_occurrence(*due, following == 0, id);
         }
         Ok(())
+    }
+
+    /// Returns whether any job of an entry is unfinished, and forgets the earlier jobs before the first such one.
+    fn has_unfinished_job(&self, entry: &mut Entry) -> Result<bool> {
+        let EntryRecord { earlier_jobs, last_job, .. } = &mut entry.record;
+        let finished = earlier_jobs.iter().take_while(|id| matches!(self.is_unfinished(**id), Ok(false))).count();
+        earlier_jobs.drain(..finished);
+        earlier_jobs.iter().chain(&*last_job).try_fold(false, |is_found, id| Ok(is_found || self.is_unfinished(*id)?))
     }
 
     fn topic_of_entry(&self, entry: &Entry) -> Result<Arc<Topic>> {
@@ -255,8 +306,13 @@ impl Tracker {
 
     /// Syncs the jobs that an entry has pushed, and then stores its progress durably.
     fn write_entry(&self, name: &str, entry: &mut Entry, wakeups: &mut Wakeups) -> Result<()> {
+        self.append_progress(name, entry, wakeups).and_then(|write| sync_progress(entry, write))
+    }
+
+    /// Syncs the jobs that an entry has pushed, and then appends its progress if that has changed.
+    fn append_progress(&self, name: &str, entry: &mut Entry, wakeups: &mut Wakeups) -> Result<Option<PendingWrite>> {
         if !entry.is_unwritten {
-            return Ok(());
+            return Ok(None);
         }
         while let Some(write) = entry.unsynced_jobs.last() {
             wakeups.wake_partition(write.partition());
@@ -266,14 +322,11 @@ impl Tracker {
             };
         }
         self.append_entry(name, Some(&entry.record), wakeups)?;
-        self.sync_store()?;
-        entry.is_unwritten = false;
-        entry.retained_jobs.clear();
-        Ok(())
+        self.context().store.pending_write().map(Some)
     }
 
     fn append_entry(&self, name: &str, record: Option<&EntryRecord>, wakeups: &mut Wakeups) -> Result<()> {
-        let (context, bytes) = (self.context(), record.map(encode).transpose()?);
+        let (context, bytes) = (self.context(), record.map(|record| encode(record, usize::MAX)).transpose()?);
         let record = (StoredKey::Recurring(name), bytes.as_deref().map(StoredValue::Recurring));
         wakeups.wake_partition(context.store.partition()?);
         context.store.append(self.topic_id(), &[record], context.clock.now()).map(drop)
@@ -287,6 +340,7 @@ impl Tracker {
     pub(super) fn recover_recurring(&self) -> Result<()> {
         let mut wakeups = Wakeups::default();
         let mut entries = self.lock_recurring();
+        entries.values_mut().for_each(|entry| entry.is_recovered = true); // the timer sees this after the unlock
         let Some(earliest) = entries.values().filter_map(next_run).min() else { return Ok(()) };
         let mut found = Vec::new();
         // An entry waits while a partition of its topic is not loaded, so a later open can still find its occurrence there.
@@ -314,13 +368,16 @@ impl Tracker {
         }
         found.sort_unstable();
         for (due, name, is_last, id) in found {
-            if let Some(entry) = entries.get_mut(&name).filter(|entry| next_run(entry).is_some_and(|next| next <= due))
-            {
-                record_occurrence(entry, due, is_last, id);
+            if let Some(entry) = entries.get_mut(&name).filter(|entry| {
+                next_run(entry).is_some() && entry.record.progress.is_pending(due, self.context().opened_at)
+            }) {
+                entry.add_occurrence(due, is_last, id);
             }
         }
         for (name, entry) in entries.iter_mut() {
             let _ = self.write_entry(name, entry, &mut wakeups); // the timer retries
+            entry.awaits_declaration = entry.record.recurrence.missed_runs != MissedRuns::Skip
+                && overdue_run(entry, self.context().opened_at).is_some();
         }
         Ok(())
     }
@@ -344,16 +401,22 @@ pub(super) fn describe_stored(queue: uuid::Uuid, name: &str, bytes: &[u8]) -> Op
 }
 
 fn next_run(entry: &Entry) -> Option<Timestamp> {
-    entry.record.next_due.filter(|_| !entry.record.is_paused && entry.calendar.is_some())
+    entry.record.progress.next_due().filter(|_| !entry.record.is_paused && entry.calendar.is_some())
 }
 
-/// Records a pushed occurrence. Only the last job of a catch-up counts as the previous job, so that an interrupted catch-up
-/// continues.
-fn record_occurrence(entry: &mut Entry, due: Timestamp, is_last: bool, id: JobId) {
-    entry.advance_past(due);
-    if is_last {
-        entry.record.last_job = Some(id);
-    }
+fn overdue_run(entry: &Entry, now: Timestamp) -> Option<Timestamp> {
+    next_run(entry).filter(|due| *due <= now && !entry.awaits_declaration)
+}
+
+fn has_work(entry: &Entry, now: Timestamp) -> bool {
+    entry.is_unwritten || overdue_run(entry, now).is_some()
+}
+
+fn sync_progress(entry: &mut Entry, write: Option<PendingWrite>) -> Result<()> {
+    write.map_or(Ok(()), |write| write.wait_under_lock())?;
+    entry.is_unwritten = false;
+    entry.retained_jobs.clear();
+    Ok(())
 }
 
 fn occurrence_header(name: &str, due: Timestamp, following: usize) -> Vec<u8> {
@@ -367,9 +430,7 @@ fn parse_occurrence<'a>(record: &Record<'a>) -> Option<(&'a str, Timestamp, bool
     Some((str::from_utf8(fields.next()?).ok()?, due, following == 0))
 }
 
-fn encode(record: &EntryRecord) -> Result<Vec<u8>> {
-    // The limit leaves out the job id, which is added when the entry first runs.
-    let len_max = MAX_ENTRY_BYTES + if record.last_job.is_some() { 18 } else { 0 };
+fn encode(record: &EntryRecord, len_max: usize) -> Result<Vec<u8>> {
     record.encode().ok().filter(|bytes| bytes.len() <= len_max).ok_or_else(|| {
         Error::illegal_argument(
             "a recurring job must have at most 64 KiB, including its payload: push a reference to larger data",

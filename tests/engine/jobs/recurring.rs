@@ -240,3 +240,74 @@ fn time_zone_prefix_and_every_become_settings() {
         assert_eq!(w.q.recurring_jobs().unwrap()[0].recurrence, expected);
     }
 }
+
+#[test]
+fn entry_resumes_after_a_clock_that_was_a_year_ahead() {
+    const YEAR_MS: i64 = 365 * 86_400_000;
+    for restart in RESTARTS.map(Some).into_iter().chain([None]) {
+        let mut w = World::new();
+        w.q.cron("hourly", "0 * * * *", "UTC", "job").unwrap();
+        let first = next_run(&w);
+        w.disk.clock().set_wall_clock(YEAR_MS);
+        w.advance(5 * SECOND);
+        w.take().accept().wait().unwrap();
+        w.disk.clock().set_wall_clock(-YEAR_MS);
+        w = restart.into_iter().fold(w, World::restart);
+        w.advance(SECOND);
+        for hour in 0..2 {
+            w = w.restart_after(Restart::Kill, HOUR);
+            assert_eq!(run_due_times(&w), [first + hour * 3_600_000], "{restart:?}");
+        }
+    }
+}
+
+#[test]
+fn missed_run_waits_for_its_declaration_but_does_not_need_one() {
+    let missed = || {
+        let w = World::new();
+        w.q.recurring("daily", Recurrence::every(DAY), "old").unwrap();
+        let w = w.restart_after(Restart::Close, DAY + HOUR);
+        w.advance(9 * SECOND);
+        w
+    };
+    let w = missed();
+    w.q.recurring("daily", Recurrence::every(DAY), "new").unwrap();
+    assert_eq!(w.take().text(), "new");
+    let w = missed();
+    w.advance(SECOND);
+    assert_eq!(w.take().text(), "old");
+    assert_eq!(missed().restart(Restart::Close).take().text(), "old");
+    let w = missed();
+    w.q.work_until_empty(1, |_| ()).unwrap();
+    assert!(w.status(w.q.recurring_jobs().unwrap()[0].last_job.unwrap()).is_finished());
+}
+
+#[test]
+fn occurrence_is_skipped_while_any_earlier_job_is_unfinished() {
+    for restart in RESTARTS {
+        let w = World::new();
+        w.q.recurring("hourly", Recurrence::every(HOUR).missed_runs(MissedRuns::UpTo(2)), "job").unwrap();
+        w.advance(2 * HOUR);
+        w.take().postpone(90 * MINUTE).wait().unwrap();
+        w.take().accept().wait().unwrap();
+        w.q.cancel(w.q.trigger_recurring("hourly").unwrap()).unwrap();
+        let w = w.restart(restart);
+        for (time, runs) in [(HOUR, 0), (30 * MINUTE, 1), (30 * MINUTE, 1)] {
+            w.advance(time);
+            assert_eq!(w.run_all().len(), runs, "{restart:?}");
+        }
+    }
+}
+
+#[test]
+fn entries_that_are_due_together_share_their_syncs() {
+    let [few, many] = [1, 30].map(|count| {
+        let w = World::new();
+        (0..count).for_each(|name| w.q.cron(&name.to_string(), "0 * * * *", "UTC", "job").unwrap());
+        let before = w.disk.operations();
+        w.advance(HOUR);
+        assert_eq!(w.q.len().unwrap(), count);
+        w.disk.history()[before..].iter().filter(|operation| operation.point.is_some()).count()
+    });
+    assert_eq!(few, many);
+}

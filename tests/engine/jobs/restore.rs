@@ -95,7 +95,7 @@ fn occurrence_that_was_due_before_the_restore_is_done_when_it_succeeds() {
     let backup = back_up(&w);
     w.disk.clock().advance(HOUR);
     let w = restore(w, backup);
-    w.advance(SECOND);
+    w.advance(10 * SECOND);
     let w = w.restart(Restart::Kill);
     let job = w.take();
     let id = job.id();

@@ -22,7 +22,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     // One handler runs for a key.
     ("high_priority_starves_behind_key", &[&[Priorities], &[KeyLimit]]),
     ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),
-    ("recurring_overlaps_unfinished_job", &[&[Triggers]]),
     ("unique_push_after_cancel_lost", &[&[UniqueKeys, KeyWindows], &[Cancellation]]),
     // A handler that stops on the signal is right for every cause.
     ("async_timeout_not_counted", &[&[StopSignal], &[Overruns], &[AsyncWorkers]]),
@@ -30,11 +29,9 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("stop_signal_has_no_cause", &[&[StopSignal], &[Closes]]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
-    ("clock_ahead_stops_recurring", &[&[ClockJumps], &[Recurring]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
     // Limits and settings hold.
-    ("missed_run_has_old_payload", &[&[NewPayloads]]),
     ("new_job_timeout_ignored", &[&[NewTimeouts]]),
     ("rate_limit_resets_at_restart", &[&[RateLimit], ENDINGS]),
     ("traceparent_keeps_old_parent", &[&[ForwardedTraces]]),

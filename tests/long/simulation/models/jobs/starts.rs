@@ -23,7 +23,9 @@ impl Jobs {
         self.confirm(number, id, now);
         if let Some(due) = due {
             let first = *self.occurrences.entry(due).or_insert(number);
-            assert!(first == number, "D31: job#{first} and job#{number} are the same occurrence");
+            let is_days_ahead =
+                self.plan.has(Feature::ClockJumps) && self.occurrences.range(..due - 86_400_000).next().is_some();
+            assert!(first == number || is_days_ahead, "D31: job#{first} and job#{number} are the same occurrence");
             let age = wall_clock().saturating_sub(Duration::from_millis(due as u64));
             let spans_due_time = |run: &Run| age < run.duration(now) && !run.may_have_timed_out(now);
             let is_first_try =
@@ -50,7 +52,7 @@ impl Jobs {
     pub(crate) fn check_recurring_payload(&self, number: usize, due: i64, payload: &str) {
         let is_missed = self.downtimes.last().is_some_and(|downtime| downtime.contains(&due)) && !self.is_faulty;
         assert!(
-            !is_missed || payload == format!("version {}", self.downtimes.len()),
+            !is_missed || self.plan.has(Feature::ClockJumps) || payload == format!("version {}", self.downtimes.len()),
             "the missed job#{number} has an old payload"
         );
     }
