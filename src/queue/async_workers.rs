@@ -15,7 +15,7 @@ use super::delivery::Delivery;
 use super::end::{End, IntoEnd, job_outcome_from_panic};
 use super::local::IdleWorkers;
 use super::queue::Queue;
-use super::signal::StopSignal;
+use super::signal::{StopCause, TIMEOUT_REASON};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Mutex};
 
@@ -177,7 +177,7 @@ async fn run_job<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(mut job: Delivery, hand
     job.release_on_drop();
     let end = match run_handler(&job, handler).await {
         Ok(end) => end,
-        Err(StopSignal::TimedOut) => End::Fail("the worker did not finish in time".to_owned()),
+        Err(StopCause::TimedOut) => End::Fail(TIMEOUT_REASON.to_owned()),
         Err(_) => return, // releasing the job completes its cancellation
     };
     let mut ack = job.submit_async(end).await;
@@ -193,7 +193,7 @@ async fn run_job<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(mut job: Delivery, hand
 async fn run_handler<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(
     job: &Delivery,
     handler: &H,
-) -> std::result::Result<End, StopSignal> {
+) -> std::result::Result<End, StopCause> {
     let span = job.span();
     let mut running = pin!(Some(async { handler(job).await.into_end() }));
     let poll_handler = poll_fn(|context| {

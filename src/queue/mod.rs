@@ -63,3 +63,4 @@ pub(crate) use job_record::owned_headers;
 pub use queue::{Queue, QueueConfig};
 pub(crate) use remote::LentJobs;
 pub use share_consumer::{AcknowledgeType, ShareConsumer};
+pub use signal::StopCause;

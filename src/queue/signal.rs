@@ -1,30 +1,54 @@
 //! The signal that tells a handler to stop.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::delivery::Delivery;
+use super::end::End;
+use super::source::Lease;
 use crate::share::DeliveryStanding;
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
-/// The reason why a handler should stop.
+/// The reason why a handler should stop, from [`Delivery::stop_cause`]. Each variant says what any end but success then means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StopSignal {
+#[non_exhaustive]
+pub enum StopCause {
+    /// The job's time limit has passed. The attempt counts, even if the handler postpones the job.
     TimedOut,
-    /// The delivery no longer holds its record.
+    /// The delivery no longer holds its job, for example because the broker has closed. Its end is ignored.
     Released,
+    /// The job was [cancelled](super::Queue::cancel). It is not retried.
     Cancelled,
+    /// The workers are closing. The job is delivered again, and no attempt is used.
     Closing,
+}
+
+/// The failure of a job that has exceeded its time limit.
+pub(super) const TIMEOUT_REASON: &str = "the worker did not finish in time";
+
+/// Returns what the `end` of a handler counts as, by the rules of [`StopCause`].
+#[inline]
+pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
+    match end {
+        End::Postpone(_) if has_timed_out(lease) => End::Fail(TIMEOUT_REASON.to_owned()),
+        End::Fail(_) | End::Reject(_) if lease.pool().gate().is_closing() && !has_timed_out(lease) => {
+            End::Postpone(Duration::ZERO)
+        }
+        end => end,
+    }
+}
+
+fn has_timed_out(lease: &dyn Lease) -> bool {
+    lease.deadline() <= lease.pool().clock().instant()
 }
 
 impl Delivery {
     /// Returns whether the handler should stop: the job was [cancelled](super::Queue::cancel), its time limit has passed, or
     /// its workers or the broker are closing.
     ///
-    /// A handler that stops early during a close should return [`End::Postpone`](super::End::Postpone), so that it uses no
-    /// attempt. For a cancelled job, any end but success has the same effect.
+    /// A handler that stops early should return an error. That is right for every [cause](StopCause).
     pub fn is_cancelled(&self) -> bool {
-        self.stop_signal().is_some()
+        self.stop_cause().is_some()
     }
 
     /// Waits until [`is_cancelled`](Delivery::is_cancelled) is true.
@@ -33,37 +57,39 @@ impl Delivery {
     }
 
     /// Waits until an async handler has had its time, and returns why.
-    pub(super) async fn wait_until_handler_must_be_dropped(&self) -> StopSignal {
-        match self.wait_for_signal(None, |signal| signal != StopSignal::Closing).await {
-            Some(StopSignal::Cancelled) | None => {
+    pub(super) async fn wait_until_handler_must_be_dropped(&self) -> StopCause {
+        match self.wait_for_signal(None, |signal| signal != StopCause::Closing).await {
+            Some(StopCause::Cancelled) | None => {
                 let grace_end = self.lease().pool().clock().instant().checked_add(self.lease().cancel_grace());
-                self.wait_for_signal(grace_end, |signal| matches!(signal, StopSignal::TimedOut | StopSignal::Released))
+                self.wait_for_signal(grace_end, |signal| matches!(signal, StopCause::TimedOut | StopCause::Released))
                     .await;
-                StopSignal::Cancelled
+                StopCause::Cancelled
             }
             Some(signal) => signal,
         }
     }
 
-    fn stop_signal(&self) -> Option<StopSignal> {
+    /// Returns why [`is_cancelled`](Delivery::is_cancelled) is true, or `None` if it is not. Of several causes, it returns the
+    /// first that [`StopCause`] lists.
+    pub fn stop_cause(&self) -> Option<StopCause> {
         let lease = self.lease();
-        if lease.deadline() <= lease.pool().clock().instant() {
-            return Some(StopSignal::TimedOut);
+        if has_timed_out(lease) {
+            return Some(StopCause::TimedOut);
         }
         match lease.standing() {
-            DeliveryStanding::Lost => Some(StopSignal::Released),
-            DeliveryStanding::CancelRequested => Some(StopSignal::Cancelled),
-            DeliveryStanding::Acquired => lease.pool().gate().is_closing().then_some(StopSignal::Closing),
+            DeliveryStanding::Lost => Some(StopCause::Released),
+            DeliveryStanding::CancelRequested => Some(StopCause::Cancelled),
+            DeliveryStanding::Acquired => lease.pool().gate().is_closing().then_some(StopCause::Closing),
         }
     }
 
     /// Waits for a signal that `is_wanted` accepts, which must include `TimedOut`. Returns `None` if `until` passes first.
-    async fn wait_for_signal(&self, until: Option<Instant>, is_wanted: fn(StopSignal) -> bool) -> Option<StopSignal> {
+    async fn wait_for_signal(&self, until: Option<Instant>, is_wanted: fn(StopCause) -> bool) -> Option<StopCause> {
         let (pool, waiter) = (self.lease().pool(), Arc::<Waiter>::default());
         loop {
             let (_registration, deadline) = (pool.watchers().register(&waiter), self.lease().deadline());
             let _ticket = pool.deadlines().add(until.map_or(deadline, |until| until.min(deadline)), &waiter);
-            let signal = self.stop_signal().filter(|signal| is_wanted(*signal));
+            let signal = self.stop_cause().filter(|signal| is_wanted(*signal));
             if signal.is_some() || until.is_some_and(|until| until <= pool.clock().instant()) {
                 return signal;
             }

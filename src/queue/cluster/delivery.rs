@@ -9,6 +9,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
+use crate::queue::signal::effective_end;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
 use crate::share::{DeliveryStanding, Priority, ShareAck};
 use crate::sync::{Arc, Mutex};
@@ -56,16 +57,20 @@ impl ClusterDelivery {
 
     /// Ends the job. The acknowledgement resolves once the cluster has stored the outcome.
     pub(in crate::queue) fn end(self, end: End) -> ShareAck {
-        ShareAck::from_reply(self.lease.end(match end {
-            End::Accept => Outcome::Done,
-            End::Fail(reason) => Outcome::Failed(reason),
-            End::Reject(reason) => Outcome::Rejected(reason),
-            End::Postpone(delay) => Outcome::Postponed(delay),
-        }))
+        ShareAck::from_reply(self.lease.end(self.lease.outcome_of(end)))
     }
 }
 
 impl ClusterLease {
+    fn outcome_of(&self, end: End) -> Outcome {
+        match effective_end(self, end) {
+            End::Accept => Outcome::Done,
+            End::Fail(reason) => Outcome::Failed(reason),
+            End::Reject(reason) => Outcome::Rejected(reason),
+            End::Postpone(delay) => Outcome::Postponed(delay),
+        }
+    }
+
     fn end(&self, outcome: Outcome) -> Reply<()> {
         if let Outcome::Failed(reason) | Outcome::Rejected(reason) = &outcome {
             self.log_failure(reason);
@@ -126,7 +131,11 @@ impl Lease for ClusterLease {
 impl Drop for ClusterLease {
     fn drop(&mut self) {
         if self.pool.is_running(self.number) {
-            self.end(if self.is_released_on_drop { Outcome::Returned } else { Outcome::Failed(reason_for_drop()) });
+            self.end(if self.is_released_on_drop {
+                Outcome::Returned
+            } else {
+                self.outcome_of(End::Fail(reason_for_drop()))
+            });
         }
         self.pool.gate().leave();
     }

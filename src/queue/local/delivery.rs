@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::jobs::{JobId, Tracker};
 use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
+use crate::queue::signal::effective_end;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
 use crate::share::{
     AckAction, AcquiredRecords, BatchedStateWrite, DeferredWakeups, DeliveryRange, DeliveryStanding, JobLocation,
@@ -137,7 +138,7 @@ impl LocalDelivery {
     /// Converts the end of the handler to an acknowledgement, and logs a failure.
     fn finish_attempt(&mut self, end: End, stored: &Result<()>) -> AckAction {
         self.clear_reports();
-        let action = match (end, stored) {
+        let action = match (effective_end(self, end), stored) {
             (_, Err(error)) => AckAction::Fail(format!("the job succeeded, but its outcome cannot be stored: {error}")),
             (End::Accept, _) => AckAction::Accept,
             (End::Fail(reason), _) => AckAction::Fail(reason),

@@ -9,6 +9,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
+use crate::queue::signal::effective_end;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
 use crate::share::{DeliveryStanding, Priority, ShareAck};
 use crate::sync::{Arc, Mutex};
@@ -98,11 +99,12 @@ impl RemoteDelivery {
         ShareAck::from_reply(self.send_end(Some(end), waits_for_sync))
     }
 
-    fn send_end(&mut self, mut end: Option<End>, waits_for_sync: bool) -> Reply<()> {
+    fn send_end(&mut self, end: Option<End>, waits_for_sync: bool) -> Reply<()> {
         if let Err(error) = self.pool.client().check_not_forked() {
             std::mem::forget(self.active.take()); // its locks may be held by a thread of the parent
             return Reply::ready(Err(error));
         }
+        let mut end = end.map(|end| effective_end(self, end));
         if let Some(End::Fail(reason) | End::Reject(reason)) = &mut end {
             self.log_failure(reason);
             let len = (0..=REASON_BYTES_MAX).rfind(|len| reason.is_char_boundary(*len));

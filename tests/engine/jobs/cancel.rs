@@ -3,7 +3,9 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use thalweg::queue::{AcknowledgeType, AcknowledgementMode, End, JobStatus, QueueConfig, ShareConsumerConfig};
+use thalweg::queue::{
+    AcknowledgeType, AcknowledgementMode, End, JobStatus, QueueConfig, ShareConsumerConfig, StopCause,
+};
 use thalweg::{Durability, OffsetReset, TopicPartition};
 
 use super::world::{DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
@@ -199,5 +201,31 @@ fn successor_starts_at_once_if_its_predecessor_is_postponed_during_the_replaceme
             w.q.job("new").replace("key").push().wait().unwrap();
         });
         assert_eq!(w.run_all(), ["new"]);
+    }
+}
+
+#[test]
+fn any_end_but_success_is_right_for_every_cause_of_the_stop_signal() {
+    for end in [End::Fail("stopped".to_owned()), End::Reject("stopped".to_owned()), End::Postpone(SECOND)] {
+        for (cause, expected) in
+            [(StopCause::Cancelled, "cancelled"), (StopCause::TimedOut, "dead"), (StopCause::Closing, "done")]
+        {
+            let w = World::with(QueueConfig::new().max_attempts(1).job_timeout(SECOND));
+            let (id, mut seen) = (w.push("job"), Vec::new());
+            let handler = |job: &thalweg::queue::Delivery| {
+                seen.push(job.stop_cause());
+                match cause {
+                    StopCause::Cancelled => drop(w.q.cancel(id)),
+                    StopCause::TimedOut => w.advance(SECOND),
+                    _ => drop(std::pin::pin!(w.q.close_async(MINUTE)).poll(&mut Context::from_waker(Waker::noop()))),
+                }
+                seen.push(job.stop_cause());
+                end.clone()
+            };
+            w.q.run_due(handler).unwrap();
+            let w = w.restart_after(Restart::Close, MINUTE);
+            w.run_all();
+            assert_eq!((seen, w.status(id).name()), (vec![None, Some(cause)], expected), "{end:?}");
+        }
     }
 }

@@ -23,10 +23,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("high_priority_starves_behind_key", &[&[Priorities], &[KeyLimit]]),
     ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),
     ("unique_push_after_cancel_lost", &[&[UniqueKeys, KeyWindows], &[Cancellation]]),
-    // A handler that stops on the signal is right for every cause.
-    ("async_timeout_not_counted", &[&[StopSignal], &[Overruns], &[AsyncWorkers]]),
-    ("stop_signal_has_no_cause", &[&[StopSignal], &[Overruns], &[ThreadedWorkers]]),
-    ("stop_signal_has_no_cause", &[&[StopSignal], &[Closes]]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
