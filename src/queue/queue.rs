@@ -273,12 +273,11 @@ impl Broker {
     }
 
     fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
-        let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
         let (member, topic) = self.engine().open_queue(name, settings, topic)?;
         Ok(Queue {
             name: name.into(),
             producer: Arc::new(self.producer(producer_config(topic.get_max_message_bytes()))?),
-            deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, job_timeout))),
+            deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, None))),
             backend: Backend::Local(Arc::clone(self.engine())),
         })
     }
@@ -332,13 +331,13 @@ impl Queue {
         let name: Arc<str> = name.into();
         let (settings, topic) =
             config.map_or((None, QueueConfig::new().topic), |config| (Some(config.group), config.topic));
-        let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
+
         let settings = settings.map(|settings| to_owned_properties(settings.group_id(&*name).to_properties()));
         let topic = to_owned_properties(topic.to_stored_properties());
         let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
         Ok(Queue {
             producer: Arc::new(Producer::for_client(client, producer_config(max_message_bytes))?),
-            deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name, job_timeout))),
+            deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name))),
             backend: Backend::Remote(Arc::clone(client)),
             name,
         })

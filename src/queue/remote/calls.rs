@@ -37,7 +37,7 @@ pub(crate) struct PoolSpec {
     /// A number that is unique in the client's process.
     pub(super) number: u64,
     pub(super) queue: Arc<str>,
-    /// `None` to use the queue's stored setting.
+    /// Only clients of release 58814e4d set it. The owner uses the stored setting instead.
     pub(super) job_timeout: Option<Duration>,
 }
 

@@ -69,8 +69,7 @@ impl LentJobs {
         check_topic_name(&spec.queue)?;
         let member = self.engine.share_groups.join_queue(&spec.queue, None)?;
         member.subscribe(&[&spec.queue])?;
-        let job_timeout = spec.job_timeout.map(|timeout| timeout.min(crate::queue::queue::MAX_DURATION_SETTING));
-        let pool = WorkerPool::new(Arc::clone(&self.engine), member, job_timeout);
+        let pool = WorkerPool::new(Arc::clone(&self.engine), member, None);
         self.pools.borrow_mut().insert(spec.number, Arc::clone(&pool));
         Ok(pool)
     }

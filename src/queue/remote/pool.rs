@@ -88,12 +88,12 @@ impl Drop for PendingTake<'_> {
 }
 
 impl RemotePool {
-    pub(in crate::queue) fn new(client: &Arc<Client>, queue: &Arc<str>, job_timeout: Option<Duration>) -> Arc<Self> {
+    pub(in crate::queue) fn new(client: &Arc<Client>, queue: &Arc<str>) -> Arc<Self> {
         static POOLS_CREATED: AtomicU64 = AtomicU64::new(0);
         let number = POOLS_CREATED.fetch_add(1, Ordering::Relaxed);
         Arc::new(RemotePool {
             client: Arc::clone(client),
-            spec: PoolSpec { number, queue: Arc::clone(queue), job_timeout },
+            spec: PoolSpec { number, queue: Arc::clone(queue), job_timeout: None },
             gate: PoolGate::default(),
             state: Mutex::default(),
             ends_answered: Condvar::new(),

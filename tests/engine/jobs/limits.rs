@@ -246,3 +246,12 @@ fn impossible_number_of_threads_is_rejected() {
     let error = World::new().q.work_until_empty(usize::MAX, |_| ()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
 }
+
+#[test]
+fn new_job_timeout_applies_to_an_open_handle() {
+    let w = World::with(QueueConfig::new().job_timeout(SECOND));
+    w.broker.queue_with("q", QueueConfig::new().job_timeout(HOUR)).unwrap();
+    let (id, job) = (w.push("job"), w.take());
+    w.advance(SECOND);
+    assert_eq!((job.stop_cause(), w.status(id).name()), (None, "running"));
+}

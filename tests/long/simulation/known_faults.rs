@@ -28,7 +28,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
     // Limits and settings hold.
-    ("new_job_timeout_ignored", &[&[NewTimeouts]]),
     ("rate_limit_resets_at_restart", &[&[RateLimit], ENDINGS]),
     ("traceparent_keeps_old_parent", &[&[ForwardedTraces]]),
 ];
