@@ -76,9 +76,12 @@ impl<'a> JobBuilder<'a> {
         self
     }
 
-    /// Adds a W3C trace context as the header `traceparent`. The handler gets it from
+    /// Sets a W3C trace context as the header `traceparent`, in place of a copied one. The handler gets it from
     /// [`traceparent`](super::JobRecord::traceparent), and the job's span has it as a field.
-    pub fn traceparent(self, context: impl AsRef<str>) -> Self {
+    pub fn traceparent(mut self, context: impl AsRef<str>) -> Self {
+        if let Ok(record) = &mut self.record {
+            record.headers.retain(|(name, _)| name != TRACEPARENT_HEADER);
+        }
         self.header(TRACEPARENT_HEADER, context.as_ref())
     }
 

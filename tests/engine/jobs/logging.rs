@@ -69,7 +69,8 @@ fn handler_runs_in_a_span_and_failures_and_dead_letters_are_logged() {
     // With one subscriber, tracing caches for each call site what the first thread to reach it has. That may be another test.
     let _second_subscriber = tracing::Dispatch::new(Recorder::default());
     let (w, recorder) = (World::with(QueueConfig::new().max_attempts(2)), Arc::<Recorder>::default());
-    let id = w.q.job("job").traceparent(TRACEPARENT).delay(MINUTE).push().wait().unwrap();
+    let id =
+        w.q.job("job").header("traceparent", "copied").traceparent(TRACEPARENT).delay(MINUTE).push().wait().unwrap();
     tracing::subscriber::with_default(Arc::clone(&recorder), || {
         w.advance(MINUTE);
         w.q.run_due(handle).unwrap();

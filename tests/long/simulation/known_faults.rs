@@ -29,5 +29,4 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
     // Limits and settings hold.
     ("rate_limit_resets_at_restart", &[&[RateLimit], ENDINGS]),
-    ("traceparent_keeps_old_parent", &[&[ForwardedTraces]]),
 ];
