@@ -7,6 +7,7 @@ use crate::layering::{sources, without_tests};
 /// The files that discard such errors, with the number of places and the reason why no answer or decision depends on them.
 const REVIEWED: &[(&str, usize, &str)] = &[
     ("broker/broker.rs", 1, "`topics` cannot fail, and refers to `try_topics`"),
+    ("broker/admin/compaction.rs", 1, "an unreadable topic is not compacted"),
     ("broker/monitoring/metrics.rs", 1, "unreadable topics are reported separately"),
     ("broker/monitoring/stats.rs", 1, "unreadable topics are counted separately"),
     ("consumer/local/membership/classic.rs", 1, "the subscription reports the error"),

@@ -53,6 +53,13 @@ impl Broker {
     /// the others are still compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
     pub fn compact_now(&self) -> Result<Compacted> {
         self.engine().check_open()?;
+        let is_held = |config: &crate::config::TopicConfig| {
+            config.get_retention_share_hold() && config.get_cleanup_policy().compacts()
+        };
+        if self.engine().topics.all().iter().any(|topic| is_held(topic.config())) {
+            // This tells the logs which records are finished. After an error, they keep more.
+            let _ = self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine);
+        }
         let (cleaned, outcome) = self.engine().topics.compact_all();
         outcome.map(|()| Compacted {
             bytes_read: cleaned.bytes_read,

@@ -440,7 +440,7 @@ settings! {
         on_corruption: OnCorruption = OnCorruption::Fail;
         fn on_corruption(choice: OnCorruption) = choice, get_on_corruption;
 
-        /// `retention.share.hold` (not a Kafka key): whether `retention.ms` and `retention.bytes` keep records that a [share
+        /// `retention.share.hold` (not a Kafka key): whether retention and compaction keep records that a [share
         /// group](crate::queue) has not finished. If the topic has no share group, they then delete nothing. Default false.
         ///
         /// With `retention.ms=0`, the topic holds little more than the backlog. A group without workers keeps all records, so

@@ -224,14 +224,17 @@ impl Locked<'_> {
     pub(super) fn is_position_reused(&self, id: JobId) -> Result<bool> {
         let Some(location) = id.first_location() else { return Ok(false) };
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(false) };
+        let may_be_lost = || {
+            matches!(may_be_lost_with_log_end(id, self.tracker.name(), &self.tracker.context.topics.restores), Ok(true))
+        };
         if partition.high_watermark()? <= location.offset && partition.availability().loaded().is_ok() {
-            // A record cannot be read before its sync.
-            return Ok(matches!(
-                may_be_lost_with_log_end(id, self.tracker.name(), &self.tracker.context.topics.restores),
-                Ok(true)
-            ));
+            return Ok(may_be_lost()); // a record cannot be read before its sync
         }
-        Ok(self.tracker.read_job(&partition, location)?.is_some_and(|stored| stored.id != id))
+        let has_moved = || self.state.index.as_ref().is_some_and(|index| index.location_of(id).is_some());
+        Ok(self
+            .tracker
+            .read_job(&partition, location)?
+            .map_or_else(|| may_be_lost() && !has_moved(), |stored| stored.id != id))
     }
 
     /// Returns the outcome of a job if it is durable, and forbids further deliveries.

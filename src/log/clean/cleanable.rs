@@ -50,15 +50,18 @@ pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Optio
     }
     let view = log.view.load_full();
     let first_dirty = first_dirty_offset(log, &view);
+    if log.config().get_retention_share_hold() && log.retention.deletable_end_offset(log) < first_dirty {
+        return Ok(None); // a compaction also rewrites the clean part, which a reset can have revived
+    }
     let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
-    let mut oldest = Timestamp::MAX;
+    let (mut oldest, deletable_end) = (Timestamp::MAX, log.retention.deletable_end_offset(log));
     for (segment, next_base) in durable_segments_below_lso(log, &view) {
         let bytes = u64::from(segment.written_end().file_pos);
         if next_base <= first_dirty {
             clean_bytes += bytes;
             continue;
         }
-        if is_within_min_compaction_lag(log, segment, now)? {
+        if deletable_end < next_base || is_within_min_compaction_lag(log, segment, now)? {
             break;
         }
         (end, dirty_bytes) = (next_base, dirty_bytes + bytes);

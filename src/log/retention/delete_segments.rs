@@ -204,9 +204,9 @@ impl Retention {
         guard.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
     }
 
-    /// Returns the offset below which retention may delete records. That is the high watermark. With
+    /// Returns the offset below which retention and compaction may delete records. That is the high watermark. With
     /// `retention.share.hold`, it is further limited to the first offset that some share group has not finished.
-    fn deletable_end_offset(&self, log: &Log) -> Offset {
+    pub(in crate::log) fn deletable_end_offset(&self, log: &Log) -> Offset {
         let high_watermark = log.high_watermark();
         if !log.config().get_retention_share_hold() {
             return high_watermark;

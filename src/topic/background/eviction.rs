@@ -32,7 +32,8 @@ impl Topics {
     pub(crate) fn job_queue_partitions(&self) -> Vec<Arc<Partition>> {
         let topics = self.all().into_iter().filter(|topic| topic.config.get_retention_share_hold());
         let partitions = topics.flat_map(|topic| topic.partitions.to_vec());
-        partitions.filter(|partition| partition.log().is_ok_and(Log::is_job_queue)).collect()
+        let frees_space = |log: &Log| log.is_job_queue() || log.config().get_cleanup_policy().compacts();
+        partitions.filter(|partition| partition.log().is_ok_and(frees_space)).collect()
     }
 
     /// Frees the space of a queue partition's completed records, and returns the bytes freed. The caller must wake the
@@ -58,6 +59,7 @@ impl Topics {
             .job_queue_partitions()
             .iter()
             .filter_map(|partition| partition.log().ok())
+            .filter(|log| log.is_job_queue())
             .map(Log::required_queue_disk_workspace)
             .max();
         self.layout.disk_space_reserve.shrink_queue_disk_workspace(needed.unwrap_or(0));

@@ -418,3 +418,17 @@ fn lost_job_stays_unknown_if_the_open_cannot_record_the_crash() {
     assert_eq!(w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap(), 1);
     assert_eq!(w.restart(Restart::Kill).status(lost), JobStatus::Unknown);
 }
+
+#[test]
+fn compaction_removes_only_finished_jobs() {
+    let topic = TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(1000);
+    let w = World::with(QueueConfig::new().topic(topic));
+    let compact = || {
+        w.advance(MINUTE);
+        w.broker.compact_now().unwrap().records_removed
+    };
+    (0..10).for_each(|_| _ = w.q.job([0; 600]).key("same").push().wait().unwrap());
+    assert_eq!(compact(), 0);
+    (0..4).for_each(|_| w.take().accept().wait().unwrap());
+    assert_eq!((compact(), w.run_all().len()), (3, 6));
+}

@@ -13,7 +13,6 @@ const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, Transi
 
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     // A job is done only if a handler has succeeded, and is remembered then.
-    ("compaction_drops_unfinished_jobs", &[&[CompactedQueue]]),
     ("purged_job_reported_done", &[&[Purge], INTERRUPTIONS]),
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.

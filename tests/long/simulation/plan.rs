@@ -68,6 +68,9 @@ impl Plan {
                 features.retain(|feature| !omitted.contains(feature));
             }
         }
+        if features.contains(&Feature::CompactedQueue) && features.contains(&Feature::Recurring) {
+            features.remove(&pick(&[Feature::CompactedQueue, Feature::Recurring])); // a recurring job has no record key
+        }
         if has_jobs {
             features.remove(&Feature::Suspends); // the model of jobs assumes that no window of a key ends
             features.remove(&Feature::Contention); // the load would end before the first handler

@@ -41,7 +41,7 @@ impl Actors<'_> {
     fn queue_config(&self) -> QueueConfig {
         let plan = &self.process.plan;
         let topic = self.topic_config().retention(Some(Duration::ZERO)).cleanup_policy(if plan.has(CompactedQueue) {
-            CleanupPolicy::Compact
+            if plan.has(Purge) { CleanupPolicy::CompactAndDelete } else { CleanupPolicy::Compact }
         } else {
             CleanupPolicy::Delete
         });
@@ -278,7 +278,9 @@ impl Actors<'_> {
                 let log = self.broker.partition(&state.partition).unwrap();
                 // The active segment may stay. So may a job that was sent by a wrong clock, until the schedule reaches it again.
                 let may_keep_job = self.process.models().jobs.has_job_due_after(timestamp() + 60_000);
-                let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap() && !may_keep_job;
+                let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap()
+                    && !may_keep_job
+                    && !self.process.plan.has(CompactedQueue);
                 0 < len || state.start != state.end || has_old_segment
             };
             let partitions = queue.describe().unwrap().partitions;
