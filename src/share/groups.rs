@@ -116,6 +116,12 @@ impl ShareGroups {
     ) -> Result<bool> {
         let group = self.get_or_create(&key.group);
         let now = self.context.read_clocks();
+        if let Some(last_start) =
+            self.context.topics.may_have_lost_unsynced_writes().then_some(now.wall).or(stored.changed_at)
+        {
+            let idle = u64::try_from(now.wall.saturating_sub(last_start)).unwrap_or(0);
+            group.rate_limiter.lock().resume_after(std::time::Duration::from_millis(idle));
+        }
         let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         let log = self.context.state_log.partition(&key)?;
         let mut writer = StateWriter::new(key, log, stored.progress);

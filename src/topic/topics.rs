@@ -32,6 +32,7 @@ pub(crate) struct Topics {
     pub(super) layout: DirectoryLayout,
     pub(super) compaction: CompactionManager,
     pub(crate) restores: RestoreHistory,
+    has_crashed: bool,
     clock_jump_detector: ClockJumpDetector,
     pub(super) by_name: RwLock<TopicMap>,
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
@@ -130,6 +131,7 @@ impl Topics {
         report.failed.extend(restores.error());
         let topics = Topics {
             restores,
+            has_crashed,
             clock_jump_detector,
             layout,
             compaction,
@@ -245,6 +247,11 @@ impl Topics {
             }
         }
         (removed, outcome)
+    }
+
+    /// Returns whether the previous process has ended in a way that can lose the page cache, or this is a backup.
+    pub(crate) fn may_have_lost_unsynced_writes(&self) -> bool {
+        self.has_crashed || self.restores.is_just_restored()
     }
 
     /// Returns the time that retention and expiry must use as "now". This is the wall clock, except after a recent

@@ -1,4 +1,6 @@
 //! The limit on deliveries per period, by the generic cell rate algorithm.
+//!
+//! It stores nothing. Each delivery is in the share state log, so an open assumes that the burst was used up at the last write.
 
 use std::time::Duration;
 
@@ -24,11 +26,21 @@ impl RateLimit {
 pub(in crate::share) struct RateLimiter {
     /// When a full burst is allowed again, in nanoseconds since the broker was opened.
     refilled_at: u128,
+    /// How long before the open no delivery had started. It is applied once the limit is known.
+    idle_before_open: Option<Duration>,
 }
 
 impl RateLimiter {
+    /// Records that an earlier process may have used a whole burst this long before the open.
+    pub(in crate::share) fn resume_after(&mut self, idle: Duration) {
+        self.idle_before_open = self.idle_before_open.into_iter().chain([idle]).min();
+    }
+
     /// Returns how many deliveries may start at `now`. If none may, the error has the time of the next one.
     pub(in crate::share) fn permits(&mut self, limit: RateLimit, now: Micros) -> Result<usize, Micros> {
+        if let Some(idle) = self.idle_before_open.take() {
+            self.refilled_at = (limit.burst * limit.interval_nanos).saturating_sub(idle.as_nanos());
+        }
         let now = u128::from(now) * 1000;
         let horizon = now + limit.burst * limit.interval_nanos;
         self.refilled_at = self.refilled_at.clamp(now, horizon); // the limit may have been raised

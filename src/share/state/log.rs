@@ -83,6 +83,8 @@ pub(in crate::share) struct StoredState {
     /// The longest redelivery delay that any range had when it was written, in milliseconds. After a restart, remaining
     /// delays are capped at this value, because the wall clock may have been changed meanwhile.
     pub(in crate::share) max_delay_ms: Timestamp,
+    /// The time of the last write, unless that only created the state.
+    pub(in crate::share) changed_at: Option<Timestamp>,
     pub(in crate::share) progress: SnapshotEpochsAndSizes,
     /// A newer snapshot that spans several records and has not been read completely, with the number of records that
     /// are still missing.
@@ -159,6 +161,7 @@ impl StoredState {
     }
 
     fn apply_update(&mut self, update: Update, written_at: Timestamp) {
+        self.changed_at = Some(written_at);
         self.apply(&update.ranges, update.start, written_at);
         for note in update.annotations {
             self.annotations.apply(note);
@@ -734,6 +737,7 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
         StateRecord::Snapshot(key, Some(snapshot)) => {
             let mut stored = StoredState::default();
             stored.apply(&snapshot.ranges, snapshot.start, written_at);
+            stored.changed_at = (snapshot.created_at != written_at || states.contains_key(&key)).then_some(written_at);
             stored.progress = SnapshotEpochsAndSizes {
                 snapshot_epoch: snapshot.snapshot_epoch,
                 state_epoch: snapshot.state_epoch,

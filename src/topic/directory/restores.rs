@@ -48,6 +48,8 @@ const UNKNOWN_END: Offset = -1;
 pub(crate) struct RestoreHistory {
     backups: Result<Vec<RestoredBackup>>,
     generation: Generation,
+    /// Whether this is the first open of a backup.
+    is_just_restored: bool,
     /// Whether the open has added something that it could not write.
     is_unwritten: Mutex<bool>,
 }
@@ -90,7 +92,7 @@ impl RestoreHistory {
             Ok(Some(RestoredBackup { first_open: Some((_, generation)), .. })) => *generation,
             _ => 1 + random_uuid().as_fields().0 % GENERATION_MAX,
         };
-        RestoreHistory { backups, generation, is_unwritten: Mutex::new(false) }
+        RestoreHistory { backups, generation, is_just_restored: false, is_unwritten: Mutex::new(false) }
     }
 
     /// Reads the file, and durably records the first open of a backup, and the open after a crash that may have lost unsynced records.
@@ -108,6 +110,7 @@ impl RestoreHistory {
         }
         if let Some(last) = backups.last_mut().filter(|last| last.first_open.is_none()) {
             (last.first_open, has_changed) = (Some((now, history.generation)), true);
+            history.is_just_restored = true;
         }
         if !ends.is_empty() {
             add_crash(backups, now, ends);
@@ -122,6 +125,10 @@ impl RestoreHistory {
         if let (true, Ok(backups)) = (*is_unwritten, &self.backups) {
             *is_unwritten = !write(layout, backups);
         }
+    }
+
+    pub(in crate::topic) fn is_just_restored(&self) -> bool {
+        self.is_just_restored
     }
 
     /// Returns why the file could not be read.
@@ -261,7 +268,8 @@ mod tests {
         }
         assert_eq!(backups.len(), CRASHES_MAX);
         let backups = Ok(parse(to_text(&backups).as_bytes()).unwrap());
-        let history = RestoreHistory { backups, generation: 0, is_unwritten: Mutex::new(false) };
+        let history =
+            RestoreHistory { backups, generation: 0, is_just_restored: false, is_unwritten: Mutex::new(false) };
         let has_lost = |queue, offset, at| history.has_lost(queue, queue, 0, offset, at).unwrap();
         assert!(has_lost("first", 10, 999));
         assert!((2..200).all(|crash| has_lost("later", 10 * crash, 1000 * crash - 1)));

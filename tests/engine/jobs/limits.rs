@@ -255,3 +255,18 @@ fn new_job_timeout_applies_to_an_open_handle() {
     w.advance(SECOND);
     assert_eq!((job.stop_cause(), w.status(id).name()), (None, "running"));
 }
+
+#[test]
+fn rate_limit_holds_across_restarts_and_counts_the_downtime() {
+    for restart in RESTARTS {
+        let mut w = World::with(QueueConfig::new().rate_limit(10, HOUR).rate_limit_burst(10));
+        w.q.push_all(["job"; 50]).unwrap().wait().unwrap();
+        assert_eq!(w.run_all().len(), 10);
+        w = w.restart(restart);
+        assert_eq!(w.run_all().len(), 0, "{restart:?}");
+        for (downtime, starts) in [(5 * MINUTE, 0), (MINUTE, 1), (2 * HOUR, 10)] {
+            w = w.restart_after(Restart::Close, downtime);
+            assert_eq!(w.run_all().len(), starts, "{restart:?}, {downtime:?}");
+        }
+    }
+}

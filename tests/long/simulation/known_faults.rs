@@ -2,7 +2,6 @@
 //!
 //! `THALWEG_ALLOW=NAME` lets a search use one of them. Delete an entry together with its fault.
 
-use crate::plan::ENDINGS;
 use crate::plan::Feature::{self, *};
 
 /// The name of a fault, and sets of features. The fault needs one feature of each set.
@@ -26,6 +25,4 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
-    // Limits and settings hold.
-    ("rate_limit_resets_at_restart", &[&[RateLimit], ENDINGS]),
 ];

@@ -135,8 +135,15 @@ impl Jobs {
             self.is_paused.possible_values(|at| self.is_before_acquisition(at, now)).all(|is_paused| is_paused);
         assert!(!is_paused, "D32: job#{number} starts during a pause");
         if self.plan.has(Feature::RateLimit) {
-            let mut ages: Vec<_> =
-                self.jobs.iter().flat_map(|job| &job.runs).map(|run| now.time - run.start.time).collect();
+            // An open measures the downtime by the wall clock.
+            let since = if self.plan.has(Feature::ClockJumps) { self.process_start } else { Moment::default() };
+            let mut ages: Vec<_> = self
+                .jobs
+                .iter()
+                .flat_map(|job| &job.runs)
+                .filter(|run| since < run.start)
+                .map(|run| now.time - run.start.time)
+                .collect();
             ages.sort_unstable();
             let allowed = |age: Duration| RATE_BURST + (age + SLACK).as_millis() as usize * STARTS_PER_SECOND / 1000;
             assert!(
