@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
 use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
-use crate::share::queue::{Admission, has_job_headers};
+use crate::share::queue::{Admission, JobLocation, KeySlots, SlotDecision, has_job_headers};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -216,9 +216,13 @@ impl SharePartition {
                 until,
                 has_handler: request.is_for_in_process_handler,
             };
-            let key_admission = key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
+            let mut key_admission =
+                key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
             let is_key_busy =
-                key_admission.as_ref().is_some_and(|(key, _)| self.is_key_busy_across_levels(*key, rules));
+                key_admission.as_mut().filter(|_| admission == Admission::Deliver).is_some_and(|(key, slots)| {
+                    let job = records.iter().next().and_then(|record| self.queue_location(record.offset()));
+                    job.is_some_and(|(_, job)| self.must_wait_for_key(slots, *key, job, &lock, rules))
+                });
             let mut state = self.state.lock();
             let mut rate = rules.rate_limit.map(|limit| (limit, self.group.rate_limiter.lock()));
             if state.terminal_error.is_some()
@@ -328,11 +332,34 @@ impl SharePartition {
         }
     }
 
-    /// Returns whether as many jobs with this key hash are running as the limit allows, counting all priority levels.
-    /// The caller must hold the queue's key admission lock, and no `state` lock.
-    fn is_key_busy_across_levels(&self, key: u64, rules: &GroupRules) -> bool {
-        let levels = self.group.share_partitions().into_iter().filter(|share| share.queue.is_some());
-        rules.key_concurrency <= levels.map(|share| share.state.lock().in_flight.acquired_count_of_key(key)).sum()
+    /// Returns whether the slots of a key hash are taken, counting all priority levels, or belong to a higher one. The caller must
+    /// hold no `state` lock.
+    fn must_wait_for_key(
+        &self,
+        slots: &mut KeySlots,
+        key: u64,
+        job: JobLocation,
+        lock: &LockRequest,
+        rules: &GroupRules,
+    ) -> bool {
+        let levels = self.group.share_partitions();
+        let running = levels.iter().filter(|share| share.queue.is_some()).map(|share| {
+            let state = share.state.lock();
+            // `defer_if_handler_conflicts` handles the overruns of this level.
+            let counts_overruns = lock.has_handler && !std::ptr::eq(self, &**share);
+            let overruns = if counts_overruns { state.handlers_outliving_delivery.count_of_key(key) } else { 0 };
+            state.in_flight.acquired_count_of_key(key) + overruns
+        });
+        let decision = slots.request(key, job, running.sum::<usize>() < rules.key_concurrency, lock.since);
+        if let SlotDecision::YieldTo(other) = decision
+            && let Some(share) =
+                levels.iter().find(|share| share.queue_location(other.offset).is_some_and(|(_, at)| at == other))
+        {
+            let mut state = share.state.lock();
+            state.must_wake_members |= state.in_flight.end_deferral(other.offset);
+            share.schedule_timer(&state);
+        }
+        decision != SlotDecision::Start
     }
 
     /// Delays a record that must wait for another job. Returns false if it must wait for an earlier record with its key

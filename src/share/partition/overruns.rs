@@ -47,6 +47,10 @@ impl HandlersOutlivingDelivery {
             .is_some()
     }
 
+    pub(super) fn count_of_key(&self, key: u64) -> usize {
+        self.0.iter().filter(|overrun| overrun.key_hash == Some(key)).count()
+    }
+
     pub(super) fn contains(&self, delivery_id: u64) -> bool {
         self.0.iter().any(|overrun| overrun.delivery_id == delivery_id)
     }

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{JobLocation, Priority, QueueObserver};
+use super::{JobLocation, KeySlots, Priority, QueueObserver};
 use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, OnceLock, Ordering, Weak};
@@ -29,7 +29,7 @@ pub(crate) struct QueueControls {
     has_priority_topics: AtomicBool,
     /// Held from counting the running jobs of a key in all levels until the acquisition. Locked after `reader`, and
     /// before `state`.
-    key_admission: Mutex<()>,
+    key_admission: Mutex<KeySlots>,
     /// Locked after all other locks.
     events: Mutex<Vec<QueueEvent>>,
 }
@@ -93,7 +93,7 @@ impl QueueControls {
     }
 
     /// Serializes acquisitions across the priority levels. Returns `None` if the queue has only one level.
-    pub(in crate::share) fn lock_key_admission(&self) -> Option<MutexGuard<'_, ()>> {
+    pub(in crate::share) fn lock_key_admission(&self) -> Option<MutexGuard<'_, KeySlots>> {
         self.has_priority_topics.load(Ordering::Acquire).then(|| self.key_admission.lock())
     }
 

@@ -8,11 +8,13 @@
 
 mod access;
 mod controls;
+mod key_slots;
 mod priority;
 mod rate_limit;
 
 pub(crate) use controls::{QueueControls, QueueEvent};
 pub(super) use controls::{QueueLink, QueueRegistry};
+pub(super) use key_slots::{KeySlots, SlotDecision};
 pub use priority::Priority;
 pub(super) use rate_limit::{RateLimit, RateLimiter};
 

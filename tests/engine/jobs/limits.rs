@@ -270,3 +270,21 @@ fn rate_limit_holds_across_restarts_and_counts_the_downtime() {
         }
     }
 }
+
+#[test]
+fn freed_key_goes_to_the_high_job_that_has_waited_for_it_unless_that_is_cancelled() {
+    for (is_cancelled, expected) in [(false, &["high", "low"][..]), (true, &["low"])] {
+        let w = World::with(QueueConfig::new().one_at_a_time_by_key());
+        let push = |text, priority| w.q.job(text).key("key").priority(priority).push().wait().unwrap();
+        (0..2).for_each(|_| _ = push("low", Priority::Low));
+        let (running, high) = (w.take(), push("high", Priority::High));
+        assert!(w.try_take().is_none());
+        if is_cancelled {
+            w.q.cancel(high).unwrap();
+        }
+        running.accept().wait().unwrap();
+        let at_once = w.run_all();
+        w.advance(SECOND);
+        assert_eq!([at_once, w.run_all()].concat(), expected);
+    }
+}

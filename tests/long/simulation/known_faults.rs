@@ -18,7 +18,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("redrive_prefers_replaced_version", &[&[Redrive], &[Replacement]]),
     ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
     // One handler runs for a key.
-    ("high_priority_starves_behind_key", &[&[Priorities], &[KeyLimit]]),
     ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),
     ("unique_push_after_cancel_lost", &[&[UniqueKeys, KeyWindows], &[Cancellation]]),
     // A wrong clock does no lasting harm.

@@ -123,8 +123,14 @@ impl Jobs {
                 job.options.due.is_none() && job.options.key.is_none() && !job.may_be_cancelled && job.disruptions == 0;
             let has_waited =
                 is_plain && job.runs.is_empty() && job.is_stored_before(freed) && now.time < freed.time + SLACK / 100;
+            // One start can be the minimum share of the Low level.
+            let mut low_runs = with_key()
+                .filter(|(_, other)| other.options.priority == Priority::Low)
+                .flat_map(|(_, other)| &other.runs);
+            let was_overtaken =
+                low_runs.any(|run| job.stored.is_some_and(|at| self.is_before_acquisition(at, run.start)));
             assert!(
-                !has_waited || 1 < self.plan.jobs_per_key,
+                !has_waited || !was_overtaken || 1 < self.plan.jobs_per_key,
                 "job#{number} gets a key for which the High job#{high} waits"
             );
         }
