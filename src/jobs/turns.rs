@@ -1,6 +1,7 @@
 //! The order in which unfinished jobs with the same key run.
 //!
-//! A key normally has one job. It has more if a reset or a power cut has revived one that had already freed it.
+//! A key normally has one job. It has more while the handler of a cancelled one still runs, and if
+//! a reset or a power cut has revived one that had already freed it.
 
 use std::collections::BTreeMap;
 
@@ -29,11 +30,14 @@ impl KeyTurns {
         self.in_order.range((hash, 0)..=(hash, u64::MAX)).next().map(|(_, location)| *location)
     }
 
-    /// Removes a record, and returns the first of those that remain with its key.
-    pub(super) fn remove(&mut self, location: JobLocation) -> Option<JobLocation> {
-        let turn = self.by_location.remove(&location)?;
-        self.in_order.remove(&turn);
-        self.first(turn.0)
+    pub(super) fn key_of(&self, location: JobLocation) -> Option<KeyHash> {
+        self.by_location.get(&location).map(|(hash, _)| *hash)
+    }
+
+    pub(super) fn remove(&mut self, location: JobLocation) {
+        if let Some(turn) = self.by_location.remove(&location) {
+            self.in_order.remove(&turn);
+        }
     }
 
     pub(super) fn locations(&self) -> Vec<JobLocation> {

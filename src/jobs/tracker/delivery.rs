@@ -139,10 +139,9 @@ impl Locked<'_> {
             // A job that has ended need not be archived first. One that cannot be looked up may still be running.
             let may_run =
                 |job: &WatchedJob| self.record_at(first).map_or(true, |found| self.may_run_from(job.id, &found));
-            if self.state.watched.get(&first).is_some_and(may_run) {
+            if self.state.watched.get(&first).is_some_and(may_run) || !self.end_turn(first) {
                 return false;
             }
-            self.state.turns.remove(first);
         }
         self.state.keys.predecessors_of(hash).next().is_none()
     }
@@ -157,10 +156,27 @@ impl Locked<'_> {
         }
     }
 
+    /// Ends the turn of a record that is not acquired, and returns whether it did. A handler keeps its turn until it returns.
+    fn end_turn(&mut self, location: JobLocation) -> bool {
+        let (tracker, shares) = (self.tracker, &self.tracker.context.shares);
+        let share = tracker
+            .partition_at(location)
+            .ok()
+            .flatten()
+            .and_then(|log| shares.share_partition(tracker.name(), &log).ok()?);
+        let has_handler = share.is_some_and(|share| share.has_outliving_handler(location.offset));
+        if !has_handler {
+            self.state.turns.remove(location);
+        }
+        !has_handler
+    }
+
     /// Stops watching a finished record, and lets the next job with its key start.
     pub(super) fn unwatch(&mut self, location: JobLocation) {
         self.state.watched.remove(&location);
-        if let Some(next) = self.state.turns.remove(location)
+        if let Some(hash) = self.state.turns.key_of(location)
+            && self.end_turn(location)
+            && let Some(next) = self.state.turns.first(hash)
             && let Ok(Whereabouts::InQueue(QueuedJob { share: Some(share), .. })) = self.record_at(next)
         {
             share.end_deferral(next.offset, &mut self.wakeups.shares);
@@ -178,6 +194,8 @@ impl Locked<'_> {
                         self.on_finished(location, job, is_accepted);
                     }
                 }
+                QueueEvent::HandlerReturned(location) if self.state.watched.contains_key(&location) => {}
+                QueueEvent::HandlerReturned(location) => self.unwatch(location),
                 QueueEvent::Skipped { partition, start } => {
                     self.forget_jobs_below(&partition, start);
                     self.request_index_rebuild();

@@ -309,7 +309,11 @@ impl Locked<'_> {
 
     /// Decides whether a job with this key can be stored. If so, the caller must keep the lock until it has assigned the key.
     fn claim(&mut self, key: JobKey) -> Result<Claim> {
+        // A job that is cancelled or done can still be acquired, but is no original. Its turn keeps the new job waiting.
         let holder = self.current_holder(key.hash)?;
+        let has_ended = |id| self.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final());
+        let holder = holder
+            .filter(|holder| key.mode == KeyMode::Replace || holder.held_until.is_some() || !has_ended(holder.id));
         match (holder, key.mode) {
             (Some(Holder { id, held_until: Some(_) }), KeyMode::Unique { .. }) => {
                 Ok(Claim::Duplicate(id, self.tracker.context.store.pending_write()?))

@@ -67,8 +67,11 @@ impl SharePartition {
             drop(state);
             let _ = self.write_pending_changes(wakeups); // the lock expiry may still be a pending change
             state = self.lock_state_if_open()?;
-            if matches!(action, AckAction::Accept) && state.handlers_outliving_delivery.contains(range.delivery_id) {
-                state.in_flight.reacquire_expired(range, delivery_count, self.now());
+            if state.handlers_outliving_delivery.contains(range.delivery_id) {
+                self.report_handler_returned(range.first, wakeups);
+                if matches!(action, AckAction::Accept) {
+                    state.in_flight.reacquire_expired(range, delivery_count, self.now());
+                }
             }
             is_acquired = state.in_flight.is_acquired(range);
         }

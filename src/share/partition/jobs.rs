@@ -133,6 +133,19 @@ impl SharePartition {
         }
     }
 
+    /// Returns whether a handler still runs the record at `offset`, although its delivery has ended.
+    pub(crate) fn has_outliving_handler(&self, offset: Offset) -> bool {
+        self.state.lock().handlers_outliving_delivery.has_offset(offset)
+    }
+
+    /// The caller must hold the `state` lock until it has forgotten the handler.
+    pub(super) fn report_handler_returned(&self, offset: Offset, wakeups: &mut DeferredWakeups) {
+        if let Some(queue) = self.queue.as_ref().filter(|queue| queue.controls.inspects_jobs()) {
+            queue.controls.push_event(QueueEvent::HandlerReturned(queue.location(offset)));
+            wakeups.dispatch_queue_events(&queue.controls);
+        }
+    }
+
     /// Reports that unfinished records below the start offset were dropped. The timer dispatches the event.
     pub(super) fn report_skipped(&self, state: &mut SharePartitionState) {
         if let Some(queue) = &self.queue {

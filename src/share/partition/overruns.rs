@@ -51,6 +51,10 @@ impl HandlersOutlivingDelivery {
         self.0.iter().filter(|overrun| overrun.key_hash == Some(key)).count()
     }
 
+    pub(super) fn has_offset(&self, offset: Offset) -> bool {
+        self.0.iter().any(|overrun| overrun.offset == offset)
+    }
+
     pub(super) fn contains(&self, delivery_id: u64) -> bool {
         self.0.iter().any(|overrun| overrun.delivery_id == delivery_id)
     }

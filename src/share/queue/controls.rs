@@ -39,6 +39,8 @@ pub(crate) struct QueueControls {
 pub(crate) enum QueueEvent {
     /// The records from `first` to the offset `last` are finished.
     Finished { first: JobLocation, last: Offset, is_accepted: bool },
+    /// A handler has returned after its delivery had ended.
+    HandlerReturned(JobLocation),
     /// Unfinished records below `start` were deleted, or were skipped by a reset.
     Skipped { partition: Arc<Partition>, start: Offset },
 }

@@ -318,10 +318,38 @@ fn cancelled_job_that_a_worker_acquires_keeps_its_key() {
                 (worker.join().unwrap(), second)
             });
             if let Some(job) = running {
-                assert_eq!(job.id(), second.id, "the key was freed although its job runs");
+                assert!(w.try_take().is_none(), "the key was freed although its job runs");
                 job.accept().wait().unwrap();
             }
             w.run_all();
+            assert_eq!(w.status(second), DONE);
         }
     });
+}
+
+/// Defends D30.
+#[test]
+fn job_after_a_cancelled_or_replaced_one_starts_when_its_handler_has_returned() {
+    for (is_replaced, seconds) in [(false, 0), (false, 2), (true, 0), (true, 2)] {
+        let w = World::with(QueueConfig::new().job_timeout(2 * SECOND));
+        let (first, mut runs) = (w.q.job("first").unique("key").push().wait().unwrap(), Vec::new());
+        let handler = |job: &thalweg::queue::Delivery| {
+            if job.id() == first.id {
+                w.advance(seconds * SECOND);
+                let second = w.q.job("second").priority(Priority::High);
+                let second = if is_replaced {
+                    second.replace("key")
+                } else {
+                    w.q.cancel(first).map(|_| second.unique("key")).unwrap()
+                };
+                second.push().wait().unwrap();
+                w.advance(SECOND);
+                runs.extend(w.run_all());
+            }
+            runs.push(job.text().into_owned());
+            if job.id() == first.id { Err("stopped") } else { Ok(()) }
+        };
+        w.q.run_due(handler).unwrap();
+        assert_eq!(runs, ["first", "second"], "{is_replaced}, {seconds}");
+    }
 }

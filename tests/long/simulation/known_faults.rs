@@ -7,8 +7,7 @@ use crate::plan::Feature::{self, *};
 /// The name of a fault, and sets of features. The fault needs one feature of each set.
 pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
 
-const JOB_KEYS: &[Feature] = &[UniqueKeys, KeyWindows, Replacement];
-const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, TransientErrors, FullDisk];
+const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, FullDisk];
 
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     // A job is done only if a handler has succeeded, and is remembered then.
@@ -16,10 +15,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
     ("redrive_prefers_replaced_version", &[&[Redrive], &[Replacement]]),
-    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
-    // One handler runs for a key.
-    ("overrun_loses_unique_key", &[&[Overruns], JOB_KEYS]),
-    ("unique_push_after_cancel_lost", &[&[UniqueKeys, KeyWindows], &[Cancellation]]),
+    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS, &[ShortRetention, ClockJumps]]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),

@@ -53,11 +53,14 @@ impl Jobs {
         if matches!(status, JobStatus::Running { .. }) {
             reach("a running job is cancelled");
         }
-        if matches!(status, JobStatus::Running { .. } | JobStatus::Cancelled) {
+        // The call can find the job dead, and return its status after a redrive.
+        let is_redriven = self.jobs[number].redriven > Some(start);
+        if *status == JobStatus::Cancelled
+            || matches!(status, JobStatus::Running { is_cancel_requested, .. } if *is_cancel_requested || !is_redriven)
+        {
             self.jobs[number].cancelled.get_or_insert(now);
             self.jobs[number].is_only_replaced = false;
         } else {
-            let is_redriven = self.jobs[number].redriven > Some(start);
             assert!(
                 status.is_finished() || is_redriven || self.is_being_deleted,
                 "job#{number} is {status} after `cancel`"
