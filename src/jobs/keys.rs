@@ -6,6 +6,7 @@ use std::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use uuid::Uuid;
 
+use super::headers::{JobKey, KeyMode};
 use super::id::{JobId, QueueTag};
 use crate::types::{Offset, Timestamp};
 
@@ -86,6 +87,8 @@ pub(super) struct KeyTable {
     pending_replacements: BTreeMap<JobId, Replacement>,
     /// The replaced jobs whose cancellation a failed log leaves to the next open.
     stalled_replacements: BTreeSet<JobId>,
+    /// The sequence numbers of the holders that a redrive has brought back.
+    redriven: BTreeMap<JobId, i64>,
     /// No window ends before this time.
     next_window_end: Option<Timestamp>,
 }
@@ -98,6 +101,7 @@ impl KeyTable {
             predecessors: BTreeSet::new(),
             pending_replacements: BTreeMap::new(),
             stalled_replacements: BTreeSet::new(),
+            redriven: BTreeMap::new(),
             next_window_end: None,
         }
     }
@@ -122,6 +126,7 @@ impl KeyTable {
         if self.holder(hash) == Some(Holder { id, held_until: None }) {
             self.holders.remove(&hash);
         }
+        self.redriven.remove(&id);
         self.complete_replacement(id);
         let was_last = self.predecessors.remove(&(hash, id)) && self.predecessors_of(hash).next().is_none();
         self.holder(hash).filter(|_| was_last).map(|holder| holder.id)
@@ -130,6 +135,16 @@ impl KeyTable {
     /// Removes all keys except those that are held for a window, so that they can be rebuilt from the jobs.
     pub(super) fn retain_windows(&mut self) {
         self.holders.retain(|_, holder| holder.held_until().is_some());
+        self.redriven.clear();
+    }
+
+    pub(super) fn mark_redriven(&mut self, id: JobId, key: JobKey) {
+        self.redriven.insert(id, key.sequence);
+    }
+
+    /// Returns whether a dead job with `key` takes the place of `holder`, which is the case for a redriven older version.
+    pub(super) fn redrive_replaces(&self, holder: JobId, key: JobKey) -> bool {
+        key.mode == KeyMode::Replace && self.redriven.get(&holder).is_some_and(|sequence| *sequence < key.sequence)
     }
 
     /// Returns the keys that are held for a window which has ended at `now`.

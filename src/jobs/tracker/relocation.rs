@@ -122,12 +122,13 @@ impl Tracker {
                 .read_job(&job.partition, job.location)?
                 .map_or(id.first_location() != Some(job.location), |stored| stored.id == id)
         {
+            key.into_iter().for_each(|key| locked.state.keys.mark_redriven(id, key));
             let queued = self.queue_redriven(locked, id, &job.partition, job.location.offset + 1);
             return self.context.shares.sync_delivery_state(self.name()).map(|()| queued); // or a crash could undo the reset
         }
-        if let Some(key) = key
-            && locked.current_holder(key.hash)?.is_some_and(|holder| holder.id != id)
-        {
+        let holder = key.map_or(Ok(None), |key| locked.current_holder(key.hash))?;
+        let other = holder.map(|holder| holder.id).filter(|other| *other != id);
+        if other.zip(key).is_some_and(|(other, key)| !locked.state.keys.redrive_replaces(other, key)) {
             return Ok(RedriveDecision::Conflict);
         }
         if key.is_some() {
@@ -141,7 +142,8 @@ impl Tracker {
         }
         if let Some(key) = key {
             self.last_key_sequence.fetch_max(key.sequence, Ordering::Relaxed);
-            locked.assign_key(key.hash, id, None);
+            locked.assign_key(key.hash, id, other);
+            locked.state.keys.mark_redriven(id, key);
         }
         locked.record_arrival(id, location_in(partition.name(), appended.base_offset));
         Ok(self.queue_redriven(locked, id, partition, appended.end_offset))

@@ -353,3 +353,19 @@ fn job_after_a_cancelled_or_replaced_one_starts_when_its_handler_has_returned() 
         assert_eq!(runs, ["first", "second"], "{is_replaced}, {seconds}");
     }
 }
+
+#[test]
+fn redrive_of_several_versions_runs_the_newest_once() {
+    for restart in RESTARTS {
+        let w = World::new();
+        for version in ["1", "2", "3"] {
+            w.q.job(version).replace("key").push().wait().unwrap();
+            w.take().reject("the service is down").wait().unwrap();
+            w.advance(SECOND);
+        }
+        assert_eq!(w.broker.redrive("q", |_| true, None).unwrap().conflicts, 0);
+        let w = w.restart(restart);
+        w.broker.redrive("q", |_| true, None).unwrap();
+        assert_eq!(w.run_all(), ["3"], "{restart:?}");
+    }
+}

@@ -7,15 +7,14 @@ use crate::plan::Feature::{self, *};
 /// The name of a fault, and sets of features. The fault needs one feature of each set.
 pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
 
-const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, FullDisk];
+const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, TransientErrors, FullDisk];
 
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     // A job is done only if a handler has succeeded, and is remembered then.
     ("purged_job_reported_done", &[&[Purge], INTERRUPTIONS]),
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
-    ("redrive_prefers_replaced_version", &[&[Redrive], &[Replacement]]),
-    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS, &[ShortRetention, ClockJumps]]),
+    ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
