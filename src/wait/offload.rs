@@ -9,8 +9,7 @@ use super::waiters::Waiter;
 use crate::clock::Clock;
 use crate::sync::{Arc, Mutex, Weak};
 
-/// A queue of blocking calls, which a timer thread runs in order. It is meant for rare calls, because they delay that
-/// timer's other tasks.
+/// A queue of blocking calls, which a timer thread runs in order.
 pub(crate) struct Offload {
     timer: Arc<Timer>,
     clock: Arc<dyn Clock>,

@@ -15,6 +15,9 @@ pub(crate) trait TimerTask: Send + Sync {
 }
 
 /// Runs each task at its own due time. Scheduling or running one task does not scan the others.
+///
+/// Several threads can serve a timer. They run one task after the other, until one takes longer than [`SLOW_TASK`]. The others then
+/// continue beside it. No two of them run the same task at a time.
 #[derive(Default)]
 pub(crate) struct Timer {
     state: Mutex<TimerState>,
@@ -31,6 +34,10 @@ struct TimerState {
     /// When this many tasks are registered, the timer removes the entries of tasks that have been dropped.
     prune_at_task_count: usize,
     has_thread: bool,
+    /// The number of threads that run no task.
+    idle_threads: usize,
+    /// The task that was started last, while it runs, and when it counts as slow.
+    current: Option<(TaskId, Instant)>,
     stopped: bool,
 }
 
@@ -38,8 +45,9 @@ struct TimerEntry {
     task: Weak<dyn TimerTask>,
     /// Orders tasks that are due at the same time. Their addresses would differ between runs.
     number: u64,
-    /// The time of the task's entry in `schedule_order`, if it is scheduled.
+    /// When the task is due. Unless it is running, it then has an entry in `schedule_order`.
     due: Option<Instant>,
+    is_running: bool,
 }
 
 /// Identifies a task by its memory address. No other task can get the same address, because the timer's `Weak`
@@ -49,6 +57,9 @@ type TaskId = usize;
 /// The lower bound for `prune_at_task_count`, the number of registered tasks at which the timer removes the entries of
 /// dropped tasks.
 const PRUNE_THRESHOLD_MIN: usize = 64;
+
+/// The longest time for which one task delays the others, if another thread is available.
+const SLOW_TASK: Duration = Duration::from_millis(10);
 
 /// The delay before a task that panicked runs again. A fixed delay is needed because the task did not return its next
 /// due time.
@@ -75,22 +86,37 @@ impl TimerState {
         if let Some(later) = entry.due.replace(at) {
             self.schedule_order.remove(&(later, number));
         }
+        if entry.is_running {
+            return false;
+        }
         let is_next = self.next_due_time().is_none_or(|next| at < next);
         self.schedule_order.insert((at, number), id);
         is_next
     }
 
-    /// Unschedules and returns the tasks that are due at `now`.
-    fn take_due(&mut self, now: Instant) -> Vec<(TaskId, Weak<dyn TimerTask>)> {
-        let mut due = Vec::new();
-        while let Some(first) = self.schedule_order.first_entry().filter(|first| first.key().0 <= now) {
-            let id = first.remove();
-            if let Some(entry) = self.tasks.get_mut(&id) {
-                entry.due = None;
-                due.push((id, Weak::clone(&entry.task)));
-            }
+    /// Unschedules the earliest task if it is due at `now`. The caller must pass it to [`Timer::run_task`].
+    fn take_due(&mut self, now: Instant) -> Option<Weak<dyn TimerTask>> {
+        let id = self.schedule_order.first_entry().filter(|first| first.key().0 <= now)?.remove();
+        let entry = self.tasks.get_mut(&id)?;
+        entry.due = None;
+        Some(Weak::clone(&entry.task))
+    }
+
+    /// Records that a thread of the timer starts a task.
+    fn begin(&mut self, id: TaskId, now: Instant) {
+        self.tasks.entry(id).and_modify(|entry| entry.is_running = true);
+        (self.current, self.idle_threads) = (Some((id, now + SLOW_TASK)), self.idle_threads - 1);
+    }
+
+    /// Schedules a task that has run since `start`, if it was woken meanwhile. It follows the others that were due then.
+    fn end(&mut self, id: TaskId, start: Instant) {
+        self.idle_threads += 1;
+        self.current.take_if(|(current, _)| *current == id);
+        let Some(entry) = self.tasks.get_mut(&id) else { return };
+        entry.is_running = false;
+        if let Some(due) = entry.due.take() {
+            self.schedule(id, due.max(start));
         }
-        due
     }
 
     fn prune_dropped_tasks(&mut self) {
@@ -115,7 +141,7 @@ impl Timer {
         }
         state.tasks_added += 1;
         let number = state.tasks_added;
-        state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, number, due: None });
+        state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, number, due: None, is_running: false });
     }
 
     /// Schedules a registered task for `at`, unless it is already due earlier. The timer thread is notified only if it
@@ -150,33 +176,51 @@ impl Timer {
 
     /// Runs tasks when they are due, until [`stop`](Timer::stop).
     pub(crate) fn run(&self, clock: &dyn Clock) {
+        self.run_in_pool(clock, &|| ());
+    }
+
+    /// Like [`run`](Timer::run), but calls `add_thread` before a task that leaves no thread idle.
+    pub(crate) fn run_in_pool(&self, clock: &dyn Clock, add_thread: &dyn Fn()) {
         let mut state = self.state.lock();
+        state.idle_threads += 1;
         while !state.stopped {
-            match state.next_due_time() {
+            let now = clock.instant();
+            match state.next_due_time().map(|due| state.current.map_or(due, |(_, slow_at)| due.max(slow_at))) {
                 None => self.changed.wait(&mut state),
-                Some(next) if clock.instant() < next => {
-                    self.changed.wait_until(&mut state, next);
-                }
+                Some(next) if now < next => _ = self.changed.wait_until(&mut state, next),
                 Some(_) => {
+                    let Some(task) = state.take_due(now) else { continue };
+                    state.begin(task.as_ptr().addr(), now);
+                    let (has_idle_thread, has_more) = (0 < state.idle_threads, state.next_due_time().is_some());
                     drop(state);
-                    self.run_due(clock);
+                    if !has_idle_thread {
+                        add_thread();
+                    } else if has_more {
+                        self.changed.notify_one();
+                    }
+                    self.run_task(&task, now);
                     state = self.state.lock();
+                    state.end(task.as_ptr().addr(), now);
                 }
             }
         }
     }
 
     /// Runs the tasks that are due, on the calling thread.
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn run_due(&self, clock: &dyn Clock) {
-        let now = clock.instant();
-        let due = self.state.lock().take_due(now);
-        for (id, task) in due {
-            let Some(running) = task.upgrade() else { continue };
-            let next = self.panics.catch("a timer task", || running.run(now)).unwrap_or(Some(now + RETRY_AFTER_PANIC));
-            drop(running); // This may drop the task itself, so no lock may be held.
-            if let Some(next) = next {
-                self.state.lock().schedule(id, next);
-            }
+        let (now, mut state) = (clock.instant(), self.state.lock());
+        let due: Vec<_> = std::iter::from_fn(|| state.take_due(now)).collect();
+        drop(state);
+        due.iter().for_each(|task| self.run_task(task, now));
+    }
+
+    fn run_task(&self, task: &Weak<dyn TimerTask>, now: Instant) {
+        let Some(running) = task.upgrade() else { return };
+        let next = self.panics.catch("a timer task", || running.run(now)).unwrap_or(Some(now + RETRY_AFTER_PANIC));
+        drop(running); // This may drop the task itself, so no lock may be held.
+        if let Some(next) = next {
+            self.state.lock().schedule(task.as_ptr().addr(), next);
         }
     }
 

@@ -5,7 +5,7 @@
 //! - `thalweg-journal` grows the journal, syncs the segments that it covers, and removes it when it is idle.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
 //! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
-//!   and the timed work of groups, transactions and scheduled records.
+//!   and the timed work of groups, transactions and scheduled records. While tasks are slow, more such threads are started.
 //! - `thalweg-settle` syncs the data that a killed process left in the page cache, and then exits.
 //! - `thalweg-unmap` unmaps large memory maps that are no longer used.
 //! - `thalweg-metrics` publishes metrics, if they are enabled.
@@ -29,8 +29,9 @@ use crate::config::BrokerConfig;
 use crate::group::GroupCoordinator;
 use crate::log::SpaceReclaimUrgency;
 use crate::share::ShareGroups;
-use crate::sync::Arc;
+
 use crate::sync::thread::{self, JoinHandle};
+use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, OpenFiles};
 use crate::topic::{CleanerSignal, Flusher, ThrottleSleepOutcome, Topics};
 use crate::types::Timestamp;
@@ -50,6 +51,12 @@ pub(crate) enum BackgroundMode {
 }
 
 const FLUSH_THREAD: &str = "thalweg-flush";
+const LINGER_THREAD: &str = "thalweg-linger";
+
+/// The number of slow timer tasks that can run at a time.
+const LINGER_THREADS_MAX: usize = 16;
+
+type Handles = Arc<Mutex<Vec<JoinHandle<()>>>>;
 
 impl BackgroundMode {
     #[cfg_attr(not(feature = "simulation"), expect(unused_variables, reason = "only a simulation omits threads"))]
@@ -73,7 +80,7 @@ pub(in crate::broker) struct Threads {
     open_files: Arc<OpenFiles>,
     /// Wakes the metrics thread at shutdown.
     metrics_signal: Arc<CleanerSignal>,
-    handles: Vec<JoinHandle<()>>,
+    handles: Handles,
 }
 
 impl Threads {
@@ -86,7 +93,8 @@ impl Threads {
         open_files: Arc<OpenFiles>,
     ) -> io::Result<Self> {
         let metrics_signal = Arc::default();
-        let mut threads = Threads { background, flusher, timers, open_files, metrics_signal, handles: Vec::new() };
+        let mut threads =
+            Threads { background, flusher, timers, open_files, metrics_signal, handles: Handles::default() };
         let (flusher, flush_clock) = (Arc::clone(&threads.flusher), Arc::clone(&clock));
         threads.spawn(FLUSH_THREAD, move || run_flusher(&flusher, &*flush_clock))?;
         let flusher = Arc::clone(&threads.flusher);
@@ -100,13 +108,14 @@ impl Threads {
                 flusher.maintain_journal();
             }
         })?;
-        for (name, timer) in ["thalweg-timer", "thalweg-linger"].into_iter().zip(threads.timers.clone()) {
-            let clock = Arc::clone(&clock);
-            if background == BackgroundMode::Threads {
-                timer.mark_thread_started();
-            }
-            threads.spawn(name, move || timer.run(&*clock))?;
+        if background == BackgroundMode::Threads {
+            threads.timers.iter().for_each(|timer| timer.mark_thread_started());
         }
+        let ([timer, linger_timer], handles, timer_clock) =
+            (threads.timers.clone(), Arc::clone(&threads.handles), Arc::clone(&clock));
+        threads.spawn("thalweg-timer", move || timer.run(&*timer_clock))?;
+        let pool = LingerPool { timer: linger_timer, clock, handles, may_grow_by: Mutex::new(0) };
+        threads.spawn(LINGER_THREAD, move || Arc::new(pool).run(LINGER_THREADS_MAX - 1))?;
         let open_files = Arc::clone(&threads.open_files);
         if background == BackgroundMode::Threads {
             open_files.drop_queue.start();
@@ -164,7 +173,8 @@ impl Threads {
 
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         if self.background.runs_thread(name) {
-            self.handles.push(thread::Builder::new().name(name.to_owned()).spawn(run)?);
+            let handle = thread::Builder::new().name(name.to_owned()).spawn(run)?;
+            self.handles.lock().push(handle);
         }
         Ok(())
     }
@@ -180,12 +190,38 @@ impl Drop for Threads {
         self.flusher.cleaner_signal.stop();
         self.metrics_signal.stop();
         self.open_files.drop_queue.stop();
-        for handle in self.handles.drain(..) {
+        // A thread can add another one until it has been joined.
+        for handle in std::iter::from_fn(|| self.handles.lock().pop()) {
             // A thread must not join itself. `drop` can run on one of the background threads, if an application's waker
             // holds the last reference to the broker.
             if handle.thread().id() != thread::current().id() {
                 let _ = handle.join(); // the loops catch panics, so the result is always `Ok`
             }
+        }
+    }
+}
+
+/// The threads of the timer whose tasks may wait for the disk.
+struct LingerPool {
+    timer: Arc<Timer>,
+    clock: Arc<dyn Clock>,
+    handles: Handles,
+    /// The number of further threads that are allowed. It is 0 while one is starting.
+    may_grow_by: Mutex<usize>,
+}
+
+impl LingerPool {
+    fn run(self: Arc<Self>, may_grow_by: usize) {
+        *self.may_grow_by.lock() = may_grow_by;
+        self.timer.run_in_pool(&*self.clock, &|| self.grow());
+    }
+
+    fn grow(self: &Arc<Self>) {
+        let Some(left) = std::mem::take(&mut *self.may_grow_by.lock()).checked_sub(1) else { return };
+        let pool = Arc::clone(self);
+        match thread::Builder::new().name(LINGER_THREAD.to_owned()).spawn(move || pool.run(left)) {
+            Ok(handle) => self.handles.lock().push(handle),
+            Err(_) => *self.may_grow_by.lock() = left + 1, // until a later attempt succeeds, tasks take turns
         }
     }
 }

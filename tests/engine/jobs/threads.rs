@@ -46,3 +46,20 @@ fn key_is_free_as_soon_as_its_job_is_reported_as_done() {
         });
     });
 }
+
+#[test]
+fn slow_sync_of_a_timer_task_does_not_delay_the_retry_of_another_queue() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker_with_threads(dir.path(), broker_config()).unwrap();
+        let [slow, other] = ["slow", "other"].map(|name| broker.queue(name).unwrap());
+        slow.push_after(SECOND, "job").unwrap().wait().unwrap();
+        other.push("job").unwrap().wait().unwrap();
+        let (job, start) = (other.take(SECOND).unwrap().unwrap(), thalweg::scheduler::elapsed());
+        job.postpone(2 * SECOND).wait().unwrap();
+        disk.set_sync_time(30 * SECOND);
+        let _job = other.take(20 * SECOND).unwrap().unwrap();
+        crate::support::assert_elapsed(start, 2 * SECOND);
+        disk.set_sync_time(std::time::Duration::ZERO);
+    });
+}
