@@ -46,6 +46,7 @@ const THREADS: &[&str] = &[
     "server/threads.rs",
     "sys/parallel.rs",
     "socket/listener.rs",
+    "sys/sync/ring_thread.rs",
     "sys/sync/sync_pool.rs",
 ];
 const UNSAFE: &[&str] = &[

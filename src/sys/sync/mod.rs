@@ -1,7 +1,7 @@
 //! Syncing files to stable storage.
 //!
 //! - `sync_point` names every sync of the engine and states why it is needed.
-//! - `sync_many` syncs several files concurrently, through io_uring (`ring`) or worker threads (`sync_pool`).
+//! - `sync_many` syncs several files concurrently, through io_uring (`ring`, `ring_thread`) or worker threads (`sync_pool`).
 //! - `sync_times` records how long syncs take.
 
 #[allow(unsafe_code, reason = "io_uring submissions use raw descriptors; see the SAFETY comment")]
@@ -20,6 +20,7 @@
     path = "no_ring.rs"
 )]
 mod ring;
+mod ring_thread;
 pub(super) mod sync_many;
 pub(super) mod sync_point;
 pub(super) mod sync_pool;

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 
 use super::ring::Ring;
+use super::ring_thread::RingThread;
 use super::sync_pool::{SyncFileFn, SyncPool};
 use crate::sync::{Mutex, OnceLock};
 
@@ -39,7 +40,7 @@ pub(crate) struct SyncMany {
     /// The io_uring instance, opened on first use, or the error that made io_uring unavailable. If another thread is
     /// using the instance, a caller uses the thread pool instead of waiting. In a measurement with two callers and 8
     /// files each, that took 0.8 ms instead of 1.4 ms.
-    ring: OnceLock<io::Result<Mutex<Ring>>>,
+    ring: OnceLock<io::Result<Mutex<RingThread>>>,
     pool: SyncPool,
 }
 
@@ -83,7 +84,7 @@ impl SyncMany {
         }
         let Some(Ok(ring)) = self.ring() else { return self.pool.sync(files, self.sync_file) };
         let round = |files: &[&File]| {
-            let results = ring.try_lock().map(|mut ring| ring.sync(files));
+            let results = ring.try_lock().and_then(|mut ring| ring.sync(files));
             let Some(results) = results else { return self.pool.sync(files, self.sync_file) };
             results
                 .into_iter()
@@ -94,9 +95,9 @@ impl SyncMany {
         files.chunks(Ring::ENTRIES).flat_map::<Vec<_>, _>(round).collect()
     }
 
-    fn ring(&self) -> Option<&io::Result<Mutex<Ring>>> {
+    fn ring(&self) -> Option<&io::Result<Mutex<RingThread>>> {
         let is_preferred = self.preferred_method == SyncMethod::IoUring;
-        is_preferred.then(|| self.ring.get_or_init(|| Ring::open().map(Mutex::new)))
+        is_preferred.then(|| self.ring.get_or_init(|| RingThread::start().map(Mutex::new)))
     }
 }
 
@@ -224,6 +225,14 @@ mod tests {
         assert!(sync_many.ring.get().is_none());
         assert_eq!(sync_many.sync(&[&file, &file]).len(), 2);
         assert!(sync_many.ring.get().is_some());
+    }
+
+    #[test]
+    fn closing_the_io_uring_does_not_interrupt_its_caller() {
+        let (mut silent, _peer) = std::os::unix::net::UnixStream::pair().unwrap();
+        silent.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
+        SyncMany::default().sync(&dirty_files(2).iter().collect::<Vec<_>>());
+        assert_eq!(io::Read::read(&mut silent, &mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
