@@ -274,9 +274,11 @@ impl Broker {
 
     fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
         let (member, topic) = self.engine().open_queue(name, settings, topic)?;
+        // A retry within the process cannot store a batch twice, and the log would keep each handle's producer id for a day.
+        let producer = self.producer(producer_config(topic.get_max_message_bytes()).enable_idempotence(false))?;
         Ok(Queue {
             name: name.into(),
-            producer: Arc::new(self.producer(producer_config(topic.get_max_message_bytes()))?),
+            producer: Arc::new(producer),
             deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, None))),
             backend: Backend::Local(Arc::clone(self.engine())),
         })

@@ -288,3 +288,16 @@ fn freed_key_goes_to_the_high_job_that_has_waited_for_it_unless_that_is_cancelle
         assert_eq!([at_once, w.run_all()].concat(), expected);
     }
 }
+
+#[test]
+fn dropped_handles_leave_no_producer_state() {
+    let [one, many] = [1, 20].map(|handles| {
+        let w = World::new();
+        (0..handles).for_each(|_| _ = w.broker.queue("q").unwrap().push("job").unwrap().wait().unwrap());
+        let (log, _stopped) = (w.data().join("q-0"), w.stop(Restart::Close));
+        let files = std::fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
+        let snapshots = files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
+        snapshots.map(|path| path.metadata().unwrap().len()).max()
+    });
+    assert_eq!(one, many);
+}
