@@ -9,8 +9,11 @@ use thalweg::queue::Queue;
 
 use crate::Result;
 
-/// How long a finished job still holds its key. It must be longer than any downtime of the relay.
-const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(7 * 86_400);
+/// How long a finished job still holds its key. If the relay crashes and stays down for longer, it repeats its last batch.
+///
+/// The rate of events times this window must stay below `QueueConfig::max_unique_keys`. With its default of one million, an hour
+/// allows 270 events a second.
+const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Relay {
     database: Connection,

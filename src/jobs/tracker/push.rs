@@ -348,7 +348,7 @@ impl Locked<'_> {
             return Ok(());
         }
         Err(Error::illegal_state(format!(
-            "cannot push a job with a new key: the jobs of queue {} hold {limit} keys; wait until some have finished, or \
+            "cannot push a job with a new key: the jobs of queue {} hold {limit} keys; wait until jobs have finished and their windows have ended, or \
              raise queue.unique.max.keys",
             self.tracker.name()
         )))
