@@ -39,6 +39,7 @@ mod push_ack;
 #[cfg(feature = "cron")]
 mod recurring;
 mod registry;
+mod scheduled;
 mod status;
 mod store;
 mod stored_view;

@@ -3,6 +3,7 @@
 use uuid::Uuid;
 
 use super::lost::{LostJobs, record_dropped_jobs};
+use super::scheduled::ScheduledJobs;
 use super::store::{JobStore, StoredQueue};
 use super::tracker::Tracker;
 use crate::client::ProducerRecord;
@@ -117,6 +118,15 @@ impl Jobs {
         let weak: Weak<Jobs> = Arc::downgrade(&jobs);
         shares.set_queue_observer(weak.clone());
         schedule.set_observer(weak);
+        let is_indexed = |id: &Uuid| loaded.queues.get(id).and_then(|stored| stored.record?.indexed_since).is_some();
+        let indexed: Vec<_> = topics
+            .all()
+            .iter()
+            .map(|topic| (Arc::clone(topic.name()), topic.id()))
+            .filter(|(_, id)| is_indexed(id))
+            .collect();
+        // After an error, each queue tries on its own, and reports it.
+        let scheduled = (!indexed.is_empty()).then(|| ScheduledJobs::read(schedule, indexed).ok()).flatten();
         for topic in topics.all() {
             jobs.stop_deliveries_if_not_loaded(&topic);
             // Each queue stores that it has lost outcomes, so that it no longer depends on the record of losses.
@@ -126,7 +136,7 @@ impl Jobs {
             if let Some(stored) = loaded.queues.remove(&topic.id()).or_else(|| is_affected.then(StoredQueue::default)) {
                 let tracker = Tracker::new(&jobs.context, &topic, stored);
                 jobs.trackers.write().insert(topic.id(), Arc::clone(&tracker));
-                tracker.recover()?;
+                tracker.recover(scheduled.as_ref())?;
             }
         }
         // A topic that is unreadable, or whose files are all missing, was not deleted.

@@ -20,7 +20,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("group/coordinator/progress.rs", 1, "a mirror has positions only in readable topics"),
     ("group/coordinator/start_offsets.rs", 1, "a topic that was just created is readable"),
     ("group/modern/topics_image.rs", 2, "the subscription reports the error"),
-    ("jobs/registry.rs", 3, "the state of unreadable queues is kept, and calls on them fail"),
+    ("jobs/registry.rs", 4, "the state of unreadable queues is kept, and calls on them fail"),
     ("kafka/mirror/config.rs", 1, "unreadable topics are reported separately"),
     ("kafka/mirror/groups.rs", 1, "mirrored topics are readable"),
     ("kafka/mirror/retention.rs", 1, "mirrored topics are readable"),

@@ -15,6 +15,7 @@ use crate::jobs::facts::UnreadSources;
 use crate::jobs::headers::{JobKey, KeyMode};
 use crate::jobs::id::JobId;
 use crate::jobs::keys::{Holder, Replacement};
+use crate::jobs::scheduled::{ScheduledJob, ScheduledJobs};
 use crate::jobs::store::record::{OutcomeKind, QueueRecord};
 use crate::schedule::read_skipping_corruption;
 use crate::share::{JobLocation, RecordProgress, RetainedRecords, has_job_headers};
@@ -115,6 +116,11 @@ impl Tracker {
     /// Builds the index if `is_needed`, or if the queue should have one and an earlier attempt has failed. The first call
     /// syncs, and reads all of the queue's jobs.
     pub(super) fn ensure_index_if(&self, is_needed: bool) -> Result<()> {
+        self.ensure_index(is_needed, None)
+    }
+
+    /// Like [`ensure_index_if`](Tracker::ensure_index_if). The schedule must not have changed since `scheduled` was read.
+    pub(super) fn ensure_index(&self, is_needed: bool, scheduled: Option<&ScheduledJobs>) -> Result<()> {
         let is_declared = {
             let state = self.state.lock();
             if state.index.is_some() || !is_needed && state.record.indexed_since.is_none() {
@@ -135,7 +141,7 @@ impl Tracker {
         }
         self.context.shares.start_inspecting_jobs(&self.controls);
         let mut locked = self.lock();
-        if locked.state.index.is_none() { locked.rebuild_index() } else { Ok(()) }
+        if locked.state.index.is_none() { locked.rebuild_index(scheduled) } else { Ok(()) }
     }
 
     /// Handles the loss of unfinished jobs that cannot be identified.
@@ -171,7 +177,7 @@ impl Locked<'_> {
         self.apply_events();
         if self.state.is_index_stale && self.state.redrives_in_progress == 0 {
             if self.state.index.is_some() {
-                self.rebuild_index()?;
+                self.rebuild_index(None)?;
             }
             self.prune_watched();
             self.state.is_index_stale = false;
@@ -196,11 +202,21 @@ impl Locked<'_> {
     }
 
     /// Builds the index from the schedule and the queue's topics, and resumes the replacements that they imply.
-    pub(super) fn rebuild_index(&mut self) -> Result<()> {
+    fn rebuild_index(&mut self, scheduled: Option<&ScheduledJobs>) -> Result<()> {
         self.tracker.controls.set_reports_finished(true); // so that no job finishes unnoticed during the scan
         let (mut index, mut keyed) = (JobIndex::default(), Vec::new());
         // Read the schedule first. A job that moves meanwhile is then found at least once.
-        self.scan_schedule(&mut index, &mut keyed)?;
+        match scheduled {
+            Some(scheduled) => self.add_scheduled(scheduled, &mut index, &mut keyed),
+            None => {
+                let queue = vec![(Arc::clone(self.tracker.name()), self.tracker.topic_id())];
+                self.add_scheduled(
+                    &ScheduledJobs::read(&self.tracker.context.schedule, queue)?,
+                    &mut index,
+                    &mut keyed,
+                );
+            }
+        }
         for (first, partition) in self.tracker.opened_partitions(&mut index.unread.partition)? {
             self.scan_partition(first, &partition, &mut index, &mut keyed)?;
         }
@@ -212,16 +228,10 @@ impl Locked<'_> {
         Ok(())
     }
 
-    fn scan_schedule(&mut self, index: &mut JobIndex, keyed: &mut Vec<KeyedJob>) -> Result<()> {
-        let tracker = self.tracker;
-        let mut found = Vec::new();
-        let scan = tracker.context.schedule.scan(|entry| {
-            if tracker.owns_topic(entry.topic) {
-                found.push((entry.id, JobKey::find(tracker.topic_id(), entry.headers), entry.is_sent));
-            }
-        })?;
-        index.unread.slots = scan.unread;
-        for (scheduled, key, is_sent) in found {
+    fn add_scheduled(&mut self, found: &ScheduledJobs, index: &mut JobIndex, keyed: &mut Vec<KeyedJob>) {
+        let (tracker, scan) = (self.tracker, &found.report);
+        index.unread.slots = scan.unread.clone();
+        for &ScheduledJob { id: scheduled, key, is_sent } in found.of(tracker.name()) {
             let id = JobId::scheduled(tracker.tag(), scheduled);
             if scan.cancelled.contains(&scheduled) {
                 if !self.state.outcomes.contains_key(&id)
@@ -237,7 +247,6 @@ impl Locked<'_> {
                 keyed.extend(key.map(|key| KeyedJob { key, id, is_durable: true }));
             }
         }
-        Ok(())
     }
 
     /// Returns whether the wheel has passed a job that has ended. Its progress shows that only a moment later.

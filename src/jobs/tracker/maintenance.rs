@@ -12,6 +12,7 @@ use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
 use crate::error::Result;
 use crate::jobs::id::JobId;
+use crate::jobs::scheduled::ScheduledJobs;
 use crate::jobs::store::OutcomeEntry;
 use crate::jobs::store::record::{ExpiryMark, QueueRecord, StoredKey};
 use crate::sync::Arc;
@@ -30,14 +31,14 @@ pub(super) const TIMESTAMP_DISORDER_MS: Timestamp = 1000;
 
 impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
-    pub(in crate::jobs) fn recover(&self) -> Result<()> {
+    pub(in crate::jobs) fn recover(&self, scheduled: Option<&ScheduledJobs>) -> Result<()> {
         self.delete_outcomes_of_lost_records()?;
         for (_, partition) in self.opened_partitions(&mut None)? {
             if self.context.record_if_reset(&partition)? {
                 self.on_jobs_lost();
             }
         }
-        if let Err(error) = self.ensure_index_if(false) {
+        if let Err(error) = self.ensure_index(false, scheduled) {
             tracing::warn!(
                 queue = &**self.name(),
                 "cannot index the queue's jobs; it is tried again on demand: {error}"

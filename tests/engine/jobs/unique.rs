@@ -369,3 +369,14 @@ fn redrive_of_several_versions_runs_the_newest_once() {
         assert_eq!(w.run_all(), ["3"], "{restart:?}");
     }
 }
+
+#[test]
+fn open_gives_each_queue_its_own_scheduled_jobs_and_keys() {
+    let push = |w: &World| {
+        ["q", "other"]
+            .map(|name| w.broker.queue(name).unwrap().job(name).unique("key").delay(HOUR).push().wait().unwrap().id)
+    };
+    let w = World::new();
+    let (ids, w) = (push(&w), w.restart(Restart::Kill));
+    assert_eq!((push(&w), w.q.scheduled_jobs(10).unwrap().len()), (ids, 1));
+}
