@@ -161,6 +161,12 @@ impl Log {
         clean::cleanable_range(self, now)
     }
 
+    /// Makes the cleaner's next round compact all present records. The caller must wake the partition's waiters.
+    pub(crate) fn request_compaction(&self) -> Result<()> {
+        self.cleaner_state.request_below(self.roll_now()?);
+        self.seal_rolled_segments()
+    }
+
     /// Compacts the log, unless cleaning has been stopped.
     ///
     /// See [`Cleaner::clean`] for the errors.

@@ -16,7 +16,7 @@ use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, Record};
-use crate::sync::{Arc, OnceLock};
+use crate::sync::{Arc, AtomicU64, OnceLock, Ordering};
 use crate::topic::{FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
 use crate::types::{Durability, Offset, Timestamp};
 
@@ -29,6 +29,8 @@ pub(super) struct JobStore {
     replayed_end: Offset,
     /// Why the log could not be loaded. Any cancellation or pause may be in it.
     load_error: Option<Error>,
+    /// The size of the records that have got a tombstone since compaction was last requested.
+    deleted_bytes: AtomicU64,
 }
 
 /// What the log holds for one queue.
@@ -47,6 +49,25 @@ pub(super) struct OutcomeEntry {
     pub(super) kind: OutcomeKind,
     pub(super) ended_at: Timestamp,
     pub(super) store_offset: Offset,
+    /// The approximate size of the stored batch, in bytes.
+    stored_bytes: u32,
+}
+
+/// The approximate size of a batch with one outcome or window, without a result.
+pub(super) const BATCH_BYTES: u32 = 120;
+
+/// Less than this is not worth a compaction.
+const DELETED_BYTES_MIN: u64 = 64 << 10;
+
+impl OutcomeEntry {
+    pub(super) fn new(Outcome { kind, ended_at, detail, .. }: Outcome<'_>, store_offset: Offset) -> Self {
+        let stored_bytes = BATCH_BYTES.saturating_add(detail.map_or(0, |detail| detail.len() as u32));
+        OutcomeEntry { kind, ended_at, store_offset, stored_bytes }
+    }
+
+    pub(super) fn stored_bytes(self) -> u64 {
+        self.stored_bytes.into()
+    }
 }
 
 impl StoredQueue {
@@ -62,6 +83,7 @@ impl StoredQueue {
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     pub(super) queues: HashMap<Uuid, StoredQueue>,
+    deleted_bytes: u64,
 }
 
 impl Replay for Loaded {
@@ -75,12 +97,16 @@ impl Replay for Loaded {
         match (key, value) {
             (StoredKey::Queue, Some(StoredValue::Queue(record))) => stored.record = Some(record),
             (StoredKey::Queue, _) => stored.record = None,
-            (StoredKey::Outcome(id), Some(StoredValue::Outcome(Outcome { kind, ended_at, .. }))) => {
-                stored.outcomes.insert(id, OutcomeEntry { kind, ended_at, store_offset: record.offset() });
+            (StoredKey::Outcome(id), Some(StoredValue::Outcome(outcome))) => {
+                stored.outcomes.insert(id, OutcomeEntry::new(outcome, record.offset()));
             }
-            (StoredKey::Outcome(id), _) => _ = stored.outcomes.remove(&id),
+            (StoredKey::Outcome(id), _) => {
+                self.deleted_bytes += stored.outcomes.remove(&id).map_or(0, OutcomeEntry::stored_bytes)
+            }
             (StoredKey::Window(hash), Some(StoredValue::Window(holder))) => _ = stored.windows.insert(hash, holder),
-            (StoredKey::Window(hash), _) => _ = stored.windows.remove(&hash),
+            (StoredKey::Window(hash), _) => {
+                self.deleted_bytes += stored.windows.remove(&hash).map_or(0, |_| u64::from(BATCH_BYTES))
+            }
             (StoredKey::Recurring(name), Some(StoredValue::Recurring(entry))) => {
                 stored.recurring.insert(name.to_owned(), entry.to_vec());
             }
@@ -105,8 +131,16 @@ impl JobStore {
         let config =
             config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
         let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);
-        let (mut store, mut loaded) =
-            (JobStore { topic, partition: OnceLock::new(), replayed_end: 0, load_error: None }, Loaded::default());
+        let (mut store, mut loaded) = (
+            JobStore {
+                topic,
+                partition: OnceLock::new(),
+                replayed_end: 0,
+                load_error: None,
+                deleted_bytes: AtomicU64::new(0),
+            },
+            Loaded::default(),
+        );
         let Some(topic) = store.topic.get_if_exists().transpose() else { return Ok((store, loaded)) };
         let partition = topic.and_then(|topic| topic.partition(0).cloned());
         let partition = partition.and_then(|partition| partition.availability().loaded().map(drop).map(|()| partition));
@@ -123,6 +157,7 @@ impl JobStore {
             Err(error) => return Ok((JobStore { load_error: Some(error), ..store }, Loaded::default())),
         }
         store.topic.apply_own_config();
+        store.count_deleted(loaded.deleted_bytes);
         // After a kill, the log does not know which of its records were synced. They take effect even if this sync fails.
         let _ = store.pending_write().and_then(|write| write.wait());
         store.replayed_end = store.partition().and_then(|partition| partition.log_end()).unwrap_or(0);
@@ -174,6 +209,23 @@ impl JobStore {
         keys.chunks(TOMBSTONES_PER_BATCH).try_for_each(|keys| {
             self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now).map(drop)
         })
+    }
+
+    pub(super) fn count_deleted(&self, bytes: u64) {
+        self.deleted_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Requests a compaction once a quarter of the log is deleted. Tombstones are too small to reach the dirty ratio. The caller must
+    /// not hold a lock.
+    pub(super) fn free_deleted_records(&self) -> Result<()> {
+        let deleted = self.deleted_bytes.load(Ordering::Relaxed);
+        if deleted < DELETED_BYTES_MIN || deleted < self.partition()?.size()? / 4 {
+            return Ok(());
+        }
+        let (partition, deleted) = (self.partition()?, self.deleted_bytes.swap(0, Ordering::Relaxed));
+        let requested = partition.log()?.request_compaction();
+        partition.wake_all();
+        requested.inspect_err(|_| self.count_deleted(deleted))
     }
 
     /// Returns the write that completes when everything that was appended so far is durable.

@@ -81,13 +81,17 @@ impl Tracker {
     pub(in crate::jobs) fn delete_state(&self) {
         let names: Vec<_> = std::mem::take(&mut *self.recurring.lock()).into_keys().collect();
         let mut locked = self.lock();
-        let outcomes = std::mem::take(&mut locked.state.outcomes).into_keys().map(StoredKey::Outcome);
+        let outcomes = locked.state.outcomes.keys().copied().map(StoredKey::Outcome);
         let windows = locked.state.keys.ended_windows(Timestamp::MAX).into_iter().map(StoredKey::Window);
         let recurring = names.iter().map(|name| StoredKey::Recurring(name));
         let record = (locked.state.record != QueueRecord::default()).then_some(StoredKey::Queue);
-        let _ = locked.delete(&outcomes.chain(windows).chain(recurring).chain(record).collect::<Vec<_>>());
+        let keys: Vec<_> = outcomes.chain(windows).chain(recurring).chain(record).collect();
+        let _ = locked.delete(&keys);
+        locked.state.outcomes.clear();
         locked.wake_all_waiters();
         self.context.shares.wake_workers(self.name(), &mut locked.wakeups.shares);
+        drop(locked);
+        let _ = self.context.store.free_deleted_records();
     }
 
     /// Waits for a recurring job that is being pushed, writes what is still unwritten, and wakes all waiters.
@@ -133,6 +137,7 @@ impl Tracker {
         ];
         drop(locked);
         self.delete_outcomes(expired, retention)?;
+        self.context.store.free_deleted_records()?;
         Ok(next.into_iter().flatten().min())
     }
 

@@ -39,7 +39,7 @@ use super::keys::KeyTable;
 use super::recurring::Entry as RecurringEntry;
 use super::registry::JobsContext;
 use super::store::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
-use super::store::{OutcomeEntry, StoredQueue};
+use super::store::{BATCH_BYTES, OutcomeEntry, StoredQueue};
 use super::turns::KeyTurns;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
@@ -295,7 +295,13 @@ impl Locked<'_> {
         }
         let store = &self.tracker.context.store;
         self.wakeups.wake_partition(store.partition()?);
-        store.delete(self.tracker.topic_id(), keys, self.now())
+        store.delete(self.tracker.topic_id(), keys, self.now())?;
+        let outcome =
+            |key: &StoredKey<'_>| if let StoredKey::Outcome(id) = key { self.state.outcomes.get(id) } else { None };
+        store.count_deleted(
+            keys.iter().map(|key| outcome(key).map_or(BATCH_BYTES.into(), |entry| entry.stored_bytes())).sum(),
+        );
+        Ok(())
     }
 
     fn write_record(&mut self, record: QueueRecord) -> Result<()> {
@@ -306,10 +312,9 @@ impl Locked<'_> {
 
     /// Appends the outcome of a job, which replaces any earlier one.
     fn write_outcome(&mut self, id: JobId, kind: OutcomeKind, attempts: i16, detail: Option<&[u8]>) -> Result<()> {
-        let ended_at = self.now();
-        let outcome = StoredValue::Outcome(Outcome { kind, ended_at, attempts, detail });
-        let store_offset = self.append(&[(StoredKey::Outcome(id), Some(outcome))])?;
-        self.state.outcomes.insert(id, OutcomeEntry { kind, ended_at, store_offset });
+        let outcome = Outcome { kind, ended_at: self.now(), attempts, detail };
+        let store_offset = self.append(&[(StoredKey::Outcome(id), Some(StoredValue::Outcome(outcome)))])?;
+        self.state.outcomes.insert(id, OutcomeEntry::new(outcome, store_offset));
         self.start_expiring_outcomes();
         Ok(())
     }

@@ -24,8 +24,8 @@ pub(crate) struct CleanableRange {
     /// Total size in bytes of the segments from the one that contains `first_dirty_offset` up to
     /// `first_uncleanable_offset`.
     pub(crate) dirty_bytes: u64,
-    /// Whether a segment has been waiting to be compacted for longer than `max.compaction.lag.ms`.
-    pub(crate) exceeds_max_compaction_lag: bool,
+    /// Whether a segment has been waiting to be compacted for longer than `max.compaction.lag.ms`, or its compaction was requested.
+    pub(crate) is_overdue: bool,
 }
 
 impl CleanableRange {
@@ -70,13 +70,15 @@ pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Optio
         }
     }
     let lag_max = log.config().get_max_compaction_lag();
-    let exceeds_max_compaction_lag = dirty_bytes > 0 && oldest < now.saturating_sub(duration_to_millis(lag_max));
+    let is_overdue = dirty_bytes > 0
+        && (first_dirty < log.cleaner_state.requested_end()
+            || oldest < now.saturating_sub(duration_to_millis(lag_max)));
     Ok(Some(CleanableRange {
         first_dirty_offset: first_dirty,
         first_uncleanable_offset: end,
         clean_bytes,
         dirty_bytes,
-        exceeds_max_compaction_lag,
+        is_overdue,
     }))
 }
 

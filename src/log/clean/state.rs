@@ -13,6 +13,8 @@ pub(in crate::log) struct CleanerState {
     /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
     /// run.
     first_dirty_offset: AtomicI64,
+    /// The offsets below this one are compacted regardless of the dirty ratio.
+    requested_end: AtomicI64,
     /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
@@ -28,6 +30,7 @@ impl CleanerState {
     pub(in crate::log) fn new(offset: Offset) -> Self {
         CleanerState {
             first_dirty_offset: AtomicI64::new(offset),
+            requested_end: AtomicI64::new(0),
             stopped: AtomicBool::new(false),
             busy: RankedMutex::new(LockRank::Cleaning, ()),
             cleaner_thread: Mutex::default(),
@@ -42,6 +45,14 @@ impl CleanerState {
 
     pub(super) fn set_first_dirty_offset(&self, offset: Offset) {
         self.first_dirty_offset.store(offset, Ordering::Release);
+    }
+
+    pub(in crate::log) fn request_below(&self, end: Offset) {
+        self.requested_end.store(end, Ordering::Relaxed);
+    }
+
+    pub(super) fn requested_end(&self) -> Offset {
+        self.requested_end.load(Ordering::Relaxed)
     }
 
     /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.

@@ -217,8 +217,7 @@ impl Topics {
         let dirty = candidates.filter_map(|partition| {
             let cleanable = self.cleanable_range(&partition).ok()??; // `cleanable` records its own failures
             let ratio_min = partition.log().ok()?.config().get_min_cleanable_dirty_ratio();
-            (cleanable.exceeds_max_compaction_lag || ratio_min < cleanable.dirty_ratio())
-                .then_some((partition, cleanable))
+            (cleanable.is_overdue || ratio_min < cleanable.dirty_ratio()).then_some((partition, cleanable))
         });
         let mut dirty: Vec<_> = dirty.collect();
         dirty.sort_by(|(_, a), (_, b)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));

@@ -432,3 +432,23 @@ fn compaction_removes_only_finished_jobs() {
     (0..4).for_each(|_| w.take().accept().wait().unwrap());
     assert_eq!((compact(), w.run_all().len()), (3, 6));
 }
+
+#[test]
+fn results_free_their_space_when_they_expire_or_their_queue_is_deleted() {
+    for is_deleted in [false, true] {
+        let w = World::with(QueueConfig::new().outcome_retention(MINUTE));
+        w.q.push_all(["job"; 5]).unwrap().wait().unwrap();
+        w.q.run_due(|job| job.set_result([0; 60_000])).unwrap();
+        let size = || {
+            Background::of(&w.broker).run().unwrap();
+            w.broker.partition(&TopicPartition::new("__thalweg_jobs", 0)).unwrap().size().unwrap()
+        };
+        assert!(300_000 < size());
+        if is_deleted {
+            w.broker.delete_topic("q").unwrap()
+        } else {
+            w.advance(2 * MINUTE)
+        }
+        assert!(size() < 1000, "{}", size());
+    }
+}
