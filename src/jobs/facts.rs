@@ -150,7 +150,7 @@ impl JobFacts<'_> {
                 is_cancel_requested: self.binding == Some(OutcomeKind::Cancelled),
             },
             Place::Queue(RecordProgress::Archiving { .. })
-                if self.outcome.is_some_and(|outcome| outcome.kind.is_cancellation()) =>
+                if self.is_being_replaced || self.outcome.is_some_and(|outcome| outcome.kind.is_cancellation()) =>
             {
                 JobStatus::Cancelled
             }

@@ -84,7 +84,7 @@ impl Tracker {
             self.controls.set_reports_finished(true);
             for &Replacement { replaced, .. } in pending {
                 let has_outcome = locked.state.outcomes.get(&replaced).is_some_and(|outcome| outcome.kind.is_final());
-                if !has_outcome && locked.is_unfinished(replaced)? {
+                if !has_outcome {
                     locked.write_cancellation(replaced, OutcomeKind::Replaced)?;
                 }
             }

@@ -101,8 +101,12 @@ impl Tracker {
     pub(in crate::jobs) fn record_death(&self, dead: &DeadJob<'_>) -> Result<DeathRecord> {
         let store = &self.context.store;
         store.create()?;
+        let job = dead.record.map(|record| self.identify(dead.location, record));
+        if job.is_some_and(|job| self.lock().state.keys.is_being_replaced(job.id)) {
+            self.complete_replacements()?; // or a redrive could run it after its successor
+        }
         let mut locked = self.lock();
-        let Some(job) = dead.record.map(|record| self.identify(dead.location, record)) else {
+        let Some(job) = job else {
             locked.on_jobs_lost(); // the id of a corrupt job is unknown
             locked.write_record(locked.state.record)?;
             return Ok(DeathRecord { write: Some(store.end()?), ..DeathRecord::default() });

@@ -380,3 +380,14 @@ fn open_gives_each_queue_its_own_scheduled_jobs_and_keys() {
     let (ids, w) = (push(&w), w.restart(Restart::Kill));
     assert_eq!((push(&w), w.q.scheduled_jobs(10).unwrap().len()), (ids, 1));
 }
+
+#[test]
+fn job_that_is_rejected_while_it_is_being_replaced_gets_no_dead_letter() {
+    let w = World::new();
+    let (old, running) = (w.q.job("old").replace("key").push().wait().unwrap(), w.take());
+    w.q.job("new").replace("key").push().detach();
+    running.reject("outdated").wait().unwrap();
+    assert_eq!(w.status(old), JobStatus::Cancelled);
+    assert_eq!(w.run_all(), ["new"]);
+    assert_eq!((w.status(old), w.broker.dead_letters("q").unwrap().len()), (JobStatus::Cancelled, 0));
+}
