@@ -7,6 +7,9 @@ use crate::error::Error;
 
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
+const LAYOUT_ADVICE: &str = "write only the fields `[second] minute hour day month weekday [year]`, without a command or \
+    spaces in a list, or a name such as `@daily` or `@every 5m`";
+
 /// The values that one field of an expression can have.
 struct Field {
     unit: &'static str,
@@ -34,13 +37,27 @@ pub(super) fn parse(expression: &str) -> Result<Cron, Error> {
     }
     // With this rule, `0 1,13 * * *` counts as a job at fixed times, as in Vixie cron.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
-    let parsed = parser.parse(expression).or_else(|error| {
-        let fields = split_fields(expression).ok_or_else(|| error.to_string())?;
-        let cron = parser.parse(&rewrite(fields)?).map_err(|error| error.to_string())?;
+    let parsed = parser.parse(expression).or_else(|_| {
+        let fields = split_fields(expression).filter(|_| !expression.contains('(')).ok_or(LAYOUT_ADVICE)?;
+        let rewritten = rewrite(fields)?;
+        let cron = parser.parse(&rewritten.join(" ")).map_err(|_| explain_error(&parser, fields, &rewritten))?;
         // No released program depends on these spellings, so a doubtful one can be refused.
         likely_mistake(expression).map_or(Ok(cron), Err)
     });
     parsed.map_err(|reason| invalid(expression, &reason))
+}
+
+/// Names the first invalid field, which the errors of the parser do not.
+fn explain_error(parser: &CronParser, fields: [&str; 7], rewritten: &[String]) -> String {
+    let is_invalid = |(index, text): (usize, &String)| {
+        parser.parse(&format!("{}{text}{}", "* ".repeat(index), " *".repeat(6 - index))).is_err()
+    };
+    match rewritten.iter().enumerate().position(is_invalid).and_then(|index| FIELDS.iter().zip(fields).nth(index)) {
+        Some((Field { unit, min, max, .. }, text)) => {
+            format!("`{}` is not a valid field of {unit} ({min} to {max}): {LAYOUT_ADVICE}", shorten(text))
+        }
+        None => LAYOUT_ADVICE.to_owned(),
+    }
 }
 
 /// Returns why a valid expression probably does not run when its author expects, and what to write instead.
@@ -48,12 +65,14 @@ pub(super) fn likely_mistake(expression: &str) -> Option<String> {
     let fields @ [_, _, _, days, _, weekdays, _] = split_fields(expression)?;
     let is_open = |field: &str| matches!(field.split(',').next(), Some("*" | "?"));
     let has_both_days = !is_open(days) && !is_open(weekdays) && !weekdays.starts_with('+');
-    if has_both_days && (days.starts_with('*') || weekdays.starts_with('*')) {
+    let field_count = expression.split_whitespace().count();
+    let has_open_step = days.starts_with('*') || days.starts_with("1/") || weekdays.starts_with('*');
+    if has_both_days && (has_open_step || field_count == 6) {
+        let other = if has_open_step { "crontab" } else { "Spring" };
         return Some(format!(
-            "either kind of day is enough here, but crontab would require both: write `+{weekdays}` for that"
+            "either kind of day is enough here, but {other} would require both: write `+{weekdays}` for that"
         ));
     }
-    let field_count = expression.split_whitespace().count();
     let is_quartz = field_count == 7 || field_count == 6 && days == "?";
     if is_quartz && weekdays.split([',', '-']).any(|day| day.starts_with(|first: char| first.is_ascii_digit())) {
         return Some("Monday is 1 here, but 2 in Quartz: write the days as names, such as `MON-FRI`".to_owned());
@@ -78,10 +97,11 @@ fn split_fields(expression: &str) -> Option<[&str; 7]> {
 }
 
 /// Rewrites the steps without a range, and the ranges that wrap around, which the parser lacks.
-fn rewrite(fields: [&str; 7]) -> Result<String, String> {
+fn rewrite(fields: [&str; 7]) -> Result<Vec<String>, String> {
     if let [_, _, "?", ..] | [_, _, _, _, "?", ..] = fields {
         return Err(
-            "only a day can be `?`. If the last of six fields is the year, put `0` for the seconds first".to_owned()
+            "only a day can be `?`, so write `*`. If the last of six fields is the year, put `0` for the seconds first"
+                .to_owned(),
         );
     }
     let fields = FIELDS.iter().zip(fields).map(|(field, text)| {
@@ -89,7 +109,7 @@ fn rewrite(fields: [&str; 7]) -> Result<String, String> {
         let items: Result<Vec<_>, String> = items.split(',').map(|item| field.rewrite(item)).collect();
         Ok(format!("{sign}{}", items?.join(",")))
     });
-    Ok(fields.collect::<Result<Vec<_>, String>>()?.join(" "))
+    fields.collect()
 }
 
 impl Field {
@@ -104,7 +124,7 @@ impl Field {
         let ends = range.split_once('-').and_then(|(first, last)| self.value(first).zip(self.value(last)));
         let ambiguous = || Err(format!("schedulers disagree about `{item}`: list the {unit}, separated by commas"));
         match (self.value(range), ends.filter(|(first, last)| last < first && unit != YEARS), step) {
-            (Some(first), _, Some(step)) if first == min => Ok(format!("*/{step}")),
+            (Some(first), _, Some(step)) if first == min && unit != YEARS => Ok(format!("*/{step}")),
             (Some(_), _, Some(_)) if unit == WEEKDAYS => ambiguous(), // a week can end on Saturday or on Sunday
             (Some(first), _, Some(step)) => Ok(format!("{first}-{max}/{step}")),
             (_, Some(_), Some(_)) => ambiguous(),
@@ -150,6 +170,10 @@ mod tests {
             ("0 0 * * 1/2", "list the days of the week"),
             ("0 0/15 9 ? * 2-6", "MON-FRI"),
             ("0/90 * * * *", "@every"),
+            ("0 9 1/1 * MON", "+MON"),
+            ("0 24 * * *", "`24` is not a valid field of hours (0 to 23)"),
+            ("0 9 * * * /bin/backup", "without a command"),
+            ("rate(5 minutes)", "@every 5m"),
             ("0 18 ? * MON-FRI *", "seconds first"),
         ] {
             let error = parse(expression).unwrap_err().to_string();
@@ -159,9 +183,15 @@ mod tests {
 
     #[test]
     fn only_doubtful_expressions_are_likely_mistakes() {
-        for doubtful in
-            ["0 9 */1 * MON", "0 9 1 * */2", "*/90 * * * *", "0 */36 * * *", "0 0 9 ? * 2-6", "0 0 9 ? * 6#3"]
-        {
+        for doubtful in [
+            "0 9 */1 * MON",
+            "0 9 1 * */2",
+            "0 0 9 1-7 * MON",
+            "*/90 * * * *",
+            "0 */36 * * *",
+            "0 0 9 ? * 2-6",
+            "0 0 9 ? * 6#3",
+        ] {
             assert!(parse(doubtful).is_ok() && likely_mistake(doubtful).is_some(), "{doubtful}");
         }
         for plain in ["@daily", "0 9 */2 * *", "0 9 */2 * +MON", "0 9 1 * 1", "*/60 * * * *", "0 0 9 ? * FRI#3"] {

@@ -74,7 +74,7 @@ impl Recurrence {
     /// | `0 0 9 ? * 2-6` | from Tuesday to Saturday, whereas Sunday is 1 in Quartz | `0 0 9 ? * MON-FRI` |
     ///
     /// A job at a fixed local time runs once when the clocks change: directly after a gap, or in the first pass of a repeated
-    /// hour. An expression with `*` or a step in its time fields follows real time instead.
+    /// hour. An expression with `*` or a step above 1 in its time fields follows real time instead.
     pub fn cron(expression: impl Into<String>) -> Self {
         Recurrence::new(Times::Cron(expression.into()))
     }
@@ -161,7 +161,7 @@ impl Recurrence {
             (self.time_zone, self.times) = (zone.to_owned(), Times::Cron(rest.to_owned()));
         }
         if let Some((_, interval)) = rest.split_at_checked(6).filter(|(word, _)| word.eq_ignore_ascii_case("@every")) {
-            let interval: SignedDuration = interval.trim_start().to_lowercase().parse().map_err(|_| {
+            let interval: SignedDuration = interval.trim_start().parse().map_err(|_| {
                 cron::invalid(&expression, "write the interval in h, m, s or ms, such as `@every 1h30m`")
             })?;
             self.times = Times::EveryMillis(i64::try_from(interval.as_millis()).unwrap_or(i64::MAX));

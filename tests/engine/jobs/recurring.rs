@@ -202,7 +202,7 @@ fn invalid_declaration_is_rejected_and_changes_nothing() {
         ("n", daily().missed_runs(MissedRuns::UpTo(0)), 0, "the range is 1 to 10000"),
         ("n", Recurrence::every(Duration::ZERO), 0, "at least 100 ms"),
         ("n", Recurrence::every(Duration::MAX), 0, "would never be due"),
-        ("n", Recurrence::cron("@every day"), 0, "such as `@every 1h30m`"),
+        ("n", Recurrence::cron("@every 1M"), 0, "such as `@every 1h30m`"),
         ("n", Recurrence::cron("TZ=Asia/Tokyo @daily").time_zone("Europe/Berlin"), 0, "remove one of them"),
         ("", daily(), 0, "must have 1 to 249"),
         ("n", daily(), 65_536, "at most 64 KiB"),
