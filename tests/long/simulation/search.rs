@@ -77,11 +77,15 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 
 #[test]
 fn random_workloads_keep_all_promises() {
-    let seeds = env::var("THALWEG_SEEDS").map_or(Some(0..search_size(20, 400)), |text| parse_seeds(&text));
-    let seeds = seeds.expect("THALWEG_SEEDS must be a seed, or a range such as 0..1000");
+    let seeds = env::var_os("THALWEG_SEEDS").map_or(Some(0..search_size(20, 400)), |text| parse_seeds(text.to_str()?));
+    let seeds =
+        seeds.expect("THALWEG_SEEDS must be a seed, or a non-empty range such as 0..1000, which excludes its end");
     let [allowed, shown] = ["THALWEG_ALLOW", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());
     for name in allowed.split_terminator(',') {
-        assert!(KNOWN_FAULTS.iter().any(|(known, _)| *known == name), "known_faults.rs has no entry {name:?}");
+        assert!(
+            KNOWN_FAULTS.iter().any(|(known, _)| *known == name),
+            "THALWEG_ALLOW: known_faults.rs has no entry {name:?}"
+        );
     }
     let failures_max = env::var("THALWEG_FAILURES_MAX")
         .map_or(Ok(1), |text| text.parse())

@@ -46,7 +46,7 @@ impl Actors<'_> {
             thread::sleep(millis(&[20, 500, 3000]));
             move_wall_clock(-clock_error);
             stop(disk, plan);
-            self.process.note(format!("{fault:?} ends"));
+            self.process.note(format!("* {fault:?} ends"));
         }
     }
 

@@ -192,7 +192,7 @@ impl Actors<'_> {
                 let log = self.broker.partition(&TopicPartition::new(QUEUE, 0)).ok()?;
                 let before = (log.high_watermark().ok()? - below(3) as i64).max(0);
                 process.models().jobs.purge();
-                process.call(format!("* purge the jobs before {before}"), || log.delete_records(before))?;
+                process.call(format!("* purge the jobs before offset {before}"), || log.delete_records(before))?;
             }
             DeletedQueue if self.has_successor && one_in(8) => {
                 process.models().jobs.begin_deletion();
