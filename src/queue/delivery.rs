@@ -24,7 +24,7 @@ const MAX_PROGRESS_BYTES: usize = 256;
 ///
 /// Dropping a delivery without acknowledging it [fails](Delivery::fail) the record, so that it is retried. That
 /// includes an early return with `?`, a panic and a cancelled task. The lock lasts for `max.poll.interval.ms`, and
-/// [`renew`](Delivery::renew) restarts it.
+/// [`renew`](Delivery::renew) restarts it. A [timeout, a cancellation or a close](super::StopCause) can override any end but success.
 #[derive(Debug)]
 pub struct Delivery(pub(super) Acquired);
 

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The outcome of a job, as a handler returns it to [`Deliveries::work`](super::Deliveries::work). A `Result` converts
-/// to an outcome too.
+/// to an outcome too. A [timeout, a cancellation or a close](super::StopCause) can override any outcome but success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum End {

@@ -35,7 +35,8 @@ impl Queue {
     /// Declares a job that is pushed once at each occurrence of `recurrence`, for as long as a broker has the directory open.
     ///
     /// The declaration is stored under `name`, which has 1 to 249 bytes. You can repeat it at each start: an existing entry
-    /// keeps its progress and its pause, and changed values apply from then on. Each job has its due time as its
+    /// keeps its progress and its pause, and changed values apply from then on. A run that is already due gets the new
+    /// payload. Each job has its due time as its
     /// [timestamp](super::JobRecord::timestamp).
     ///
     /// # Errors

@@ -25,7 +25,7 @@ impl Broker {
     /// [`min_cleanable_dirty_ratio`](crate::TopicConfig::min_cleanable_dirty_ratio).
     ///
     /// The active segment is not compacted, nor are records that [`min_compaction_lag`](crate::TopicConfig::min_compaction_lag)
-    /// protects. Reads and appends continue during the call. If a partition is being compacted in the background, the call waits
+    /// or `retention.share.hold` protects. Reads and appends continue during the call. If a partition is being compacted in the background, the call waits
     /// for that to finish.
     ///
     /// ```

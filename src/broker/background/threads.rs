@@ -5,14 +5,15 @@
 //! - `thalweg-journal` grows the journal, syncs the segments that it covers, and removes it when it is idle.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
 //! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
-//!   and the timed work of groups, transactions and scheduled records. While tasks are slow, more such threads are started.
+//!   and the timed work of groups, transactions and scheduled records. A spare one starts with the first task, and more while tasks are slow.
 //! - `thalweg-settle` syncs the data that a killed process left in the page cache, and then exits.
 //! - `thalweg-unmap` unmaps large memory maps that are no longer used.
 //! - `thalweg-metrics` publishes metrics, if they are enabled.
 //! - `thalweg-clean` runs the periodic tasks: it checks that the data directory has not been replaced, enforces
 //!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
-//! The threads `thalweg-files` are not among them: they [help one call](crate::sys::ParallelParts), and end with it.
+//! The threads `thalweg-files` are not among them: they [help one call](crate::sys::ParallelParts), and end with it. Nor is
+//! `thalweg-ring`, which belongs to the disk.
 //!
 //! If a task panics, the task fails but its thread keeps running. A partition that the task was working on rejects
 //! further appends. If the task that writes lingering producer batches panics, an unwritten batch waits until the timer

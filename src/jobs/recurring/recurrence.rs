@@ -101,7 +101,7 @@ impl Recurrence {
         self
     }
 
-    /// Pushes a job even while the previous one is unfinished. By default, such an occurrence is skipped.
+    /// Pushes a job even while an earlier one is unfinished. By default, such an occurrence is skipped.
     pub fn allow_overlap(mut self) -> Self {
         self.allows_overlap = true;
         self
