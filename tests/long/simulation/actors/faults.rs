@@ -13,7 +13,8 @@ use crate::random::{below, millis, one_in, pause, pick};
 const HOUR_MS: i64 = 3_600_000;
 
 /// `EINTR`, `EAGAIN`, `ENOMEM`, `EMFILE`, `ENOSPC` and `EDQUOT` on Linux.
-const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, 24, 28, 122];
+const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, EMFILE, 28, 122];
+const EMFILE: i32 = 24;
 
 impl Actors<'_> {
     pub(super) fn inject_faults(&self, _: usize) {
@@ -71,7 +72,9 @@ fn choose_io_error() -> Fault {
 /// Returns a fault that must neither lose a record nor need a restart.
 fn choose_transient_error() -> Fault {
     use OperationKind::{Create, Open, Write};
-    let fault = Fault::of(pick(&[Write, Write, Write, Create, Open])).after(below(6)).errno(pick(TRANSIENT_ERRNOS));
+    let (kind, after, errno) = (pick(&[Write, Write, Write, Create, Open]), below(6), pick(TRANSIENT_ERRNOS));
+    // Any other error of the open before a sync fails the partition, like one of the sync itself.
+    let fault = Fault::of(kind).after(after).errno(if kind == Open { EMFILE } else { errno });
     if one_in(2) { fault.written(below(300)) } else { fault }
 }
 
