@@ -16,7 +16,7 @@ use thalweg::scheduler::{reach, wall_clock};
 use super::Restart;
 use super::register::Register;
 use crate::history::Moment;
-use crate::plan::Plan;
+use crate::plan::{Feature, Plan};
 
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const RATE_BURST: usize = 8;
@@ -285,6 +285,7 @@ impl Jobs {
 
     pub(super) fn restart(&mut self, restart: &Restart) {
         let may_lose_jobs = restart.may_lose_unsynced && self.plan.queue_durability != Durability::Fsync;
+        let may_lack_space = self.is_faulty && self.plan.has(Feature::FullDisk);
         for job in &mut self.jobs {
             for run in &mut job.runs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
@@ -292,8 +293,8 @@ impl Jobs {
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
-            // The schedule sends a job again if its record was lost, even if it had run by then (D20).
-            let is_end_kept = is_end_kept && !(may_lose_jobs && job.options.due.is_some());
+            // The schedule sends a job again if its record was lost, or deleted for space, even if it had run by then (D20).
+            let is_end_kept = is_end_kept && !((may_lose_jobs || may_lack_space) && job.options.due.is_some());
             job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.disruptions += usize::from(!restart.is_after_close);

@@ -117,7 +117,8 @@ impl Jobs {
         // Only the first High job is sure not to be waiting behind a retry.
         let freed =
             with_key().flat_map(|(_, job)| &job.runs).filter_map(|run| Some(run.end?.0)).max().unwrap_or_default();
-        let is_open = |job: &Job| job.options.priority == Priority::High && !job.runs.iter().any(Run::has_succeeded);
+        let is_open =
+            |job: &Job| job.options.priority == Priority::High && !job.runs.last().is_some_and(Run::has_succeeded);
         if let Some((high, job)) = with_key().find(|(_, job)| is_open(job)).filter(|_| priority == Priority::Low) {
             let is_plain =
                 job.options.due.is_none() && job.options.key.is_none() && !job.may_be_cancelled && job.disruptions == 0;
