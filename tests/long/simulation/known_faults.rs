@@ -15,6 +15,10 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
     ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
+    ("stale_dead_letter_outlives_outcome", &[&[Redrive], &[Rewind], &[ShortRetention, ClockJumps]]),
+    ("unavailable_job_misses_its_replacement", &[&[Replacement], &[UnavailablePartitions]]),
+    // A recurring job does not overlap its earlier ones.
+    ("interrupted_trigger_is_overlapped", &[&[Recurring], &[Triggers], INTERRUPTIONS]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
