@@ -88,6 +88,8 @@ impl Tracker {
         let keys: Vec<_> = outcomes.chain(windows).chain(recurring).chain(record).collect();
         let _ = locked.delete(&keys);
         locked.state.outcomes.clear();
+        locked.state.record.remembered_since = Timestamp::MAX; // a call in progress must not take a missing outcome for a success
+
         locked.wake_all_waiters();
         self.context.shares.wake_workers(self.name(), &mut locked.wakeups.shares);
         drop(locked);
@@ -260,5 +262,23 @@ impl Locked<'_> {
         }
         let earliest = self.state.windows_checked_at.min(now).saturating_add(interval);
         Ok(self.state.keys.next_window_end().map(|end| end.max(earliest)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::broker::Broker;
+    use crate::jobs::JobStatus;
+
+    #[test]
+    fn cancelled_job_is_not_done_for_a_call_that_overlaps_the_deletion_of_its_queue() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        let id = queue.job("job").push().wait().unwrap().id;
+        queue.cancel(id).unwrap();
+        let tracker = broker.engine().jobs.tracker("q").unwrap();
+        tracker.delete_state();
+        assert_eq!(tracker.status(id).unwrap(), JobStatus::Unknown);
     }
 }
