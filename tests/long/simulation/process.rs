@@ -50,6 +50,8 @@ pub(crate) struct Process {
     world: Arc<World>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) disk: SimulatedDisk,
+    /// The wall-clock time before the broker was opened, in milliseconds.
+    pub(crate) started_at: i64,
     state: Mutex<State>,
     has_made_its_calls: Signal,
 }
@@ -80,7 +82,15 @@ impl State {
 impl Process {
     pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk) -> Arc<Self> {
         let (world, plan, disk) = (Arc::clone(world), Arc::clone(&world.plan), disk.clone());
-        Arc::new(Process { world, plan, disk, state: Mutex::default(), has_made_its_calls: Signal::default() })
+        let started_at = scheduler::wall_clock().as_millis() as i64;
+        Arc::new(Process {
+            world,
+            plan,
+            disk,
+            started_at,
+            state: Mutex::default(),
+            has_made_its_calls: Signal::default(),
+        })
     }
 
     pub(crate) fn models(&self) -> MutexGuard<'_, Models> {

@@ -84,7 +84,7 @@ impl Actors<'_> {
         }
         let queue = process.open("open the queue", || self.broker.queue_with(QUEUE, self.queue_config()))?;
         if plan.has(Recurring) {
-            let payload = process.models().jobs.declare_recurring(timestamp());
+            let payload = process.models().jobs.declare_recurring(process.started_at);
             process.call("declare the recurring job", || {
                 queue.recurring(ENTRY, Recurrence::cron("*/2 * * * * *"), payload)
             });

@@ -41,7 +41,7 @@ impl Jobs {
         number
     }
 
-    /// Returns the payload with which a process declares the recurring entry at the time `now`.
+    /// Returns the payload with which a process that has started at `now` declares the recurring entry.
     pub(crate) fn declare_recurring(&mut self, now: i64) -> String {
         if self.plan.has(Feature::NewPayloads) {
             self.downtimes.push(self.last_process_end..now);
