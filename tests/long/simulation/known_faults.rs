@@ -15,10 +15,9 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("purged_job_reported_done", &[&[Purge], &[Delays, Recurring, Redrive, ClockJumps]]),
     // An ending is final.
     ("redrive_revives_ended_job", &[&[Redrive], INTERRUPTIONS]),
-    ("stale_dead_letter_outlives_outcome", &[&[Redrive], &[Rewind], &[ShortRetention, ClockJumps]]),
+    ("reset_leaves_stale_dead_letter", &[&[Redrive], &[Rewind]]),
     ("unavailable_job_misses_its_replacement", &[&[Replacement], &[UnavailablePartitions]]),
     // A reset respects the keys of the jobs that it revives.
-    ("redrive_runs_older_version_after_reset", &[&[Redrive], &[Rewind], &[Replacement]]),
     ("revived_job_gets_no_window", &[&[Rewind], &[KeyWindows], &[Failures, Redrive]]),
     // A recurring job does not overlap its earlier ones.
     ("interrupted_trigger_is_overlapped", &[&[Recurring], &[Triggers], INTERRUPTIONS]),
