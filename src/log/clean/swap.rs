@@ -147,15 +147,16 @@ impl Cleaner<'_> {
 
     /// Records in the checkpoint that offsets below `end` may have gaps. Must be called before any gap is created.
     pub(super) fn allow_offset_gaps_below(&self, end: Offset) -> Result<()> {
+        // After a power cut, the old limit can lie in a segment whose last records are not visible yet.
+        if end <= self.log.offset_gaps_allowed_below() {
+            return Ok(());
+        }
         self.check_no_segment_is_missing_below(end)?;
         let before = self.log.view.allow_offset_gaps_below(end);
-        if before < end {
-            self.log
-                .checkpointer
-                .rewrite_checkpoint(self.log)
-                .inspect_err(|_| self.log.view.forbid_offset_gaps_from(before))?;
-        }
-        Ok(())
+        self.log
+            .checkpointer
+            .rewrite_checkpoint(self.log)
+            .inspect_err(|_| self.log.view.forbid_offset_gaps_from(before))
     }
 
     /// Fails if a segment ends before the next one starts. Allowing gaps there would hide that records are missing.
