@@ -123,6 +123,7 @@ impl Broker {
             disk_space_reserve: Arc::clone(&reserve),
             clock: Arc::clone(&clock),
             flusher,
+            deletion_observer: Arc::default(),
             fetch_limits: Arc::new(FetchLimits {
                 bytes_max: config.get_fetch_max_bytes(),
                 may_span_segments: config.get_fetch_cross_segments(),

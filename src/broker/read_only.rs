@@ -104,6 +104,7 @@ impl ReadOnlyBroker {
             disk_space_reserve: Arc::default(),
             clock,
             flusher: Arc::new(Flusher::new(1, disabled_journal)),
+            deletion_observer: Arc::default(),
             fetch_limits: Arc::new(FetchLimits {
                 bytes_max: config.get_fetch_max_bytes(),
                 may_span_segments: config.get_fetch_cross_segments(),

@@ -13,18 +13,55 @@
 //! A topic can have received records before it became a queue, and dead letters keep their headers. A malformed header is
 //! therefore ignored, and so is an id or a key with the [tag](QueueTag) of another queue.
 
+use std::hash::Hasher;
+
+use siphasher::sip128::{Hasher128, SipHasher13};
 use uuid::Uuid;
 
 use super::id::{JobId, QueueTag};
-use super::keys::KeyHash;
 use crate::record::{Headers, Record};
 use crate::share::{JOB_HEADER_PREFIX, JobLocation};
 use crate::types::{NO_TIMESTAMP, Timestamp};
 
-pub(super) const ID_HEADER: &str = "__job.id";
+pub(crate) const ID_HEADER: &str = "__job.id";
 pub(super) const KEY_HEADER: &str = "__job.key";
 #[cfg(feature = "cron")]
 pub(super) const RECURRING_HEADER: &str = "__job.recurring";
+
+/// The identity of a job, as its record shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Job {
+    pub(super) id: JobId,
+    pub(super) key: Option<JobKey>,
+}
+
+impl Job {
+    pub(crate) fn of_record(queue: Uuid, location: JobLocation, record: &Record<'_>) -> Self {
+        Job { id: JobId::of_record(queue, location, record), key: JobKey::find(queue, record.headers()) }
+    }
+}
+
+/// A 96-bit hash of a key. It is keyed with the queue's random topic id, so the callers of a push cannot choose keys
+/// that collide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyHash([u32; 3]);
+
+impl KeyHash {
+    pub(super) fn new(queue: Uuid, key: &[u8]) -> Self {
+        let mut hasher = SipHasher13::new_with_key(queue.as_bytes());
+        hasher.write(key);
+        let hash = hasher.finish128();
+        KeyHash([hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32])
+    }
+
+    pub(super) fn from_words(words: [u32; 3]) -> Self {
+        KeyHash(words)
+    }
+
+    pub(super) fn words(self) -> [u32; 3] {
+        self.0
+    }
+}
 
 /// What a push does if an unfinished job has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,5 +143,18 @@ impl JobId {
     pub(crate) fn of_record_if_any(queue_topic_id: Uuid, location: JobLocation, record: Option<&Record<'_>>) -> JobId {
         let without_record = || JobId::at(QueueTag::of(queue_topic_id), location, NO_TIMESTAMP);
         record.map_or_else(without_record, |record| JobId::of_record(queue_topic_id, location, record))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hash is stored with each window, so it must be the same in every release and on every platform.
+    #[test]
+    fn key_hash_is_stable_and_depends_on_the_queue() {
+        let hash = |queue| KeyHash::new(Uuid::from_u128(queue), b"welcome:42").words();
+        assert_eq!(hash(1), [1_852_419_292, 1_767_500_508, 805_907_877]);
+        assert_ne!(hash(1), hash(2));
     }
 }

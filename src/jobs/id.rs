@@ -31,11 +31,14 @@ use crate::types::{Offset, Timestamp};
 pub struct JobId {
     /// The timestamp of the job's first record. It tells apart jobs that got the same offset after a power cut.
     timestamp: Timestamp,
-    /// The log that first stored the job: a partition of one of the priority levels, or a slot of the schedule.
-    source: u16,
+    /// The log that first stored the job.
+    source: Source,
     offset: Offset,
     queue: QueueTag,
 }
+
+/// A log that can store a job: a partition of one of the priority levels, or a slot of the schedule.
+pub(super) type Source = u16;
 
 /// The first 32 bits of the id of a queue's own topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -69,12 +72,21 @@ const SOURCES_PER_LEVEL: u16 = 10_000;
 const FIRST_SCHEDULE_SOURCE: u16 = 3 * SOURCES_PER_LEVEL;
 const _: () = assert!(MAX_PARTITIONS <= SOURCES_PER_LEVEL as i32);
 
+pub(super) fn position_of(location: JobLocation) -> (Source, Offset) {
+    let level = SOURCE_LEVELS.iter().position(|level| *level == location.priority).unwrap_or(0) as u16;
+    (level * SOURCES_PER_LEVEL + location.partition.rem_euclid(SOURCES_PER_LEVEL.into()) as u16, location.offset)
+}
+
+/// Returns `None` for a position in the schedule.
+pub(super) fn location_at(source: Source, offset: Offset) -> Option<JobLocation> {
+    let priority = *SOURCE_LEVELS.get(usize::from(source / SOURCES_PER_LEVEL))?;
+    Some(JobLocation { priority, partition: (source % SOURCES_PER_LEVEL).into(), offset })
+}
+
 impl JobId {
     /// Returns the id of a job that was pushed directly to `location`.
     pub(crate) fn at(queue: QueueTag, location: JobLocation, timestamp: Timestamp) -> Self {
-        let level = SOURCE_LEVELS.iter().position(|level| *level == location.priority).unwrap_or(0) as u16;
-        let source = level * SOURCES_PER_LEVEL + location.partition.rem_euclid(SOURCES_PER_LEVEL.into()) as u16;
-        JobId { timestamp, source, offset: location.offset, queue }
+        JobId { timestamp, source: position_of(location).0, offset: location.offset, queue }
     }
 
     pub(crate) fn scheduled(queue: QueueTag, id: ScheduledId) -> Self {
@@ -103,8 +115,11 @@ impl JobId {
 
     /// Returns where the job was first stored, unless that was in the schedule.
     pub(crate) fn first_location(self) -> Option<JobLocation> {
-        let priority = *SOURCE_LEVELS.get(usize::from(self.source / SOURCES_PER_LEVEL))?;
-        Some(JobLocation { priority, partition: (self.source % SOURCES_PER_LEVEL).into(), offset: self.offset })
+        location_at(self.source, self.offset)
+    }
+
+    pub(super) fn position(self) -> (Source, Offset) {
+        (self.source, self.offset)
     }
 
     /// Returns the id of the scheduled record, if the job was first stored in the schedule.

@@ -5,14 +5,15 @@
 
 use std::path::Path;
 
+use super::id::JobId;
 use crate::error::{Error, Result};
 use crate::log::{PossibleLoss, append_loss_line};
-use crate::schedule::ScheduledId;
-use crate::share::Priority;
+use crate::share::{JobLocation, Priority};
 use crate::sync::Arc;
 use crate::sys::Disk;
 use crate::topic::{
-    Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, parse_partition_dir,
+    Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, RestoreHistory, SCHEDULE_TOPIC,
+    parse_partition_dir,
 };
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -84,11 +85,28 @@ impl LostJobs {
             && log.first_truncation()?.is_some())
     }
 
-    /// Returns whether the schedule may have dropped a record. Its time says nothing about that, because it is the due time.
-    pub(super) fn may_include(&self, id: ScheduledId) -> bool {
-        let mut of_slot =
-            self.losses.iter().filter(|loss| partition_of(loss) == Some((SCHEDULE_TOPIC, id.wheel_slot())));
-        of_slot.any(|loss| loss.what.parse().is_ok_and(|end: Offset| id.offset() < end))
+    /// Returns whether a repair, a restore or a power cut may have removed the job `id` of `queue`, so that another has its position.
+    pub(super) fn may_include(
+        &self,
+        restores: &RestoreHistory,
+        queue: &str,
+        id: JobId,
+        now: Timestamp,
+    ) -> Result<bool> {
+        match (id.scheduled_id(), id.first_location()) {
+            (Some(id), _) => {
+                // The time of a scheduled job says nothing about this, because it is the due time.
+                let mut of_slot =
+                    self.losses.iter().filter(|loss| partition_of(loss) == Some((SCHEDULE_TOPIC, id.wheel_slot())));
+                Ok(of_slot.any(|loss| loss.what.parse().is_ok_and(|end: Offset| id.offset() < end))
+                    || restores.generation_at(id.wheel_slot(), id.offset())? != id.generation())
+            }
+            (None, Some(JobLocation { priority, partition, offset })) if restores.may_have_lost_jobs_of(queue) => {
+                let pushed_at = if now < id.timestamp() { Timestamp::MIN } else { id.timestamp() }; // by a wrong clock
+                restores.has_lost(queue, &priority.topic_of(queue), partition, offset, pushed_at)
+            }
+            (None, _) => Ok(false),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The state of jobs beyond their delivery: ids, outcomes, cancellation, unique keys, pausing and recurrence.
 //!
-//! [`Jobs`] has one [`Tracker`] for each queue. Most of what a tracker knows is derived from the jobs themselves:
+//! [`state`] has the states, transitions and rules. [`Jobs`] has one [`Tracker`] for each queue, which drives that machine. Most of
+//! what it knows is derived from the jobs themselves:
 //!
 //! | fact | source |
 //! |---|---|
@@ -13,16 +14,8 @@
 //!
 //! # Invariants
 //!
-//! - A job's outcome is durable before its record is archived or accepted on account of it. A job that is finished without an
-//!   outcome has therefore succeeded.
-//! - A record is durable before an outcome cancels it, and so is the job that replaces it.
-//! - A record with a durable outcome other than `Dead` is not delivered again.
-//! - An outcome other than `Done` is deleted only once the queue has durably stopped answering for jobs of its age.
-//! - No outcome is deleted before the end of its record is durable, and no cancellation while a reset could revive its record.
 //! - The occurrence of a recurring job is durable before the entry's progress passes it.
 //! - While the store is not loaded, no job is delivered, sent from the schedule or archived as dead.
-//! - While a slot or partition that could hold a job is not loaded, its absence proves nothing. See [`facts`]. No key is granted
-//!   then, and no outcome expires.
 //!
 //! # After a crash
 //!
@@ -30,25 +23,23 @@
 //! deleted. That also completes interrupted replacements, and finds occurrences that an entry's progress does not cover.
 
 mod completion;
-mod facts;
 mod headers;
 mod id;
-mod keys;
 mod lost;
 mod push_ack;
 #[cfg(feature = "cron")]
 mod recurring;
 mod registry;
 mod scheduled;
+mod state;
 mod status;
 mod store;
 mod stored_view;
 mod tracker;
-mod turns;
 mod view;
 
 pub use completion::JobCompletion;
-pub(crate) use headers::{KeyMode, application_headers};
+pub(crate) use headers::{ID_HEADER, Job, KeyMode, application_headers};
 pub use id::JobId;
 pub(crate) use id::QueueTag;
 pub(crate) use lost::{keep_losses_for_jobs, record_dropped_jobs};
@@ -62,5 +53,5 @@ pub use status::JobStatus;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use store::record::check_round_trip;
 pub(crate) use stored_view::{StoredQueueView, read_stored_queues};
-pub(crate) use tracker::{ListedJob, NewJob, RedriveDecision, RedriveTicket, Tracker};
+pub(crate) use tracker::{ListedJob, NewJob, RedriveDecision, Tracker};
 pub(crate) use view::QueueView;

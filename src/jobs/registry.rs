@@ -4,20 +4,23 @@ use uuid::Uuid;
 
 use super::lost::{LostJobs, record_dropped_jobs};
 use super::scheduled::ScheduledJobs;
+use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
 use super::tracker::Tracker;
+use super::view::boot_of;
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
-use crate::record::{Headers, Record};
+use crate::record::Record;
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
 use crate::share::{
     Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, RetainedRecords, ShareGroups,
+    SharePartition,
 };
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
-use crate::topic::{Partition, Topic, Topics};
+use crate::topic::{DeletionObserver, Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
 
@@ -45,6 +48,7 @@ pub(super) struct JobsContext {
     pub(super) opened_at: Timestamp,
     #[cfg(feature = "cron")]
     pub(super) started: std::time::Instant,
+    pub(super) boot: i64,
     pub(super) lost: LostJobs,
     /// The jobs that the schedule would send again after a crash. Only their records show recovery that it must not.
     pub(super) uncommitted_sends: Mutex<Vec<Arc<RetainedRecords>>>,
@@ -53,16 +57,12 @@ pub(super) struct JobsContext {
 }
 
 impl JobsContext {
-    /// Records that unfinished jobs of `queue` were deleted, if the store is not there to record it.
-    pub(super) fn record_deletion_without_store(&self, queue: &str) {
+    /// Records that unfinished jobs of `queue` were deleted, for a store that cannot record it.
+    pub(super) fn record_deletion(&self, queue: &str) -> Result<()> {
         let (layout, partition) = (self.topics.layout(), TopicPartition::new(queue, 0));
         let record = || record_dropped_jobs(&*layout.disk, &layout.dir, &partition, 0, self.clock.now());
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
-        if self.store.check_loaded().is_err()
-            && let Err(error) = layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full)
-        {
-            tracing::error!(queue, "deleted jobs may later be reported as done: {error}");
-        }
+        layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full)
     }
 
     /// Returns whether `partition` was reset without a record. It adds one, so that later opens do not forget newer jobs too.
@@ -107,6 +107,7 @@ impl Jobs {
             opened_at: clock.now(),
             #[cfg(feature = "cron")]
             started: clock.instant(),
+            boot: boot_of(&**clock),
             lost,
             uncommitted_sends: Mutex::default(),
             closed: AtomicBool::new(false),
@@ -117,8 +118,9 @@ impl Jobs {
         let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
         let weak: Weak<Jobs> = Arc::downgrade(&jobs);
         shares.set_queue_observer(weak.clone());
+        let _ = topics.layout().deletion_observer.set(weak.clone());
         schedule.set_observer(weak);
-        let is_indexed = |id: &Uuid| loaded.queues.get(id).and_then(|stored| stored.record?.indexed_since).is_some();
+        let is_indexed = |id: &Uuid| loaded.queues.get(id).is_some_and(|stored| stored.state.is_index_declared());
         let indexed: Vec<_> = topics
             .all()
             .iter()
@@ -133,7 +135,9 @@ impl Jobs {
             let is_affected = jobs.check_loaded().is_ok()
                 && 0 < jobs.context.lost.lost_before(topic.name())
                 && shares.is_share_group(topic.name());
-            if let Some(stored) = loaded.queues.remove(&topic.id()).or_else(|| is_affected.then(StoredQueue::default)) {
+            if let Some(stored) =
+                loaded.queues.remove(&topic.id()).or_else(|| is_affected.then(|| StoredQueue::new(topic.id())))
+            {
                 let tracker = Tracker::new(&jobs.context, &topic, stored);
                 jobs.trackers.write().insert(topic.id(), Arc::clone(&tracker));
                 tracker.recover(scheduled.as_ref())?;
@@ -141,9 +145,12 @@ impl Jobs {
         }
         // A topic that is unreadable, or whose files are all missing, was not deleted.
         let consumed = shares.consumed_topic_ids();
-        let is_deleted = |queue| topics.are_all_readable() && consumed.as_ref().is_ok_and(|ids| !ids.contains(queue));
-        for (queue, stored) in loaded.queues.iter().filter(|(queue, _)| is_deleted(*queue)) {
-            let _ = jobs.context.store.delete(*queue, &stored.keys(), clock.now()); // the next open tries again
+        let is_deleted =
+            |queue: &_| topics.are_all_readable() && consumed.as_ref().is_ok_and(|ids| !ids.contains(queue));
+        for (queue, mut stored) in loaded.queues.into_iter().filter(|(queue, _)| is_deleted(queue)) {
+            let mut keys = if stored.state.is_empty() { Vec::new() } else { stored.state.delete() };
+            keys.extend(stored.recurring.keys().map(|name| StoredKey::Recurring(name)));
+            let _ = jobs.context.store.delete(queue, &keys, clock.now()); // the next open tries again
         }
         let load_error = jobs.check_loaded().err();
         if let Some(error) = &load_error {
@@ -185,7 +192,7 @@ impl Jobs {
 
     fn tracker_for(&self, topic: &Topic) -> Arc<Tracker> {
         self.existing_tracker(topic.id()).unwrap_or_else(|| {
-            let create = || Tracker::new(&self.context, topic, StoredQueue::default());
+            let create = || Tracker::new(&self.context, topic, StoredQueue::new(topic.id()));
             Arc::clone(self.trackers.write().entry(topic.id()).or_insert_with(create))
         })
     }
@@ -259,7 +266,7 @@ impl Jobs {
                 self.trackers.write().remove(&tracker.topic_id());
                 tracker.delete_state();
             } else if queue != name {
-                tracker.on_jobs_lost();
+                let _ = tracker.on_jobs_lost().and(tracker.truncate_to_log_ends());
             }
         }
     }
@@ -277,8 +284,15 @@ impl Jobs {
 }
 
 impl QueueObserver for Jobs {
-    fn admit(&self, queue: &QueueControls, location: JobLocation, record: &Record<'_>) -> Admission {
-        self.existing_tracker(queue.topic_id()).map_or(Admission::Deliver, |tracker| tracker.admit(location, record))
+    fn admit(
+        &self,
+        queue: &QueueControls,
+        share: &SharePartition,
+        location: JobLocation,
+        record: &Record<'_>,
+    ) -> Admission {
+        self.existing_tracker(queue.topic_id())
+            .map_or(Admission::Deliver, |tracker| tracker.admit(share, location, record))
     }
 
     fn on_events(&self, queue: &QueueControls) {
@@ -287,14 +301,12 @@ impl QueueObserver for Jobs {
         }
     }
 
-    fn before_skip(&self, queue: &QueueControls, partition: &Partition, start: Offset) {
-        if let Some(tracker) = self.tracker_of_controls(queue) {
-            let _ = tracker.before_skip(partition, start); // the timer retries; a full disk must not prevent a purge
-        }
+    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<()> {
+        self.existing_tracker(queue.topic_id()).map_or(Ok(()), |tracker| tracker.before_accept(first, last))
     }
 
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()> {
-        self.existing_tracker(queue.topic_id()).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
+        self.tracker_of_controls(queue).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
     }
 
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord> {
@@ -303,11 +315,24 @@ impl QueueObserver for Jobs {
     }
 }
 
+impl DeletionObserver for Jobs {
+    fn before_deletion(&self, partition: &Partition, end: Offset) -> Result<()> {
+        let (queue, _) = Priority::split_topic(partition.name().topic());
+        // A queue's group may be deleted or unavailable.
+        let is_queue = |topic: &Arc<Topic>| {
+            let shares = &self.context.shares;
+            self.existing_tracker(topic.id()).is_some()
+                || topic.config().get_retention_share_hold()
+                    && (shares.has_ever_had_queue(queue) || shares.has_share_group(queue).is_err())
+        };
+        let topic = self.context.topics.find(queue)?.filter(is_queue).filter(|_| partition.check_exists().is_ok());
+        topic.map_or(Ok(()), |topic| self.tracker_for(&topic).before_skip(partition, end))
+    }
+}
+
 impl ScheduleObserver for Jobs {
-    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> Result<SendDecision> {
-        Ok(self
-            .tracker_of_topic(topic)?
-            .map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers)))
+    fn before_send(&self, topic: &str, id: ScheduledId) -> Result<SendDecision> {
+        Ok(self.tracker_of_topic(topic)?.map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id)))
     }
 
     fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]) {
@@ -323,7 +348,7 @@ impl ScheduleObserver for Jobs {
 
     fn on_records_lost(&self) {
         for tracker in self.all_trackers() {
-            tracker.on_jobs_lost();
+            let _ = tracker.on_jobs_lost();
         }
     }
 }

@@ -1,24 +1,23 @@
 //! The view of a queue that is read from the files of a directory, without a broker.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use uuid::Uuid;
 
-use super::facts::{Answer, JobFacts, Place, UnreadSources};
+use super::headers::Job;
 use super::id::{JobId, QueueTag};
 use super::lost::LostJobs;
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
+use super::state::{Answer, FoundRecord, IndexScan, UnreadSources};
 use super::status::JobStatus;
-use super::store::{Loaded, StoredQueue, read_outcome};
-use super::view::{QueueView, read_job_record};
-use crate::collections::HashMap;
+use super::store::{Loaded, StoredQueue, read_status};
+use super::view::{QueueView, boot_of, read_clocks, read_job_record, scan_records};
 use crate::error::{Error, Result};
-use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
+use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
     JobLimits, JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
-    read_queue_settings, redrive_tracking_group_id,
+    has_job_headers, read_queue_settings, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
 use crate::topic::{
@@ -34,18 +33,13 @@ pub(crate) struct StoredQueueView {
     restores: Arc<RestoreHistory>,
     lost: Arc<LostJobs>,
     read_at: Timestamp,
-    /// The time for which outcomes are kept, in milliseconds. None expires while the settings are unreadable.
-    retention: Timestamp,
-    state: StoredQueue,
+    queue: StoredQueue,
     /// The partition of `__thalweg_jobs`, if it exists.
     store: Option<Arc<Partition>>,
     partitions: Vec<(JobLocation, StoredPartition)>,
     /// The errors of the other partitions, by priority and number. An unreadable topic has no number.
     errors: BTreeMap<(Priority, Option<i32>), Error>,
-    unread: UnreadSources,
     dead_letters: Result<Vec<StoredPartition>>,
-    /// The unfinished jobs that are not where their ids say.
-    moved: HashMap<JobId, JobLocation>,
     scheduled: BTreeMap<JobId, EntryPosition>,
 }
 
@@ -111,14 +105,11 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             restores: Arc::clone(&restores),
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
-            retention: limits.map_or(Timestamp::MAX, |limits| limits.outcome_retention_ms),
-            state: loaded.queues.remove(&topic_id).unwrap_or_default(),
+            queue: loaded.queues.remove(&topic_id).unwrap_or_else(|| StoredQueue::new(topic_id)),
             store: store.clone(),
             partitions: Vec::new(),
             errors: BTreeMap::new(),
-            unread: UnreadSources { slots: unread_slots.clone(), ..UnreadSources::default() },
             dead_letters,
-            moved: HashMap::default(),
             scheduled: BTreeMap::new(),
         };
         for priority in Priority::ALL {
@@ -128,18 +119,20 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
         }
-        let mut has_deleted_jobs = false;
+        let state = &mut view.queue.state;
+        state.set_time(read_clocks(&*layout.clock, boot_of(&*layout.clock)));
+        state.set_retention(limits.map_or(i64::MAX, |limits| limits.outcome_retention_ms));
+        state.forget_before(lost.lost_before(name));
         for (_, stored) in &view.partitions {
-            has_deleted_jobs |= stored.state.has_deleted_records() || lost.is_unrecorded_reset(&stored.log)?;
+            if stored.state.has_deleted_records() || lost.is_unrecorded_reset(&stored.log)? {
+                state.forget_before(view.read_at);
+            }
         }
-        let lost_before = if has_deleted_jobs { view.read_at } else { lost.lost_before(name) };
-        let record = view.state.record.get_or_insert_default();
-        record.remembered_since = record.remembered_since.max(lost_before);
         // A record that a producer has scheduled arrives with its id even if the queue has no index.
-        if has_schedule || view.state.record.is_some_and(|record| record.indexed_since.is_some()) {
-            view.find_moved_jobs()?;
+        if has_schedule || state.is_index_declared() {
+            let partition = view.errors.values().next().cloned();
+            view.scan(UnreadSources { slots: unread_slots.clone(), partition, first_undelivered: Vec::new() })?;
         }
-        view.scheduled.retain(|id, _| !view.state.outcomes.contains_key(id) && !view.moved.contains_key(id));
         Ok(view)
     };
     let mut queues = BTreeMap::new();
@@ -168,23 +161,26 @@ impl StoredQueueView {
     }
 
     /// Reads the unfinished jobs, as a broker does when it builds the index.
-    fn find_moved_jobs(&mut self) -> Result<()> {
-        self.unread.partition = self.errors.values().next().cloned();
+    fn scan(&mut self, unread: UnreadSources) -> Result<()> {
+        let (state, mut scan) = (&mut self.queue.state, IndexScan::new(unread));
+        self.scheduled.keys().for_each(|&id| state.scan_scheduled(&mut scan, Job { id, key: None }));
         for (first, stored) in &self.partitions {
-            let mut offset = stored.state.next_unfinished_offset(0);
-            while offset < stored.end {
-                let records = read_skipping_corruption(&stored.log, offset)?;
-                for record in &records {
-                    let location = JobLocation { offset: record.offset(), ..*first };
-                    let id = JobId::of_record(self.topic_id, location, &record);
-                    let is_unfinished = || stored.state.next_unfinished_offset(location.offset) == location.offset;
-                    if id.first_location() != Some(location) && is_unfinished() {
-                        self.moved.insert(id, location);
+            scan_records(
+                &stored.log,
+                |offset| stored.state.next_unfinished_offset(offset),
+                |record| {
+                    if has_job_headers(record) && record.offset() < stored.end {
+                        let location = JobLocation { offset: record.offset(), ..*first };
+                        let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
+                        state.scan_record(
+                            &mut scan,
+                            FoundRecord { location, job, is_finished: false, is_durable: false, is_reached: false },
+                        );
                     }
-                }
-                offset = stored.state.next_unfinished_offset(records.next_offset().max(offset + 1));
-            }
+                },
+            )?;
         }
+        state.finish_scan(scan);
         Ok(())
     }
 
@@ -199,7 +195,7 @@ impl StoredQueueView {
 
     /// Returns the location and the state of a job's record, if the queue has ever had that offset.
     fn find(&self, id: JobId) -> Option<(JobLocation, RecordProgress)> {
-        let location = self.moved.get(&id).copied().or(id.first_location())?;
+        let location = self.queue.state.location_of(id)?;
         let (_, stored) = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location })?;
         (location.offset < stored.end).then(|| (location, stored.state.progress_of(location.offset, self.read_at)))
     }
@@ -211,7 +207,7 @@ impl QueueView for StoredQueueView {
     }
 
     fn is_paused(&self) -> bool {
-        self.state.record.is_some_and(|record| record.is_paused)
+        self.queue.state.is_paused()
     }
 
     fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
@@ -225,12 +221,12 @@ impl QueueView for StoredQueueView {
             return Ok(UnfinishedOffsets::default());
         };
         // The delivery state does not show that a job was cancelled until a worker has passed it.
-        let is_cancelled_here = |id: JobId| {
-            let found = self.find(id).filter(|(location, _)| JobLocation { offset: 0, ..*location } == *first);
-            found.is_some_and(|(_, progress)| progress == RecordProgress::Waiting)
+        let is_waiting_here = |at: JobLocation| {
+            (*first..JobLocation { offset: stored.end, ..*first }).contains(&at)
+                && stored.state.progress_of(at.offset, self.read_at) == RecordProgress::Waiting
         };
-        let cancelled =
-            self.state.outcomes.iter().filter(|(id, outcome)| outcome.kind.is_final() && is_cancelled_here(**id));
+        let state = &self.queue.state;
+        let cancelled = state.revived(is_waiting_here).into_iter().filter(|(id, _)| state.is_ending(*id));
         Ok(stored.unfinished().with_fewer_waiting(cancelled.count() as u64))
     }
 
@@ -245,41 +241,25 @@ impl QueueView for StoredQueueView {
                 "job {id} is of another queue, or of a deleted one with this name"
             )));
         }
-        let place = match (self.find(id), id.first_location()) {
-            _ if self.scheduled.contains_key(&id) => Place::Schedule,
-            (Some((location, _)), _) if self.is_position_reused(id, location)? => Place::Nowhere,
+        let progress = match (self.find(id), id.first_location()) {
+            _ if self.queue.state.is_scheduled(id) => Some(RecordProgress::Waiting),
+            (Some((location, _)), _) if self.is_position_reused(id, location)? => None,
             // The files do not show whether the worker is still alive.
-            (Some((_, RecordProgress::Acquired { .. })), _) => Place::Queue(RecordProgress::Waiting),
-            (Some((_, progress)), _) => Place::Queue(progress),
-            (None, None) => Place::Queue(RecordProgress::Finished),
+            (Some((_, RecordProgress::Acquired { .. })), _) => Some(RecordProgress::Waiting),
+            (Some((_, progress)), _) => Some(progress),
+            (None, None) => Some(RecordProgress::Finished),
             (None, Some(first)) => {
                 let error = [None, Some(first.partition)]
                     .into_iter()
                     .find_map(|number| self.errors.get(&(first.priority, number)));
-                error.cloned().map_or(Ok(Place::Nowhere), Err)?
+                error.cloned().map_or(Ok(None), Err)?
             }
         };
-        let outcome = self.state.outcomes.get(&id).copied();
-        let facts = JobFacts {
-            id,
-            now: self.read_at,
-            queue: self.state.record.unwrap_or_default(),
-            retention: self.retention,
-            queue_name: &self.name,
-            restores: &self.restores,
-            lost: &self.lost,
-            place,
-            unread: Some(&self.unread),
-            outcome,
-            binding: outcome.map(|outcome| outcome.kind).filter(|kind| kind.is_final()),
-            is_being_replaced: false,
-            report: None,
-        };
-        match (facts.status()?, &self.store) {
+        let may_be_lost =
+            progress.as_ref().map_or(Ok(true), |_| self.lost.may_include(&self.restores, &self.name, id, self.read_at));
+        match (self.queue.state.status(id, progress.unwrap_or(RecordProgress::Finished), may_be_lost)?, &self.store) {
             (Answer::Unsettled(status) | Answer::Settled(status), _) => Ok(status),
-            (Answer::Stored(entry), Some(store)) => {
-                read_outcome(store, self.topic_id, id, entry, |outcome| outcome.to_status())
-            }
+            (Answer::Stored(offset), Some(store)) => read_status(store, self.topic_id, id, offset),
             (Answer::Stored(_), None) => Err(Error::illegal_state("internal error: an outcome has no job store")),
         }
     }
@@ -289,18 +269,15 @@ impl QueueView for StoredQueueView {
     }
 
     fn ended_at(&self, id: JobId) -> Option<Timestamp> {
-        self.state.outcomes.get(&id).map(|outcome| outcome.ended_at)
+        self.queue.state.ended_at(id)
     }
 
     fn scheduled_count(&self) -> Result<Option<u64>> {
-        self.unread.slots.check_none()?;
-        Ok(Some(self.scheduled.len() as u64))
+        Ok(Some(self.queue.state.scheduled_after(None)?.count() as u64))
     }
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
-        self.unread.slots.check_none()?;
-        let following = self.scheduled.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        Ok(following.map(|(id, _)| *id).take(max).collect())
+        Ok(self.queue.state.scheduled_after(after)?.take(max).collect())
     }
 
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
@@ -309,6 +286,6 @@ impl QueueView for StoredQueueView {
 
     #[cfg(feature = "cron")]
     fn recurring_jobs(&self) -> Vec<RecurringJob> {
-        self.state.recurring.iter().filter_map(|(name, entry)| describe_stored(self.topic_id, name, entry)).collect()
+        self.queue.recurring.iter().filter_map(|(name, entry)| describe_stored(self.topic_id, name, entry)).collect()
     }
 }

@@ -5,10 +5,13 @@ use uuid::Uuid;
 use super::id::JobId;
 #[cfg(feature = "cron")]
 use super::recurring::RecurringJob;
+use super::state::ClockReading;
 use super::status::JobStatus;
+use crate::clock::Clock;
 use crate::error::{ErrorKind, Result};
+use crate::random::random_u64;
 use crate::record::Record;
-use crate::schedule::StoredEntry;
+use crate::schedule::{StoredEntry, read_skipping_corruption};
 use crate::share::{JobLocation, UnfinishedOffsets};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
@@ -63,4 +66,33 @@ pub(super) fn read_job_record<T>(
         }
         records => Ok(records?.iter().next().filter(|record| record.offset() == offset).map(|record| convert(&record))),
     }
+}
+
+/// Reads the clocks. `boot` is the result of [`boot_of`].
+pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> ClockReading {
+    ClockReading { wall: clock.now(), uptime: clock.uptime().as_millis() as i64, boot }
+}
+
+/// Returns a number that is equal for processes whose uptimes can be compared.
+pub(super) fn boot_of(clock: &dyn Clock) -> i64 {
+    clock.boot_id().map_or_else(|| random_u64().cast_signed(), |id| crc32fast::hash(id.as_bytes()).into())
+}
+
+/// Visits the records of `partition` that are not corrupt, except those that `next_wanted` jumps over. Returns their number.
+pub(super) fn scan_records(
+    partition: &Partition,
+    next_wanted: impl Fn(Offset) -> Offset,
+    mut visit: impl FnMut(&Record<'_>),
+) -> Result<u32> {
+    let (mut offset, end, mut count) = (next_wanted(partition.log_start()?), partition.high_watermark()?, 0_u32);
+    while offset < end {
+        let records = read_skipping_corruption(partition, offset)?;
+        records
+            .iter()
+            .filter(|record| next_wanted(record.offset()) == record.offset())
+            .for_each(|record| visit(&record));
+        count = count.saturating_add(records.len() as u32);
+        offset = next_wanted(records.next_offset().max(offset + 1));
+    }
+    Ok(count)
 }

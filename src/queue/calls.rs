@@ -88,6 +88,7 @@ calls! {
         engine.check_open()?;
         engine.describe_share_group(&group)
     };
+    48 AtMostOnce PurgeQueue { queue: Arc<str> } -> u64 = |engine: &Engine| tracker(engine, &queue)?.purge();
     /// Does the timed work that keeps jobs from being available. The name is that of the released protocol.
     42 Idempotent CompleteReplacements { queue: Arc<str> } -> () = |engine: &Engine| {
         let Ok(tracker) = tracker(engine, &queue) else { return Ok(()) };

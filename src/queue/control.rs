@@ -1,8 +1,8 @@
 //! The calls that inspect, cancel and pause the jobs of a queue.
 
 use super::calls::{
-    AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, SetPaused, list_jobs,
-    tracker,
+    AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, PurgeQueue, SetPaused,
+    list_jobs, tracker,
 };
 use super::cluster::{job_id_of, scheduled_job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
@@ -192,6 +192,34 @@ impl Queue {
             convert(ListedJob { id, status, priority, key: key.as_deref(), value: &value, headers: record.headers() })
         };
         listed.into_iter().map(convert).collect()
+    }
+
+    /// Removes all scheduled, waiting, retrying and running jobs of every priority, and returns their number.
+    ///
+    /// The purge is durable when the call returns. The jobs' status becomes [`Unknown`](JobStatus::Unknown). A running handler is
+    /// [signalled](super::Delivery::is_cancelled), and holds its key until it returns. A job that is pushed during the call may stay.
+    ///
+    /// Settings, a pause, recurring entries, dead letters, results and the windows of keys stay. Other groups can still read the records.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = thalweg::Broker::open(dir.path())?;
+    /// let mails = broker.queue("mails")?;
+    /// mails.push("now")?.wait()?;
+    /// mails.push_after(Duration::from_secs(60), "later")?.wait()?;
+    /// assert_eq!(mails.purge()?, 2);
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`status`](Queue::status). After a disk error or a crash, some jobs may be left, and you can repeat the call.
+    pub fn purge(&self) -> Result<u64> {
+        self.producer().write_open_batches();
+        self.call("purging", PurgeQueue { queue: self.shared_name() })
     }
 
     /// Stops all workers of the queue from starting jobs, including those in other processes, until [`resume`](Queue::resume).

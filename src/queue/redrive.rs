@@ -5,14 +5,14 @@ use super::job_record::to_consumed_record;
 use crate::broker::Engine;
 use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::{RedriveDecision, RedriveTicket};
+use crate::jobs::{ID_HEADER, RedriveDecision};
 use crate::record::BatchBuilder;
 use crate::share::{
     DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, PendingWrite, check_topic_name, none_if_unknown};
-use crate::types::{ConsumedRecord, Offset};
+use crate::topic::{FetchOptions, check_topic_name, none_if_unknown};
+use crate::types::ConsumedRecord;
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
 pub(super) struct DeadLetterRedrive<'a> {
@@ -21,20 +21,6 @@ pub(super) struct DeadLetterRedrive<'a> {
     counts: Redriven,
     /// The error of the first record that could not be sent.
     first_error: Option<Error>,
-}
-
-/// The result of resending one dead letter.
-enum Resent {
-    /// Its record ends at this offset, and is not synced yet. The ticket is that of a job which has returned to its queue.
-    Appended {
-        partition: Arc<Partition>,
-        end: Offset,
-        ticket: Option<RedriveTicket>,
-    },
-    /// The job has ended in another way, which this write makes durable.
-    Obsolete(PendingWrite),
-    Missing,
-    Conflict,
 }
 
 impl<'a> DeadLetterRedrive<'a> {
@@ -46,17 +32,15 @@ impl<'a> DeadLetterRedrive<'a> {
     /// Returns for each dead letter whether it can be marked as redriven.
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
-        let mut outcome_writes = Vec::new();
-        let finish = |resent: Result<Resent>| -> Result<bool> {
+        let finish = |resent: Result<Option<RedriveDecision>>| -> Result<bool> {
             match resent? {
-                Resent::Appended { partition, end, ticket } => {
+                Some(RedriveDecision::Queued { partition, end }) => {
                     partition.sync_to(end)?;
-                    outcome_writes.extend(ticket.map(RedriveTicket::complete));
                     self.counts.sent += 1;
                 }
-                Resent::Obsolete(outcome) => outcome.wait()?,
-                Resent::Missing => self.counts.missing += 1,
-                Resent::Conflict => {
+                Some(RedriveDecision::Obsolete(outcome)) => outcome.wait()?,
+                None => self.counts.missing += 1,
+                Some(RedriveDecision::Conflict) => {
                     self.counts.conflicts += 1;
                     return Ok(false);
                 }
@@ -64,14 +48,6 @@ impl<'a> DeadLetterRedrive<'a> {
             Ok(true)
         };
         let results: Vec<_> = appended.into_iter().map(finish).collect();
-        // The jobs are in their queue either way. If their deaths are still on record, their next ends replace them.
-        if let Err(error) = outcome_writes
-            .into_iter()
-            .rev()
-            .try_for_each(|write| write.as_ref().map_err(Error::clone).and_then(PendingWrite::wait))
-        {
-            tracing::warn!("cannot store that redriven jobs are no longer dead: {error}");
-        }
         let is_handled = |result: Result<bool>| {
             result.unwrap_or_else(|error| {
                 self.first_error.get_or_insert(error);
@@ -85,13 +61,13 @@ impl<'a> DeadLetterRedrive<'a> {
         self.first_error.map_or(Ok(self.counts), Err)
     }
 
-    /// Appends the record of a dead letter.
-    fn append(&self, dead: DeadLetter) -> Result<Resent> {
+    /// Appends the record of a dead letter. Returns `None` if that record no longer exists.
+    fn append(&self, dead: DeadLetter) -> Result<Option<RedriveDecision>> {
         let (origin, job_id) = (dead.origin.clone(), dead.job_id());
         let Some(record) =
             (if dead.contains_original_record() { Some(dead.letter) } else { self.read_original_record(&dead)? })
         else {
-            return Ok(Resent::Missing);
+            return Ok(None);
         };
         let name = self.target_topic.unwrap_or(origin.topic());
         check_topic_name(name)?;
@@ -102,7 +78,7 @@ impl<'a> DeadLetterRedrive<'a> {
         let queue = job_id.zip(self.engine.jobs.tracker_of_topic(name)?).filter(|(id, queue)| queue.owns_id(*id));
         // Anywhere but in its own queue, the record is a new job without a key.
         let now = self.engine.clock.now();
-        let id_header = queue.as_ref().map(|(id, _)| RedriveTicket::id_header(*id));
+        let id_header = queue.as_ref().map(|(id, _)| (ID_HEADER, id.to_string()));
         let is_kept = |name: &str| match &id_header {
             Some((id_name, _)) => name != *id_name,
             None => !name.starts_with(JOB_HEADER_PREFIX),
@@ -116,15 +92,9 @@ impl<'a> DeadLetterRedrive<'a> {
         let batch = finish_dead_letter_or_redriven_record(topics, partition, &mut batch, key.is_some(), is_origin)?;
         let Some((id, queue)) = queue else {
             let end = append_dead_letter_or_redriven_record(partition, batch)?;
-            return Ok(Resent::Appended { partition: Arc::clone(partition), end, ticket: None });
+            return Ok(Some(RedriveDecision::Queued { partition: Arc::clone(partition), end }));
         };
-        Ok(match queue.append_redriven(id, &record, partition, batch)? {
-            RedriveDecision::Queued { partition, end, ticket } => {
-                Resent::Appended { partition, end, ticket: Some(ticket) }
-            }
-            RedriveDecision::Obsolete(outcome) => Resent::Obsolete(outcome),
-            RedriveDecision::Conflict => Resent::Conflict,
-        })
+        queue.append_redriven(id, &record, partition, batch).map(Some)
     }
 
     fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {

@@ -101,7 +101,7 @@ pub use record::{Header, Headers, Record};
 pub(crate) use stamp::BatchStamp;
 pub(crate) use stream::{DECOMPRESS_CHUNK_LEN, RecordStream};
 pub(crate) use validate::{BatchRejection, ValidationRules, validate};
-pub(crate) use varint::read_varlong;
+pub(crate) use varint::{read_varlong, write_varlong};
 
 #[cfg(test)]
 mod golden;

@@ -15,9 +15,8 @@ use crate::types::Offset;
 
 /// The calls that the timing wheel makes into the jobs layer. It holds no lock during them.
 pub(crate) trait ScheduleObserver: Send + Sync {
-    /// Decides what happens to a due record for `topic`. `headers` are those with which it was scheduled.
-    /// After an error, the record is deferred.
-    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> Result<SendDecision>;
+    /// Decides what happens to a due record for `topic`. After an error, the record is deferred.
+    fn before_send(&self, topic: &str, id: ScheduledId) -> Result<SendDecision>;
 
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
     fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]);

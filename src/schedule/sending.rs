@@ -1,7 +1,7 @@
 //! Appending due entries to their target topics.
 
 use super::counts::ScheduleCounts;
-use super::entry::{HEADER_PREFIX, ScheduledEntry};
+use super::entry::ScheduledEntry;
 use super::id::ScheduledId;
 use super::observer::SendDecision;
 use super::progress::{DueTimeAndOffset, WheelProgress};
@@ -188,9 +188,7 @@ impl DueEntriesSender {
             let found = topic.map_err(|error| (FailureAction::for_lookup(&error), error)).and_then(|topic| {
                 let destination = self.destination(topic, &scheduled, entry.key());
                 let destination = destination.map_err(|error| (FailureAction::for_error(&error), error))?;
-                let headers = entry.headers().skip_prefixed(HEADER_PREFIX);
-                let decision =
-                    schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id, headers));
+                let decision = schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id));
                 Ok((destination, decision.transpose().map_err(|error| (FailureAction::Defer, error))?))
             });
             let ((topic, partition), decision) = match found {

@@ -279,7 +279,7 @@ impl ShareGroups {
             }
             if let Some(share) = group.find(&partition) {
                 share.check_job_state_is_loaded()?; // or the skipped jobs would count as done
-                share.announce_reset(*offset);
+                share.queue.as_ref().map_or(Ok(()), |_| partition.announce_deletion(*offset))?;
                 let mut writer = share.writer.lock();
                 let end =
                     writer.append_snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;

@@ -57,7 +57,7 @@ pub(crate) use partition::{
 pub use queue::Priority;
 pub(crate) use queue::{
     Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent, QueueObserver,
-    has_job_headers,
+    RecordEnd, has_job_headers,
 };
 pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 pub(crate) use retention::RetainedRecords;

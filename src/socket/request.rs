@@ -124,6 +124,7 @@ requests! { |call, session, engine|
     GetIdOfScheduled => respond(call.run(engine)),
     ListJobs => blocking(call),
     SetPaused => blocking(call),
+    PurgeQueue => blocking(call),
     GetPaused => respond(call.run(engine)),
     CountJobs => respond(call.run(engine)),
     DescribeShareGroup => blocking(call),

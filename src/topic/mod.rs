@@ -68,7 +68,7 @@ pub(crate) use internal::{ALL_PARTITIONS, InternalTopic, RecoveredEnds, Replay, 
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;
 pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
-pub(crate) use partition::{PendingWrite, UnwrittenProducerBatches};
+pub(crate) use partition::{DeletionObserver, PendingWrite, UnwrittenProducerBatches};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, unknown_partition_error};
 #[cfg(feature = "server")]

@@ -114,6 +114,7 @@ fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -
         disk_space_reserve: Arc::default(),
         clock: Arc::clone(&engine.clock),
         flusher: Arc::new(Flusher::new(OPEN_FILES_MAX, disabled_journal)),
+        deletion_observer: Arc::default(),
         fetch_limits: Arc::new(FetchLimits {
             bytes_max: config.get_fetch_max_bytes(),
             may_span_segments: false,

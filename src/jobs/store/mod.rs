@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use self::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
-use super::id::JobId;
-use super::keys::{Holder, KeyHash};
+use self::record::{Change, StoredKey, StoredValue};
+use super::id::{JobId, QueueTag};
+use super::state::QueueState;
+use super::status::JobStatus;
 use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -34,50 +35,24 @@ pub(super) struct JobStore {
 }
 
 /// What the log holds for one queue.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct StoredQueue {
-    pub(super) record: Option<QueueRecord>,
-    pub(super) outcomes: BTreeMap<JobId, OutcomeEntry>,
-    pub(super) windows: BTreeMap<KeyHash, Holder>,
+    pub(super) state: QueueState,
     /// The encoded recurring jobs, by name.
     pub(super) recurring: BTreeMap<String, Vec<u8>>,
 }
 
-/// The part of an [`Outcome`] that is kept in memory. Results and failure reasons are read from the log on demand.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OutcomeEntry {
-    pub(super) kind: OutcomeKind,
-    pub(super) ended_at: Timestamp,
-    pub(super) store_offset: Offset,
-    /// The approximate size of the stored batch, in bytes.
-    stored_bytes: u32,
+impl StoredQueue {
+    pub(super) fn new(queue: Uuid) -> Self {
+        StoredQueue { state: QueueState::new(QueueTag::of(queue)), recurring: BTreeMap::new() }
+    }
 }
 
-/// The approximate size of a batch with one outcome or window, without a result.
-pub(super) const BATCH_BYTES: u32 = 120;
+/// The approximate size of a batch with one window.
+const WINDOW_BYTES: u64 = 120;
 
 /// Less than this is not worth a compaction.
 const DELETED_BYTES_MIN: u64 = 64 << 10;
-
-impl OutcomeEntry {
-    pub(super) fn new(Outcome { kind, ended_at, detail, .. }: Outcome<'_>, store_offset: Offset) -> Self {
-        let stored_bytes = BATCH_BYTES.saturating_add(detail.map_or(0, |detail| detail.len() as u32));
-        OutcomeEntry { kind, ended_at, store_offset, stored_bytes }
-    }
-
-    pub(super) fn stored_bytes(self) -> u64 {
-        self.stored_bytes.into()
-    }
-}
-
-impl StoredQueue {
-    pub(super) fn keys(&self) -> Vec<StoredKey<'_>> {
-        let outcomes = self.outcomes.keys().map(|id| StoredKey::Outcome(*id));
-        let windows = self.windows.keys().map(|hash| StoredKey::Window(*hash));
-        let recurring = self.recurring.keys().map(|name| StoredKey::Recurring(name));
-        outcomes.chain(windows).chain(recurring).chain(self.record.map(|_| StoredKey::Queue)).collect()
-    }
-}
 
 /// The result of reading the log.
 #[derive(Debug, Default)]
@@ -93,31 +68,21 @@ impl Replay for Loaded {
             return Ok(());
         };
         let value = record.value().map(|value| StoredValue::decode(queue, key, value)).transpose().map_err(invalid)?;
-        let stored = self.queues.entry(queue).or_default();
+        let stored = self.queues.entry(queue).or_insert_with(|| StoredQueue::new(queue));
+        self.deleted_bytes += if value.is_none() { stored.state.stored_size(key) } else { 0 };
         match (key, value) {
-            (StoredKey::Queue, Some(StoredValue::Queue(record))) => stored.record = Some(record),
-            (StoredKey::Queue, _) => stored.record = None,
-            (StoredKey::Outcome(id), Some(StoredValue::Outcome(outcome))) => {
-                stored.outcomes.insert(id, OutcomeEntry::new(outcome, record.offset()));
-            }
-            (StoredKey::Outcome(id), _) => {
-                self.deleted_bytes += stored.outcomes.remove(&id).map_or(0, OutcomeEntry::stored_bytes)
-            }
-            (StoredKey::Window(hash), Some(StoredValue::Window(holder))) => _ = stored.windows.insert(hash, holder),
-            (StoredKey::Window(hash), _) => {
-                self.deleted_bytes += stored.windows.remove(&hash).map_or(0, |_| u64::from(BATCH_BYTES))
-            }
             (StoredKey::Recurring(name), Some(StoredValue::Recurring(entry))) => {
                 stored.recurring.insert(name.to_owned(), entry.to_vec());
             }
             (StoredKey::Recurring(name), _) => _ = stored.recurring.remove(name),
+            change => stored.state.apply(change, record.offset()),
         }
         Ok(())
     }
 }
 
-/// The maximum number of tombstones in one batch.
-const TOMBSTONES_PER_BATCH: usize = 1000;
+/// The maximum number of small changes in one batch.
+pub(super) const CHANGES_PER_BATCH: usize = 1000;
 
 impl JobStore {
     /// Opens the log and reads it, if it exists. If that fails, the state is empty and the store is not
@@ -189,12 +154,7 @@ impl JobStore {
 
     /// Appends records atomically, and returns the offset of the first. A value of `None` deletes its key. The caller
     /// must wake the partition's waiters after releasing its locks.
-    pub(super) fn append(
-        &self,
-        queue: Uuid,
-        records: &[(StoredKey<'_>, Option<StoredValue<'_>>)],
-        now: Timestamp,
-    ) -> Result<Offset> {
+    pub(super) fn append(&self, queue: Uuid, records: &[Change<'_>], now: Timestamp) -> Result<Offset> {
         let mut batch = BatchBuilder::new();
         for (key, value) in records {
             let value = value.as_ref().map(StoredValue::encode);
@@ -206,7 +166,8 @@ impl JobStore {
 
     /// Appends tombstones for any number of keys, like [`append`](JobStore::append) but not atomically.
     pub(super) fn delete(&self, queue: Uuid, keys: &[StoredKey<'_>], now: Timestamp) -> Result<()> {
-        keys.chunks(TOMBSTONES_PER_BATCH).try_for_each(|keys| {
+        self.count_deleted(WINDOW_BYTES * keys.iter().filter(|key| matches!(key, StoredKey::Window(_))).count() as u64);
+        keys.chunks(CHANGES_PER_BATCH).try_for_each(|keys| {
             self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now).map(drop)
         })
     }
@@ -239,37 +200,17 @@ impl JobStore {
         Ok((Arc::clone(partition), partition.log_end()?))
     }
 
-    pub(super) fn is_durable(&self, entry: OutcomeEntry) -> bool {
-        self.partition
-            .get()
-            .is_some_and(|partition| entry.store_offset < partition.durable_end_offset().max(self.replayed_end))
-    }
-
-    /// Reads the outcome of `id`, and passes it to `convert`. The caller must keep it from being replaced meanwhile.
-    pub(super) fn read_outcome<T>(
-        &self,
-        queue: Uuid,
-        id: JobId,
-        entry: OutcomeEntry,
-        convert: impl FnOnce(Outcome<'_>) -> T,
-    ) -> Result<T> {
-        read_outcome(self.partition()?, queue, id, entry, convert)
+    pub(super) fn durable_end(&self) -> Offset {
+        self.partition.get().map_or(0, |partition| partition.durable_end_offset().max(self.replayed_end))
     }
 }
 
-/// Reads an outcome from the log `partition`, and passes it to `convert`.
-pub(super) fn read_outcome<T>(
-    partition: &Partition,
-    queue: Uuid,
-    id: JobId,
-    entry: OutcomeEntry,
-    convert: impl FnOnce(Outcome<'_>) -> T,
-) -> Result<T> {
-    let offset = entry.store_offset;
+/// Reads the outcome at `offset` of the store's log. The caller must keep it from being replaced meanwhile.
+pub(super) fn read_status(partition: &Partition, queue: Uuid, id: JobId, offset: Offset) -> Result<JobStatus> {
     let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?.decode(true)?;
     let value = records.iter().next().filter(|record| record.offset() == offset).and_then(|record| record.value());
     match value.map(|value| StoredValue::decode(queue, StoredKey::Outcome(id), value)) {
-        Some(Ok(StoredValue::Outcome(outcome))) => Ok(convert(outcome)),
+        Some(Ok(StoredValue::Outcome(outcome))) => Ok(outcome.to_status()),
         _ => {
             let reason = format!("the outcome of job {id} is missing");
             Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name()))

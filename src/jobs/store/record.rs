@@ -5,17 +5,22 @@
 //!
 //! | type | key fields | value fields |
 //! |---|---|---|
-//! | 0, queue | none | `int8` paused, `int64` indexed since or -1, `int64` remembered since, `int64` mark time or -1, `int64` mark |
+//! | 0, queue | none | `int8` paused, `int64` indexed since or -1, `int64` remembered since, `int64` mark time or -1, `int64` mark, and the extension |
 //! | 1, outcome | job id | `int8` kind, `int64` end time, `int16` attempts, nullable bytes: the result or the failure |
 //! | 2, window | 12 bytes of key hash | job id, `int64` end of the window |
 //! | 3, recurring job | the name, to the end of the key | see `recurring::entry` |
 //!
-//! A job id is an `int64` timestamp, an `int16` source and an `int64` offset.
+//! A job id is an `int64` timestamp, an `int16` source and an `int64` offset. A purged job is stored as cancelled, with -1 attempts.
+//!
+//! Release 58814e4d forgets by time alone, and writes no extension. "Remembered since" is therefore later than all jobs that are
+//! forgotten in any way. The extension has the four times of [`QueueRecord`] and the four numbers of its clock as `int64`. Then come the
+//! forgotten and the marked positions, each as an array of `int16` source, `int64` start and `int64` end.
 
 use uuid::Uuid;
 
+use crate::jobs::headers::KeyHash;
 use crate::jobs::id::{JobId, QueueTag};
-use crate::jobs::keys::{Holder, KeyHash};
+use crate::jobs::state::{ClockReading, PositionSet, SteadyClock};
 use crate::jobs::status::JobStatus;
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::Timestamp;
@@ -28,32 +33,93 @@ pub(in crate::jobs) enum StoredKey<'a> {
     Recurring(&'a str),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A record of the store. A value of `None` deletes its key.
+pub(in crate::jobs) type Change<'a> = (StoredKey<'a>, Option<StoredValue<'a>>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::jobs) enum StoredValue<'a> {
-    Queue(QueueRecord),
+    Queue(Box<QueueRecord>),
     Outcome(Outcome<'a>),
-    Window(Holder),
+    Window(Window),
     /// An encoded entry. Only the feature `cron` decodes it.
     Recurring(&'a [u8]),
 }
 
+/// A job that is done, and holds its key until `end` by the queue's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::jobs) struct Window {
+    pub(in crate::jobs) id: JobId,
+    pub(in crate::jobs) end: Timestamp,
+}
+
 /// The state of a queue as a whole.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::jobs) struct QueueRecord {
     pub(in crate::jobs) is_paused: bool,
     /// When the queue first needed its index. The outcome of a scheduled job that was due earlier is unknown.
     pub(in crate::jobs) indexed_since: Option<Timestamp>,
-    /// A finished job without an outcome is done if its id is at least this recent, and unknown otherwise.
-    pub(in crate::jobs) remembered_since: Timestamp,
+    /// All older jobs are forgotten.
+    pub(in crate::jobs) lost_before: Timestamp,
+    /// The scheduled jobs that were due earlier are forgotten.
+    pub(in crate::jobs) scheduled_since: Timestamp,
+    /// The jobs that a purge or a reset has added to `forgotten` are older than this.
+    pub(in crate::jobs) skipped_before: Timestamp,
+    /// The jobs that a mark has added to `forgotten` are older than this.
+    pub(in crate::jobs) marked_before: Timestamp,
+    pub(in crate::jobs) clock: SteadyClock,
+    pub(in crate::jobs) forgotten: PositionSet,
     pub(in crate::jobs) mark: Option<ExpiryMark>,
 }
 
-/// The next value of [`QueueRecord::remembered_since`], which takes effect one retention period after it was noted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The jobs that are forgotten one retention period after `noted_at`, by the queue's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::jobs) struct ExpiryMark {
     pub(in crate::jobs) noted_at: Timestamp,
-    /// At that time, all jobs with an earlier timestamp were finished.
-    pub(in crate::jobs) finished_before: Timestamp,
+    pub(in crate::jobs) due_before: Timestamp,
+    pub(in crate::jobs) finished: PositionSet,
+}
+
+impl QueueRecord {
+    pub(in crate::jobs) fn into_change(self) -> Change<'static> {
+        (StoredKey::Queue, Some(StoredValue::Queue(Box::new(self))))
+    }
+
+    fn encode(&self, writer: &mut Writer<'_>) {
+        let (mark, SteadyClock { last, skew }) = (self.mark.as_ref(), self.clock);
+        let times = [self.lost_before, self.scheduled_since, self.skipped_before, self.marked_before];
+        writer.i8(self.is_paused.into());
+        writer.optional_i64(self.indexed_since);
+        writer.i64(times.into_iter().fold(0, i64::max));
+        writer.optional_i64(mark.map(|mark| mark.noted_at));
+        writer.i64(mark.map_or(0, |mark| mark.due_before));
+        times.into_iter().chain([last.wall, last.uptime, last.boot, skew]).for_each(|number| writer.i64(number));
+        for set in [&self.forgotten, mark.map_or(&PositionSet::default(), |mark| &mark.finished)] {
+            let _ = writer.array_count(set.iter().len()); // at most some ten thousand
+            for (source, range) in set.iter() {
+                writer.i16(source.cast_signed());
+                writer.i64(range.start);
+                writer.i64(range.end);
+            }
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (is_paused, indexed_since, lost_before) = (reader.i8()? != 0, reader.optional_i64()?, reader.i64()?);
+        let (noted_at, due_before, mut finished) = (reader.optional_i64()?, reader.i64()?, PositionSet::default());
+        let mut record = QueueRecord { is_paused, indexed_since, lost_before, ..QueueRecord::default() };
+        if 0 < reader.remaining() {
+            (record.lost_before, record.scheduled_since) = (reader.i64()?, reader.i64()?);
+            (record.skipped_before, record.marked_before) = (reader.i64()?, reader.i64()?);
+            let last = ClockReading { wall: reader.i64()?, uptime: reader.i64()?, boot: reader.i64()? };
+            record.clock = SteadyClock { last, skew: reader.i64()? };
+            for set in [&mut record.forgotten, &mut finished] {
+                let ranges = (0..reader.array_count()?)
+                    .map(|_| Ok((reader.i16()?.cast_unsigned(), reader.i64()?..reader.i64()?)));
+                *set = ranges.collect::<Result<_, _>>()?;
+            }
+        }
+        Ok(QueueRecord { mark: noted_at.map(|noted_at| ExpiryMark { noted_at, due_before, finished }), ..record })
+    }
 }
 
 /// How a job has ended.
@@ -74,6 +140,8 @@ pub(in crate::jobs) enum OutcomeKind {
     Cancelled = 2,
     /// Cancelled by a newer job with the same key. A running handler is not asked to stop.
     Replaced = 3,
+    /// Cancelled by a purge while it was scheduled. Its status is unknown.
+    Purged = 4,
 }
 
 impl Outcome<'_> {
@@ -85,18 +153,21 @@ impl Outcome<'_> {
                 JobStatus::Dead { attempts: self.attempts, last_failure }
             }
             OutcomeKind::Cancelled | OutcomeKind::Replaced => JobStatus::Cancelled,
+            OutcomeKind::Purged => JobStatus::Unknown,
         }
     }
 }
 
 impl OutcomeKind {
+    pub(in crate::jobs) const ALL: [Self; 5] = [Self::Done, Self::Dead, Self::Cancelled, Self::Replaced, Self::Purged];
+
     /// Returns whether the job must not be delivered again. A dead job can be redriven.
     pub(in crate::jobs) fn is_final(self) -> bool {
         self != OutcomeKind::Dead
     }
 
     pub(in crate::jobs) fn is_cancellation(self) -> bool {
-        matches!(self, OutcomeKind::Cancelled | OutcomeKind::Replaced)
+        !matches!(self, OutcomeKind::Done | OutcomeKind::Dead)
     }
 }
 
@@ -147,22 +218,18 @@ impl<'a> StoredValue<'a> {
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
         writer.i16(0);
         match *self {
-            StoredValue::Queue(QueueRecord { is_paused, indexed_since, remembered_since, mark }) => {
-                writer.i8(is_paused.into());
-                writer.optional_i64(indexed_since);
-                writer.i64(remembered_since);
-                writer.optional_i64(mark.map(|mark| mark.noted_at));
-                writer.i64(mark.map_or(0, |mark| mark.finished_before));
-            }
+            StoredValue::Queue(ref record) => record.encode(&mut writer),
             StoredValue::Outcome(Outcome { kind, ended_at, attempts, detail }) => {
+                let (kind, attempts) =
+                    if kind == OutcomeKind::Purged { (OutcomeKind::Cancelled, -1) } else { (kind, attempts) };
                 writer.i8(kind as i8);
                 writer.i64(ended_at);
                 writer.i16(attempts);
                 let _ = writer.nullable_bytes(detail); // at most 1 MiB
             }
-            StoredValue::Window(holder) => {
-                write_id(&mut writer, holder.id);
-                writer.i64(holder.held_until.unwrap_or(0));
+            StoredValue::Window(window) => {
+                write_id(&mut writer, window.id);
+                writer.i64(window.end);
             }
             StoredValue::Recurring(entry) => bytes.extend_from_slice(entry),
         }
@@ -176,13 +243,7 @@ impl<'a> StoredValue<'a> {
             return Err(Malformed::BadVersion { version });
         }
         Ok(match key {
-            StoredKey::Queue => {
-                let (is_paused, indexed_since) = (reader.i8()? != 0, reader.optional_i64()?);
-                let (remembered_since, noted_at, finished_before) =
-                    (reader.i64()?, reader.optional_i64()?, reader.i64()?);
-                let mark = noted_at.map(|noted_at| ExpiryMark { noted_at, finished_before });
-                StoredValue::Queue(QueueRecord { is_paused, indexed_since, remembered_since, mark })
-            }
+            StoredKey::Queue => StoredValue::Queue(Box::new(QueueRecord::decode(&mut reader)?)),
             StoredKey::Outcome(_) => {
                 let kind = match reader.i8()? {
                     0 => OutcomeKind::Done,
@@ -192,10 +253,11 @@ impl<'a> StoredValue<'a> {
                     other => return Err(Malformed::BadVersion { version: other.into() }),
                 };
                 let (ended_at, attempts, detail) = (reader.i64()?, reader.i16()?, reader.nullable_bytes()?);
+                let kind = if (kind, attempts) == (OutcomeKind::Cancelled, -1) { OutcomeKind::Purged } else { kind };
                 StoredValue::Outcome(Outcome { kind, ended_at, attempts, detail })
             }
             StoredKey::Window(_) => {
-                StoredValue::Window(Holder { id: read_id(&mut reader, queue)?, held_until: Some(reader.i64()?) })
+                StoredValue::Window(Window { id: read_id(&mut reader, queue)?, end: reader.i64()? })
             }
             StoredKey::Recurring(_) => StoredValue::Recurring(unread(bytes, &reader)),
         })
@@ -240,15 +302,26 @@ mod tests {
     fn records_have_the_documented_bytes_and_truncations_are_rejected() {
         let queue = Uuid::from_u128(0xaa);
         let id = JobId::from_parts(QueueTag::of(queue), 1, 2, 3).unwrap();
-        let mark = Some(ExpiryMark { noted_at: 5, finished_before: 4 });
-        let record = QueueRecord { is_paused: true, indexed_since: None, remembered_since: 2, mark };
+        let mark = Some(ExpiryMark { noted_at: 5, due_before: 4, finished: PositionSet::default() });
+        let clock = SteadyClock { last: ClockReading { wall: 6, uptime: 7, boot: 8 }, skew: 9 };
+        let released = QueueRecord { is_paused: true, lost_before: 2, mark, ..QueueRecord::default() };
+        let forgotten = [(1, 2..3)].into_iter().collect();
+        let record = QueueRecord { lost_before: 1, marked_before: 2, clock, forgotten, ..released.clone() };
+        let (record, released_len) = (StoredValue::Queue(Box::new(record)), 35);
+        assert_eq!(
+            StoredValue::decode(queue, StoredKey::Queue, &record.encode()[..released_len]).ok(),
+            released.into_change().1
+        );
         let dead = Outcome { kind: OutcomeKind::Dead, ended_at: 9, attempts: 5, detail: Some(b"no") };
         for (key, value, key_fields, value_fields) in [
             (
                 StoredKey::Queue,
-                StoredValue::Queue(record),
+                record,
                 "0000",
-                "01 ffffffffffffffff 0000000000000002 0000000000000005 0000000000000004",
+                "01 ffffffffffffffff 0000000000000002 0000000000000005 0000000000000004 \
+                 0000000000000001 0000000000000000 0000000000000000 0000000000000002 \
+                 0000000000000006 0000000000000007 0000000000000008 0000000000000009 \
+                 00000001 0001 0000000000000002 0000000000000003 00000000",
             ),
             (
                 StoredKey::Outcome(id),
@@ -258,7 +331,7 @@ mod tests {
             ),
             (
                 StoredKey::Window(KeyHash::from_words([1, 2, 3])),
-                StoredValue::Window(Holder { id, held_until: Some(7) }),
+                StoredValue::Window(Window { id, end: 7 }),
                 "0002 00000001 00000002 00000003",
                 "0000000000000001 0002 0000000000000003 0000000000000007",
             ),
@@ -268,7 +341,7 @@ mod tests {
             assert_eq!(hex(&value), format!("0000{}", value_fields.replace(' ', "")));
             assert!(check_round_trip(&key, &value));
             assert!((0..key.len()).all(|len| !check_round_trip(&key[..len], &value)));
-            assert!((0..value.len()).all(|len| !check_round_trip(&key, &value[..len])));
+            assert!((0..value.len()).all(|len| check_round_trip(&key, &value[..len]) == (len == released_len)));
         }
     }
 }

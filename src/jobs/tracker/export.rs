@@ -62,9 +62,8 @@ impl Tracker {
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
                 let locked = self.lock();
                 // The successor in a stalled replacement may be lost.
-                let is_replaced =
-                    locked.state.keys.is_being_replaced(id) && !locked.state.keys.is_replacement_stalled(id);
-                let has_ended = locked.binding_outcome(id).is_some() || is_replaced;
+                let is_replaced = locked.replacement_of(id).is_some_and(|it| !it.is_stalled);
+                let has_ended = locked.final_outcome(id).is_some() || is_replaced;
                 drop(locked);
                 if !has_ended {
                     visit(ExportedJob { id, record, used_attempts, due_at })?;

@@ -60,7 +60,8 @@ impl Tracker {
                     if found.len() == max {
                         break;
                     }
-                    let id = self.identify(JobLocation { offset: record.offset(), ..first }, &record).id;
+                    let id =
+                        JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..first }, &record);
                     let status = self.status(id)?;
                     if !status.is_finished() {
                         let (key, value) = (record.key(), record.value().unwrap_or_default());

@@ -1,18 +1,15 @@
 //! Adding a job to a queue, directly or through the schedule.
 
-use std::time::Duration;
-
 use super::{Locked, Tracker, Wakeups, is_missing};
 use crate::client::{ProducerRecord, partition_for_key};
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::headers::{JobKey, KEY_HEADER, KeyMode};
+use crate::jobs::headers::{JobKey, KEY_HEADER, KeyHash, KeyMode};
 use crate::jobs::id::JobId;
-use crate::jobs::keys::{Holder, KeyHash, Replacement};
 use crate::jobs::push_ack::{PendingPush, Pushed};
-use crate::jobs::store::record::StoredKey;
+use crate::jobs::state::Claim;
 use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{ScheduleAck, check_record_fits_topic, encode_for_topic};
-use crate::share::{JOB_HEADER_PREFIX, JobLocation, Priority};
+use crate::share::{JOB_HEADER_PREFIX, JobLocation, Priority, RecordProgress};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
@@ -29,17 +26,6 @@ pub(crate) struct NewJob<'a> {
     pub(crate) key: Option<(&'a [u8], KeyMode)>,
     /// The stamp of the request, if the job comes from another process.
     pub(crate) stamp: Option<BatchStamp>,
-}
-
-/// What a push finds for its key.
-enum Claim {
-    /// The job can be stored. It replaces this job, if any.
-    Granted {
-        replaces: Option<JobId>,
-    },
-    Duplicate(JobId, PendingWrite),
-    /// The job that it would replace may have a higher sequence number. The push must start again with a new one.
-    Overtaken,
 }
 
 impl Tracker {
@@ -114,8 +100,9 @@ impl Tracker {
             }
             // A duplicate needs no space.
             Err(error) if matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
-                match key.map(|key| self.lock().claim(key)) {
-                    Some(Ok(Claim::Duplicate(id, write))) => Ok(Some(self.duplicate(id, write))),
+                let mut locked = self.lock();
+                match key.map(|key| locked.claim_key(key)) {
+                    Some(Ok(claim @ Claim::Held { .. })) => self.refuse(&locked, &claim),
                     _ => Err(error),
                 }
             }
@@ -137,13 +124,10 @@ impl Tracker {
             return Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, false)));
         };
         let mut locked = self.lock();
-        let replaces = match locked.claim(key)? {
-            Claim::Duplicate(id, write) => return Ok(Some(self.duplicate(id, write))),
-            Claim::Overtaken => return Ok(None),
-            Claim::Granted { replaces } => replaces,
-        };
+        let claim = locked.claim_key(key)?;
+        let Claim::Granted { replaces } = claim else { return self.refuse(&locked, &claim) };
         let (id, write) = self.append_job(topic, record, now, stamp, &mut wakeups)?;
-        locked.assign_key(key.hash, id, replaces);
+        locked.assign_key(id, key, replaces);
         Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())))
     }
 
@@ -159,17 +143,14 @@ impl Tracker {
         loop {
             let slot = schedule.choose_slot(due_at)?;
             let mut locked = self.lock();
-            let replaces = match key.map(|key| locked.claim(key)).transpose()? {
-                Some(Claim::Duplicate(id, write)) => return Ok(Some(self.duplicate(id, write))),
-                Some(Claim::Overtaken) => return Ok(None),
-                Some(Claim::Granted { replaces }) => replaces,
-                None => None,
-            };
+            let claim = key.map_or(Ok(Claim::Granted { replaces: None }), |key| locked.claim_key(key))?;
+            let Claim::Granted { replaces } = claim else { return self.refuse(&locked, &claim) };
             locked.wakeups.wake_partition(slot.partition());
             let Some((scheduled, write)) = schedule.try_append(&mut entry, &slot)? else { continue };
-            let id = locked.register_scheduled(scheduled);
+            let id = JobId::scheduled(self.tag(), scheduled);
+            locked.on_moved(id, None);
             if let Some(key) = key {
-                locked.assign_key(key.hash, id, replaces);
+                locked.assign_key(id, key, replaces);
             }
             return Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())));
         }
@@ -190,14 +171,20 @@ impl Tracker {
             let mut locked = self.lock();
             locked.wakeups.wake_partition(slot.partition());
             if let Some((scheduled, write)) = schedule.try_append(&mut entry, &slot)? {
-                locked.register_scheduled(scheduled);
+                locked.on_moved(JobId::scheduled(self.tag(), scheduled), None);
                 return Ok(ScheduleAck::new(scheduled, write));
             }
         }
     }
 
-    fn duplicate(self: &Arc<Self>, id: JobId, write: PendingWrite) -> PendingPush {
-        PendingPush::new(self, Pushed { id, is_duplicate: true }, write, false)
+    /// Answers a push whose claim was not granted. A duplicate is acknowledged once what holds the key is durable.
+    fn refuse(self: &Arc<Self>, locked: &Locked<'_>, claim: &Claim) -> Result<Option<PendingPush>> {
+        let Claim::Held { by: id, is_window } = *claim else { return Ok(None) };
+        let write = match if is_window { None } else { locked.record_end(id)? } {
+            Some((partition, end)) => PendingWrite::new(partition, end),
+            None => self.context.store.pending_write()?,
+        };
+        Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: true }, write, false)))
     }
 
     /// Appends a job to one of the queue's topics. It neither syncs nor wakes a task.
@@ -278,74 +265,20 @@ fn check_key_len(key: &[u8]) -> Result<()> {
 }
 
 impl Locked<'_> {
-    /// Returns the job that holds a key: an unfinished one, or one within its window.
-    pub(super) fn current_holder(&mut self, hash: KeyHash) -> Result<Option<Holder>> {
-        let holder = self.state.keys.holder(hash);
-        let is_unfinished = holder.map(|holder| self.may_still_run(holder.id)).transpose()?;
-        // A job that has just succeeded holds its window only once its event is applied.
-        if is_unfinished == Some(false) {
-            self.apply_events();
-        }
-        let is_held =
-            |holder: &Holder| is_unfinished == Some(true) || holder.held_until.is_some_and(|until| self.now() < until);
-        if let Some(holder) = self.state.keys.holder(hash).filter(is_held) {
-            return Ok(Some(holder));
-        }
-        let running = self.state.keys.predecessors_of(hash).find(|id| !self.state.keys.is_being_replaced(*id));
-        Ok(running.map(|id| Holder { id, held_until: None }))
-    }
-
-    /// Returns whether a job is unfinished. If not, no worker can acquire it any more.
-    ///
-    /// A cancellation becomes durable without the tracker's lock, while a worker may be about to acquire the job. So the
-    /// withdrawal follows the first check, and the second one finds out whether the worker was faster.
-    fn may_still_run(&mut self, id: JobId) -> Result<bool> {
-        if self.is_unfinished(id)? {
-            return Ok(true);
-        }
-        self.enforce_outcome(id)?;
-        self.is_unfinished(id)
+    pub(super) fn progress_of_holder(&mut self, hash: KeyHash) -> Result<RecordProgress> {
+        let progress = self.holder(hash).map_or(Ok(RecordProgress::Finished), |id| self.progress_of(id));
+        self.settle();
+        progress
     }
 
     /// Decides whether a job with this key can be stored. If so, the caller must keep the lock until it has assigned the key.
-    fn claim(&mut self, key: JobKey) -> Result<Claim> {
-        // A job that is cancelled or done can still be acquired, but is no original. Its turn keeps the new job waiting.
-        let holder = self.current_holder(key.hash)?;
-        let has_ended = |id| self.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final());
-        let holder = holder
-            .filter(|holder| key.mode == KeyMode::Replace || holder.held_until.is_some() || !has_ended(holder.id));
-        match (holder, key.mode) {
-            (Some(Holder { id, held_until: Some(_) }), KeyMode::Unique { .. }) => {
-                Ok(Claim::Duplicate(id, self.tracker.context.store.pending_write()?))
-            }
-            (Some(Holder { id, .. }), KeyMode::Unique { .. }) => {
-                let write = match self.record_end(id)? {
-                    Some((partition, end)) => PendingWrite::new(partition, end),
-                    None => self.tracker.context.store.pending_write()?,
-                };
-                Ok(Claim::Duplicate(id, write))
-            }
-            (Some(_), KeyMode::Replace) if key.sequence < self.state.last_assigned_sequence => Ok(Claim::Overtaken),
-            _ => {
-                self.check_index_is_complete()?;
-                self.check_key_limit(key.hash)?;
-                self.state.last_assigned_sequence = self.state.last_assigned_sequence.max(key.sequence);
-                Ok(Claim::Granted {
-                    replaces: holder.filter(|holder| holder.held_until.is_none()).map(|holder| holder.id),
-                })
-            }
+    fn claim_key(&mut self, key: JobKey) -> Result<Claim> {
+        let (progress, limit) = (self.progress_of_holder(key.hash)?, self.tracker.limits().max_unique_keys);
+        if !self.has_room_for_key(key.hash, limit) {
+            let _ = self.delete_ended_windows();
         }
-    }
-
-    fn check_key_limit(&mut self, hash: KeyHash) -> Result<()> {
-        let limit = self.tracker.limits().max_unique_keys;
-        if self.state.keys.len() < limit || self.state.keys.holder(hash).is_some() {
-            return Ok(());
-        }
-        self.apply_events();
-        let _ = self.expire_windows();
-        if self.state.keys.len() < limit {
-            return Ok(());
+        if self.has_room_for_key(key.hash, limit) {
+            return self.claim(key, &progress);
         }
         Err(Error::illegal_state(format!(
             "cannot push a job with a new key: the jobs of queue {} hold {limit} keys; wait until jobs have finished and their windows have ended, or \
@@ -354,15 +287,8 @@ impl Locked<'_> {
         )))
     }
 
-    /// Makes `id` the holder of a key, and starts to cancel the job that it replaces.
-    pub(super) fn assign_key(&mut self, hash: KeyHash, id: JobId, replaces: Option<JobId>) {
-        let previous = self.state.keys.insert(hash, Holder { id, held_until: None });
-        if previous.is_some_and(|previous| previous.held_until.is_some()) {
-            let _ = self.delete(&[StoredKey::Window(hash)]); // if it stays, it is loaded and expires again
-        }
-        if let Some(replaced) = replaces {
-            self.state.keys.add_replacement(Replacement { replaced, successor: id, hash });
-            self.tracker.schedule_maintenance(Duration::ZERO);
-        }
+    pub(super) fn assign_key(&mut self, id: JobId, key: JobKey, replaces: Option<JobId>) {
+        let window = self.on_stored(id, key, replaces);
+        let _ = self.delete_stored(window.as_slice()); // if it stays, it is loaded and expires again
     }
 }

@@ -2,8 +2,7 @@
 
 use uuid::Uuid;
 
-use super::lookup::Whereabouts;
-use super::{Locked, Tracker, is_missing};
+use super::{Tracker, is_missing};
 use crate::collections::HashSet;
 use crate::error::Result;
 use crate::jobs::id::JobId;
@@ -12,19 +11,10 @@ use crate::jobs::recurring::RecurringJob;
 use crate::jobs::status::JobStatus;
 use crate::jobs::view::{QueueView, SCHEDULED_COUNT_MAX};
 use crate::schedule::StoredEntry;
-use crate::share::{JobLocation, UnfinishedOffsets, redrive_tracking_group_id};
+use crate::share::{JobLocation, RecordProgress, UnfinishedOffsets, redrive_tracking_group_id};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::Timestamp;
-
-impl Locked<'_> {
-    /// Returns the scheduled jobs after `after` that were not cancelled, or `None` if the queue has no index.
-    fn pending_scheduled(&self, after: Option<JobId>) -> Result<Option<impl Iterator<Item = JobId>>> {
-        self.unread().map_or(Ok(()), |unread| unread.slots.check_none())?;
-        let is_pending = |id: &JobId| !self.state.outcomes.contains_key(id) && !self.state.keys.is_being_replaced(*id);
-        Ok(self.state.index.as_ref().map(|index| index.scheduled_after(after).filter(is_pending)))
-    }
-}
 
 impl Tracker {
     /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
@@ -75,26 +65,28 @@ impl QueueView for Tracker {
     }
 
     fn locate(&self, id: JobId) -> Result<Option<JobLocation>> {
-        Ok(if let Whereabouts::InQueue(job) = self.lock().whereabouts(id)? { Some(job.location) } else { None })
+        let location = self.lock().location_of(id);
+        location.map_or(Ok(None), |at| Ok((self.progress_at(at)? != RecordProgress::Finished).then_some(at)))
     }
 
     fn ended_at(&self, id: JobId) -> Option<Timestamp> {
-        self.lock().state.outcomes.get(&id).map(|outcome| outcome.ended_at)
+        self.lock().ended_at(id)
     }
 
     fn scheduled_count(&self) -> Result<Option<u64>> {
         if !self.context.schedule.has_topic()? {
             return Ok(Some(0));
         }
-        Ok(self.lock().pending_scheduled(None)?.map(|ids| ids.take(SCHEDULED_COUNT_MAX).count() as u64))
+        let locked = self.lock();
+        Ok(Some(locked.scheduled_after(None)?.take(SCHEDULED_COUNT_MAX).count() as u64).filter(|_| locked.has_index()))
     }
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
         self.topic()?;
         // Building an index blocks the queue, now and in each later open, so an empty listing must not cause it.
-        let has_index = self.state.lock().index.is_some();
+        let has_index = self.lock().has_index();
         self.ensure_index_if(!has_index && self.is_target_of_schedule()?)?;
-        Ok(self.lock().pending_scheduled(after)?.into_iter().flatten().take(max).collect())
+        Ok(self.lock().scheduled_after(after)?.take(max).collect())
     }
 
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {

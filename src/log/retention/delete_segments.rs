@@ -72,6 +72,26 @@ pub(in crate::log) struct Retention {
     share_group_reset_count: AtomicU64,
 }
 
+impl Log {
+    /// Fails if [`delete_records`](Log::delete_records) would refuse the offset `before`.
+    pub(crate) fn check_records_can_be_deleted(&self, before: Offset) -> Result<()> {
+        let policy = self.config().get_cleanup_policy();
+        if policy.compacts() && !policy.deletes() {
+            let reason = "cannot delete records by offset, because cleanup.policy is compact; add delete to the policy, or \
+             write tombstones";
+            return Err(Error::new(ErrorKind::PolicyViolation { reason }).in_partition(self.partition()));
+        }
+        self.check_not_failed()?;
+        let high_watermark = self.high_watermark();
+        if before < 0 || high_watermark < before {
+            let (log_start, log_end) = (self.log_start(), self.log_end());
+            let kind = ErrorKind::OffsetOutOfRange { requested: before, log_start, high_watermark, log_end };
+            return Err(Error::new(kind).in_partition(self.partition()));
+        }
+        Ok(())
+    }
+}
+
 impl Retention {
     /// Creates the retention state of a newly opened log. It assumes that share groups have not finished any record
     /// yet.
@@ -120,20 +140,8 @@ impl Retention {
     ///
     /// Follows Kafka's `Partition.deleteRecordsOnLeader`.
     pub(in crate::log) fn delete_records(&self, log: &Log, before: Offset, now: Timestamp) -> Result<Offset> {
-        let policy = log.config().get_cleanup_policy();
-        if policy.compacts() && !policy.deletes() {
-            let reason = "cannot delete records by offset, because cleanup.policy is compact; add delete to the policy, or \
-             write tombstones";
-            return Err(Error::new(ErrorKind::PolicyViolation { reason }).in_partition(log.partition()));
-        }
-        log.check_not_failed()?;
+        log.check_records_can_be_deleted(before)?;
         let _removing = self.lock_for_deletion(log)?;
-        let high_watermark = log.high_watermark();
-        if before < 0 || high_watermark < before {
-            let (log_start, log_end) = (log.log_start(), log.log_end());
-            let kind = ErrorKind::OffsetOutOfRange { requested: before, log_start, high_watermark, log_end };
-            return Err(Error::new(kind).in_partition(log.partition()));
-        }
         remove_records_below(log, before, now)?;
         Ok(log.log_start())
     }

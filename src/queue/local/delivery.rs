@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::pool::WorkerPool;
 use crate::error::{Error, Result};
-use crate::jobs::{JobId, Tracker};
+use crate::jobs::{Job, JobId, Tracker};
 use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
 use crate::queue::signal::effective_end;
@@ -132,7 +132,9 @@ impl LocalDelivery {
 
     fn record_success(&mut self, tracker: &Tracker, location: JobLocation) -> Result<PendingWrite> {
         let result = self.reports.get_mut().result.take();
-        tracker.record_success(self.id(), location, result.as_deref())
+        let record =
+            self.record.record().ok_or_else(|| Error::illegal_state("internal error: a delivery has no record"))?;
+        tracker.record_success(Job::of_record(tracker.topic_id(), location, &record), result.as_deref())
     }
 
     /// Converts the end of the handler to an acknowledgement, and logs a failure.
@@ -156,7 +158,7 @@ impl LocalDelivery {
             && self.pool.engine.check_not_forked().is_ok()
             && let Ok((tracker, _)) = self.tracker()
         {
-            tracker.clear_progress(self.id(), self.range.delivery_id);
+            tracker.set_progress(self.id(), self.range.delivery_id, None);
         }
     }
 
@@ -233,7 +235,7 @@ impl Lease for LocalDelivery {
     }
 
     fn set_progress(&self, text: String) -> Result<()> {
-        self.tracker()?.0.set_progress(self.id(), self.range.delivery_id, text);
+        self.tracker()?.0.set_progress(self.id(), self.range.delivery_id, Some(text));
         self.reports.lock().has_progress = true;
         Ok(())
     }

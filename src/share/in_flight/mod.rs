@@ -396,6 +396,15 @@ impl InFlightRecords {
         next.map(|(first, last)| (first.max(from), last))
     }
 
+    /// Returns the unfinished offsets below `end`, including those that no record has yet.
+    pub(super) fn unfinished_ranges(&self, end: Offset) -> Vec<std::ops::Range<Offset>> {
+        let runs = std::iter::successors(self.first_unfinished_range_from(0), |run| {
+            self.first_unfinished_range_from(run.1 + 1)
+        });
+        let ranges = runs.map(|(first, last)| first..end.min(last + 1)).chain(std::iter::once(self.end..end));
+        ranges.take_while(|range| !range.is_empty()).collect()
+    }
+
     /// Sets how many unfinished records of one key may be delivered. Returns whether that has unblocked any.
     pub(super) fn set_key_concurrency(&mut self, limit: usize) -> bool {
         let unblocked = self.key_ordering.set_concurrency(limit);

@@ -3,19 +3,40 @@
 //! A withdrawn record is archived at once if it waits below the end offset. Otherwise it is archived when its delivery
 //! ends without success, or when it would be delivered next. The state log does not store the mark.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, ReadPlan, StateAfterDelivery, StateChange};
+use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::types::{Offset, Timestamp};
 
 /// Marks on single unfinished records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordMarks {
-    /// The withdrawn records, each with whether a running handler is asked to stop.
-    withdrawn: BTreeMap<Offset, bool>,
+    withdrawn: OffsetRunMap<WithdrawnRun>,
     /// The records that were delayed without a delivery, because another job had to end first.
     deferred: BTreeSet<Offset>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct WithdrawnRun {
+    last: Offset,
+    /// Whether the handlers that are running these records are asked to stop.
+    signals_handler: bool,
+}
+
+impl ConsecutiveOffsets for WithdrawnRun {
+    fn last(&self) -> Offset {
+        self.last
+    }
+
+    fn with_last(self, last: Offset) -> Self {
+        WithdrawnRun { last, ..self }
+    }
+
+    fn can_merge(&self, other: &Self) -> bool {
+        self.signals_handler == other.signals_handler
+    }
 }
 
 impl RecordMarks {
@@ -25,16 +46,14 @@ impl RecordMarks {
 
     /// Drops the marks of the records from `first` to `last`.
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
-        while let Some((&offset, _)) = self.withdrawn.range(first..).next().filter(|(offset, _)| **offset <= last) {
-            self.withdrawn.remove(&offset);
-        }
+        self.withdrawn.remove_range(first, last);
         while let Some(&offset) = self.deferred.range(first..).next().filter(|offset| **offset <= last) {
             self.deferred.remove(&offset);
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.withdrawn.is_empty() && self.deferred.is_empty()
+        self.withdrawn.run_count() == 0 && self.deferred.is_empty()
     }
 }
 
@@ -78,21 +97,28 @@ impl InFlightRecords {
     /// Withdraws a record without archiving it yet, unless it is finished.
     pub(in crate::share) fn mark_withdrawn(&mut self, offset: Offset, signals_handler: bool) {
         if !self.is_finished(offset) {
-            *self.marks.withdrawn.entry(offset).or_default() |= signals_handler;
+            let signals_handler =
+                signals_handler && self.acquired.find(offset).is_some() || self.is_handler_signalled(offset);
+            self.marks.withdrawn.remove_range(offset, offset);
+            self.marks.withdrawn.insert(offset, WithdrawnRun { last: offset, signals_handler });
         }
     }
 
     /// Returns the first withdrawn offset from `first` to `last`.
     pub(in crate::share) fn first_withdrawn(&self, first: Offset, last: Offset) -> Option<Offset> {
-        if self.marks.withdrawn.is_empty() {
+        if self.marks.withdrawn.run_count() == 0 {
             return None;
         }
-        self.marks.withdrawn.range(first..).next().map(|(offset, _)| *offset).filter(|offset| *offset <= last)
+        self.marks
+            .withdrawn
+            .first_run_at_or_after(first)
+            .map(|(offset, _)| offset.max(first))
+            .filter(|offset| *offset <= last)
     }
 
     /// Returns whether the handler of the record at `offset` is asked to stop.
     pub(in crate::share) fn is_handler_signalled(&self, offset: Offset) -> bool {
-        self.marks.withdrawn.get(&offset) == Some(&true)
+        self.marks.withdrawn.find(offset).is_some_and(|(_, run)| run.signals_handler)
     }
 
     /// Shortens `plan` so that it ends before the first withdrawn record. If it starts with withdrawn records, starts to
@@ -109,8 +135,7 @@ impl InFlightRecords {
     }
 
     fn last_of_withdrawn_run(&self, first: Offset, limit: Offset) -> Offset {
-        let offsets = self.marks.withdrawn.range(first..=limit).map(|(offset, _)| *offset);
-        offsets.zip(first..).take_while(|(offset, expected)| offset == expected).last().map_or(first, |(last, _)| last)
+        self.marks.withdrawn.find(first).map_or(first, |(_, run)| run.last.min(limit))
     }
 
     /// Splits an acquired range into parts that are either one withdrawn record, or have none. The flag marks the former.
@@ -132,13 +157,18 @@ impl InFlightRecords {
 
     /// Returns the number of withdrawn records that are neither acquired nor being archived.
     pub(super) fn idle_withdrawn_count(&self) -> i64 {
-        if self.marks.withdrawn.is_empty() {
+        if self.marks.withdrawn.run_count() == 0 {
             return 0;
         }
-        let acquired = self.acquired.iter().map(|(first, run)| first..=run.last);
-        let busy = acquired.chain(self.archiving.iter().map(|(first, run)| first..=run.last));
-        let busy_count: usize = busy.map(|offsets| self.marks.withdrawn.range(offsets).count()).sum();
-        i64::try_from(self.marks.withdrawn.len() - busy_count).unwrap_or(0)
+        let acquired = self.acquired.iter().map(|(first, run)| (first, run.last));
+        let busy =
+            acquired.chain(self.archiving.iter().map(|(first, run)| (first, run.last))).flat_map(|(first, last)| {
+                self.marks
+                    .withdrawn
+                    .runs_overlapping(first, last)
+                    .map(move |(from, run)| run.last.min(last) - from.max(first) + 1)
+            });
+        self.marks.withdrawn.offset_count() - busy.sum::<i64>()
     }
 
     /// Makes a deferred record available before its delay has ended. Returns whether it did.

@@ -38,6 +38,7 @@ impl SharePartition {
         &self,
         actions: Vec<(DeliveryRange, AckAction)>,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
+        self.announce_acceptances(&actions)?;
         let mut state = self.lock_state_if_open()?;
         let start = state.in_flight.start();
         let actions = actions.into_iter().filter(|(range, _)| start <= range.last);

@@ -226,6 +226,7 @@ impl SharePartition {
             let mut state = self.state.lock();
             let mut rate = rules.rate_limit.map(|limit| (limit, self.group.rate_limiter.lock()));
             if state.terminal_error.is_some()
+                || state.is_admission_stale
                 || !state.in_flight.is_plan_still_valid(&plan)
                 || state.in_flight.first_withdrawn(plan.first, records.next_offset() - 1).is_some()
                 || rate
@@ -276,7 +277,10 @@ impl SharePartition {
     /// Chooses the next records to read. The caller must hold the `reader` lock.
     fn plan_next_read(&self, rules: &GroupRules, may_have_new_records: bool) -> Result<Option<NextStep>> {
         let mut state = self.lock_state_if_open()?;
-        if self.is_paused_for_poison_isolation() || self.queue.as_ref().is_some_and(|queue| queue.controls.is_paused())
+        state.is_admission_stale = false;
+        if self.is_paused_for_poison_isolation()
+            || 0 < state.unreviewed_resets
+            || self.queue.as_ref().is_some_and(|queue| queue.controls.is_paused())
         {
             return self.check_job_state_is_loaded().map(|()| None);
         }
@@ -327,7 +331,9 @@ impl SharePartition {
             *records = records.split_to(index.max(1));
         }
         match (records.iter().next().filter(|_| index == 0), queue.controls.observer()) {
-            (Some(record), Some(observer)) => observer.admit(&queue.controls, queue.location(record.offset()), &record),
+            (Some(record), Some(observer)) => {
+                observer.admit(&queue.controls, self, queue.location(record.offset()), &record)
+            }
             _ => Admission::Deliver,
         }
     }

@@ -1,10 +1,12 @@
 //! The operations that the jobs layer and job handlers perform on single records of a queue.
 
-use super::{BatchedStateWrite, SharePartition, SharePartitionState};
+use std::ops::Range;
+
+use super::{AckAction, BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::error::Result;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
-use crate::share::queue::{JobLocation, QueueControls, QueueEvent};
+use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::types::Offset;
@@ -69,32 +71,78 @@ impl SharePartition {
         self.state.lock().in_flight.end()
     }
 
-    /// Ensures that the visible record at `offset` is not acquired again. If it is acquired now, only an acceptance
-    /// takes effect, and any other end of its delivery archives it without a dead letter.
-    pub(crate) fn withdraw(&self, offset: Offset, signals_handler: bool, wakeups: &mut DeferredWakeups) -> Result<()> {
+    pub(crate) fn unfinished_ranges(&self, end: Offset) -> Vec<Range<Offset>> {
+        self.state.lock().in_flight.unfinished_ranges(end)
+    }
+
+    /// Returns the first offset from `from` on whose job may have ended. Beyond the end offset, only a withdrawn one has.
+    pub(crate) fn next_offset_that_may_have_ended(&self, from: Offset) -> Offset {
+        let state = self.state.lock();
+        if from < state.in_flight.end() || 0 < state.unreviewed_resets || !self.is_initialized() {
+            return from;
+        }
+        state.in_flight.first_withdrawn(from, Offset::MAX).unwrap_or(Offset::MAX)
+    }
+
+    /// Ensures that the visible record at `offset` is not acquired again, and returns whether a worker or a handler still has it. If
+    /// so, only an acceptance takes effect, and any other end of its delivery archives it without a dead letter.
+    pub(crate) fn withdraw(
+        &self,
+        offset: Offset,
+        signals_handler: bool,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<bool> {
         let mut state = self.lock_state_if_open()?;
-        let Some(change) = state.in_flight.withdraw(offset, signals_handler) else {
-            if signals_handler && state.in_flight.acquired_at(offset).is_some() {
-                wakeups.wake_delivery_watchers(&self.group);
-            }
-            return Ok(());
-        };
-        state.unwritten_changes.push(change);
-        let round = Arc::clone(&state.next_write);
-        drop(state);
-        let _ = self.write_state_changes_deferring(&round, wakeups); // the timer retries a failed write
-        Ok(())
+        let is_running = state.in_flight.acquired_at(offset).is_some()
+            || state.handlers_outliving_delivery.offsets().contains(&offset);
+        if signals_handler && is_running {
+            wakeups.wake_delivery_watchers(&self.group);
+        }
+        if let Some(change) = state.in_flight.withdraw(offset, signals_handler) {
+            state.unwritten_changes.push(change);
+            let round = Arc::clone(&state.next_write);
+            drop(state);
+            let _ = self.write_state_changes_deferring(&round, wakeups); // the timer retries a failed write
+        }
+        Ok(is_running)
     }
 
     pub(crate) fn is_withdrawn(&self, offset: Offset) -> bool {
         self.state.lock().in_flight.first_withdrawn(offset, offset).is_some()
     }
 
-    /// Makes the record at `offset` available now, if it was deferred.
-    pub(crate) fn end_deferral(&self, offset: Offset, wakeups: &mut DeferredWakeups) {
-        if self.state.lock().in_flight.end_deferral(offset) {
+    /// Makes the next acquisition of the record at `offset` ask the jobs layer again, without a delay.
+    pub(crate) fn reconsider(&self, offset: Offset, wakeups: &mut DeferredWakeups) {
+        let mut state = self.state.lock();
+        state.is_admission_stale = true;
+        if state.in_flight.end_deferral(offset) {
             wakeups.wake_members(&self.group);
         }
+    }
+
+    /// Returns the number of resets that the jobs layer is about to handle, and the offsets that workers or handlers have.
+    pub(crate) fn begin_review(&self) -> (u32, Vec<Offset>) {
+        let mut state = self.state.lock();
+        state.is_admission_stale = true;
+        let acquired = state.in_flight.acquired_offset_runs().flat_map(|(first, run)| first..=run.last);
+        (state.unreviewed_resets, acquired.chain(state.handlers_outliving_delivery.offsets()).collect())
+    }
+
+    pub(crate) fn end_review(&self, resets: u32, wakeups: &mut DeferredWakeups) {
+        self.state.lock().unreviewed_resets -= resets;
+        wakeups.wake_members(&self.group);
+    }
+
+    /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).
+    pub(in crate::share) fn skip_to(&self, end: Offset) -> Result<u64> {
+        let mut state = self.lock_state_if_open()?;
+        let (log_end, round) = (state.in_flight.end().max(end), Arc::clone(&state.next_write));
+        let backlog = state.in_flight.backlog(log_end);
+        self.advance_start(&mut state, end);
+        let count = backlog.abs_diff(state.in_flight.backlog(log_end));
+        drop(state);
+        self.group.delivery_watchers().wake_all();
+        self.write_state_changes(&round).and_then(|_| self.sync_state()).map(|()| count)
     }
 
     pub(crate) fn standing_of(&self, range: DeliveryRange) -> DeliveryStanding {
@@ -117,25 +165,29 @@ impl SharePartition {
         })
     }
 
-    /// Reports the records that written `changes` have finished. The caller must hold the `state` lock.
-    pub(super) fn report_finished(&self, changes: &[StateChange], wakeups: &mut DeferredWakeups) {
+    /// Reports the records that written `changes` have ended.
+    pub(super) fn report_finished(
+        &self,
+        state: &SharePartitionState,
+        changes: &[StateChange],
+        wakeups: &mut DeferredWakeups,
+    ) {
         let Some(queue) = self.queue.as_ref().filter(|queue| queue.controls.reports_finished()) else { return };
         for change in changes {
-            let (first, last, is_accepted) = match *change {
-                StateChange::DeliveryEnded { part, next, .. } if next.is_finished() => {
-                    (part.first, part.last, next == StateAfterDelivery::Accepted)
-                }
-                StateChange::DeadLettered { first, last, .. } => (first, last, false),
-                _ => continue,
+            let (first, last, end) = match *change {
+                StateChange::DeliveryEnded { part, next, .. } => match next {
+                    StateAfterDelivery::Accepted => (part.first, part.last, RecordEnd::Accepted),
+                    StateAfterDelivery::Archiving => (part.first, part.last, RecordEnd::Rejected),
+                    StateAfterDelivery::Archived => (part.first, part.last, RecordEnd::Archived),
+                    _ => continue,
+                },
+                StateChange::DeadLettered { first, last, .. } => (first, last, RecordEnd::Archived),
+                StateChange::Acquired { .. } => continue,
             };
-            queue.controls.push_event(QueueEvent::Finished { first: queue.location(first), last, is_accepted });
+            let handlers = state.handlers_outliving_delivery.offsets();
+            queue.controls.push_event(QueueEvent::Ended { first: queue.location(first), last, end, handlers });
             wakeups.dispatch_queue_events(&queue.controls);
         }
-    }
-
-    /// Returns whether a handler still runs the record at `offset`, although its delivery has ended.
-    pub(crate) fn has_outliving_handler(&self, offset: Offset) -> bool {
-        self.state.lock().handlers_outliving_delivery.has_offset(offset)
     }
 
     /// The caller must hold the `state` lock until it has forgotten the handler.
@@ -146,28 +198,60 @@ impl SharePartition {
         }
     }
 
-    /// Reports that unfinished records below the start offset were dropped. The timer dispatches the event.
-    pub(super) fn report_skipped(&self, state: &mut SharePartitionState) {
-        if let Some(queue) = &self.queue {
-            let (partition, start) = (Arc::clone(&self.partition), state.in_flight.start());
-            queue.controls.push_event(QueueEvent::Skipped { partition, start });
-            state.must_wake_members = true;
-            self.schedule_timer(state);
+    /// Handles acquisitions that have failed after a purge had already counted their handlers as running.
+    #[cold]
+    pub(super) fn forget_handlers_that_never_start(
+        &self,
+        state: &mut SharePartitionState,
+        failed: &[StateChange],
+        wakeups: &mut DeferredWakeups,
+    ) {
+        for change in failed {
+            if let StateChange::Acquired { part, .. } = change
+                && state.handlers_outliving_delivery.contains(part.delivery_id)
+            {
+                state.handlers_outliving_delivery.remove(part.delivery_id);
+                self.report_handler_returned(part.first, wakeups);
+            }
         }
+    }
+
+    /// Lets the jobs layer store the successes among the acknowledgements of a share consumer. The caller must not hold a lock.
+    pub(super) fn announce_acceptances(&self, actions: &[(DeliveryRange, AckAction)]) -> Result<()> {
+        let queue = self.queue.as_ref().filter(|queue| queue.controls.reports_finished());
+        let Some((queue, observer)) = queue.and_then(|queue| Some((queue, queue.controls.observer()?))) else {
+            return Ok(());
+        };
+        let mut accepted = actions.iter().filter(|(range, action)| {
+            matches!(action, AckAction::Accept) && self.standing_of(*range) != DeliveryStanding::Lost
+        });
+        accepted
+            .try_for_each(|(range, _)| observer.before_accept(&queue.controls, queue.location(range.first), range.last))
+    }
+
+    /// Drops the records below `to`, and returns how many were unfinished. Their handlers keep their keys until they return.
+    #[cold]
+    pub(super) fn advance_start(&self, state: &mut SharePartitionState, to: Offset) -> i64 {
+        for (offset, run) in state.in_flight.acquired_offset_runs().take_while(|(offset, _)| *offset < to) {
+            if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(offset) {
+                state.handlers_outliving_delivery.add(run.delivery_id, offset, key);
+            }
+        }
+        if let Some(queue) = self.queue.as_ref().filter(|_| state.in_flight.start() < to) {
+            let (ranges, handlers) =
+                (state.in_flight.unfinished_ranges(to), state.handlers_outliving_delivery.offsets());
+            queue.controls.push_event(QueueEvent::Skipped { partition: queue.location(0), ranges, handlers });
+        }
+        let count = state.in_flight.advance_start(to);
+        self.release_poison_permit_if_unused(state);
+        state.must_wake_members = true; // records may have waited for their keys; the timer also dispatches the event
+        self.schedule_timer(state);
+        count
     }
 
     /// Fails if this share-partition belongs to a queue whose stored job state could not be loaded.
     pub(in crate::share) fn check_job_state_is_loaded(&self) -> Result<()> {
         self.queue.as_ref().map_or(Ok(()), |queue| queue.controls.check_available())
-    }
-
-    /// Tells the jobs layer that a reset to `start` is about to skip unfinished records, if it does. The caller must not hold
-    /// a lock.
-    pub(in crate::share) fn announce_reset(&self, start: Offset) {
-        let Some(queue) = self.queue.as_ref().filter(|_| self.state.lock().in_flight.start() < start) else { return };
-        if let Some(observer) = queue.controls.observer() {
-            observer.before_skip(&queue.controls, &self.partition, start);
-        }
     }
 
     /// Lets the jobs layer withdraw cancelled jobs again, after this share-partition was created or reset. The caller

@@ -29,7 +29,7 @@ use self::overruns::HandlersOutlivingDelivery;
 use self::reader::BufferedRecordReader;
 use super::group::ShareGroup;
 use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
-use super::queue::QueueLink;
+use super::queue::{QueueEvent, QueueLink};
 use super::settings::rules::GroupRules;
 use super::state::log::{SnapshotContent, StateWriter};
 use super::state::record::Update;
@@ -75,6 +75,10 @@ pub(super) struct SharePartitionState {
     unwritten_changes: Vec<StateChange>,
     next_write: Arc<BatchedStateWrite>,
     handlers_outliving_delivery: HandlersOutlivingDelivery,
+    /// Whether the jobs layer has changed its mind since the acquisition in progress was planned.
+    is_admission_stale: bool,
+    /// The resets after which the jobs layer has not withdrawn the cancelled jobs again. Nothing is delivered meanwhile.
+    unreviewed_resets: u32,
     /// When the current pause of share groups ends. Groups are paused so that a suspected poison record can be
     /// delivered in isolation. This field is set if such a record in this partition has started the pause, or is
     /// waiting for another group's pause to end.
@@ -273,8 +277,10 @@ impl SharePartition {
                     must_wake_members |= state.in_flight.apply_or_roll_back_change(change, outcome.is_ok());
                 }
                 if outcome.is_ok() {
-                    self.report_finished(&changes, wakeups);
+                    self.report_finished(&state, &changes, wakeups);
                     follow_up = state.archive_records_withdrawn_during_write(&changes);
+                } else {
+                    self.forget_handlers_that_never_start(&mut state, &changes, wakeups);
                 }
                 if state.unwritten_changes.capacity() == 0 && changes.capacity() <= REUSED_CHANGES_MAX {
                     changes.clear();
@@ -377,16 +383,12 @@ impl SharePartition {
     pub(super) fn advance_to_log_start(&self, state: &mut SharePartitionState) -> Result<()> {
         let log_start = self.partition.log_start()?;
         if state.in_flight.start() < log_start {
-            let lost = state.in_flight.advance_start(log_start);
+            let lost = self.advance_start(state, log_start);
             if 0 < lost {
                 state.deleted_unfinished_count += lost.unsigned_abs();
                 let (group, partition) = (&*self.group.name, self.partition.name());
                 tracing::warn!(group, %partition, lost, "records were deleted before the share group was done with them");
-                self.report_skipped(state);
             }
-            self.release_poison_permit_if_unused(state);
-            state.must_wake_members = true; // records may have waited for their keys or for the poison slot
-            self.schedule_timer(state);
         }
         Ok(())
     }
@@ -433,9 +435,11 @@ impl SharePartition {
     /// Discards the in-flight state and restarts at `start`. The caller must hold the `writer` lock.
     pub(super) fn reset_to(&self, start: Offset) -> Result<()> {
         let mut state = self.lock_state_if_open()?;
-        let previous = std::mem::replace(&mut state.in_flight, InFlightRecords::new(start));
-        if previous.start() < start {
-            self.report_skipped(&mut state);
+        self.advance_start(&mut state, start);
+        state.in_flight = InFlightRecords::new(start);
+        if let Some(queue) = &self.queue {
+            state.unreviewed_resets += 1;
+            queue.controls.push_event(QueueEvent::Reset);
         }
         state.unwritten_changes.clear(); // they refer to the discarded state
         self.release_poison_permit_if_unused(&mut state);

@@ -51,8 +51,8 @@ impl HandlersOutlivingDelivery {
         self.0.iter().filter(|overrun| overrun.key_hash == Some(key)).count()
     }
 
-    pub(super) fn has_offset(&self, offset: Offset) -> bool {
-        self.0.iter().any(|overrun| overrun.offset == offset)
+    pub(super) fn offsets(&self) -> Vec<Offset> {
+        self.0.iter().map(|overrun| overrun.offset).collect()
     }
 
     pub(super) fn contains(&self, delivery_id: u64) -> bool {

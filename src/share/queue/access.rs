@@ -10,6 +10,7 @@ use crate::share::settings::rules::JobLimits;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, Weak};
 use crate::topic::{Partition, Topic};
+use crate::types::Offset;
 
 impl ShareGroups {
     /// Connects the jobs layer. It must be called before a member joins a group.
@@ -60,6 +61,13 @@ impl ShareGroups {
     /// nothing if the group was deleted.
     pub(crate) fn start_consuming(&self, group: &str, topic: &Topic) -> Result<()> {
         self.find(group).map_or(Ok(()), |group| group.ensure_share_partitions(topic, 0).map(drop))
+    }
+
+    /// Durably finishes all records below `end` for a group, without delivering them. Returns how many were unfinished.
+    pub(crate) fn skip_records(&self, group: &str, partition: &Partition, end: Offset) -> Result<u64> {
+        let topic = self.context.topics.get(partition.name().topic())?;
+        self.existing_group(group)?.ensure_share_partitions(&topic, 0)?;
+        self.share_partition(group, partition)?.map_or(Ok(0), |share| share.skip_to(end))
     }
 
     /// Makes all acknowledgements of a group durable. The caller must not hold a lock.

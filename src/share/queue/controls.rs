@@ -1,5 +1,7 @@
 //! The switches and the event list that the share-partitions of a queue share with the jobs layer.
 
+use std::ops::Range;
+
 use uuid::Uuid;
 
 use super::{JobLocation, KeySlots, Priority, QueueObserver};
@@ -34,15 +36,25 @@ pub(crate) struct QueueControls {
     events: Mutex<Vec<QueueEvent>>,
 }
 
-/// A change in a share-partition of a queue.
+/// A change in a share-partition of a queue. `handlers` are the offsets whose handlers still run although their deliveries have ended.
 #[derive(Debug)]
 pub(crate) enum QueueEvent {
-    /// The records from `first` to the offset `last` are finished.
-    Finished { first: JobLocation, last: Offset, is_accepted: bool },
+    /// The records from `first` to the offset `last` are not delivered again.
+    Ended { first: JobLocation, last: Offset, end: RecordEnd, handlers: Vec<Offset> },
+    /// These unfinished records were deleted, purged or skipped by a reset.
+    Skipped { partition: JobLocation, ranges: Vec<Range<Offset>>, handlers: Vec<Offset> },
     /// A handler has returned after its delivery had ended.
     HandlerReturned(JobLocation),
-    /// Unfinished records below `start` were deleted, or were skipped by a reset.
-    Skipped { partition: Arc<Partition>, start: Offset },
+    /// The delivery state was reset, and delivers nothing until the jobs layer has reviewed it.
+    Reset,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordEnd {
+    Accepted,
+    /// The records wait for their dead letters, and are archived then.
+    Rejected,
+    Archived,
 }
 
 impl QueueControls {

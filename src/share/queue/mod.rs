@@ -12,12 +12,13 @@ mod key_slots;
 mod priority;
 mod rate_limit;
 
-pub(crate) use controls::{QueueControls, QueueEvent};
+pub(crate) use controls::{QueueControls, QueueEvent, RecordEnd};
 pub(super) use controls::{QueueLink, QueueRegistry};
 pub(super) use key_slots::{KeySlots, SlotDecision};
 pub use priority::Priority;
 pub(super) use rate_limit::{RateLimit, RateLimiter};
 
+use super::SharePartition;
 use crate::error::Result;
 use crate::record::Record;
 use crate::sync::Arc;
@@ -74,13 +75,19 @@ pub(crate) trait QueueObserver: Send + Sync {
     /// Decides whether a record with [job headers](has_job_headers) may be delivered now.
     ///
     /// The caller holds the share-partition's `reader` lock, so this must neither sync nor wake a task.
-    fn admit(&self, queue: &QueueControls, location: JobLocation, record: &Record<'_>) -> Admission;
+    fn admit(
+        &self,
+        queue: &QueueControls,
+        share: &SharePartition,
+        location: JobLocation,
+        record: &Record<'_>,
+    ) -> Admission;
 
     /// Consumes the queue's [events](QueueControls::take_events).
     fn on_events(&self, queue: &QueueControls);
 
-    /// Stores that the jobs of `partition` below `start` may not have succeeded, before a reset skips them.
-    fn before_skip(&self, queue: &QueueControls, partition: &Partition, start: Offset);
+    /// Appends what the success of these jobs must store before a share consumer accepts them.
+    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<()>;
 
     /// Withdraws the cancelled jobs again, after a share-partition of the queue was created or reset.
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;

@@ -28,7 +28,7 @@ use crate::sys::{
 };
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
-use crate::topic::partition::Partition;
+use crate::topic::partition::{Partition, SharedDeletionObserver};
 use crate::topic::topic_name::{deleted_dir_name, stores_broker_state};
 use crate::types::{Offset, TopicPartition};
 
@@ -43,6 +43,7 @@ pub(crate) struct DirectoryLayout {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
+    pub(crate) deletion_observer: SharedDeletionObserver,
     /// The end offsets of the journaled logs, for a read-only broker. It is empty after a replay of the journal.
     pub(crate) journaled_ends: Arc<JournaledEnds>,
     /// Whether new topic names must be valid on every supported operating system.
@@ -334,7 +335,15 @@ impl DirectoryLayout {
 
     pub(super) fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
         let (flusher, fetch_limits) = (Arc::clone(&self.flusher), Arc::clone(&self.fetch_limits));
-        Partition::new(name.clone(), id, log, flusher, fetch_limits, Arc::clone(&self.clock))
+        Partition::new(
+            name.clone(),
+            id,
+            log,
+            flusher,
+            fetch_limits,
+            Arc::clone(&self.clock),
+            Arc::clone(&self.deletion_observer),
+        )
     }
 }
 

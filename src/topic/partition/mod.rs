@@ -27,6 +27,7 @@ use uuid::Uuid;
 
 use self::flush_state::FlushState;
 use self::read_marks::ConsumerReadPositions;
+pub(crate) use self::retention::{DeletionObserver, SharedDeletionObserver};
 pub(crate) use self::syncs::UnwrittenProducerBatches;
 use super::background::flusher::{FlushUrgency, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
@@ -63,6 +64,7 @@ pub struct Partition {
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
     flush_state: FlushState,
+    deletion_observer: SharedDeletionObserver,
     /// Whether the partition's directory has been created. A partition that is created on first use has none at first,
     /// and its log is empty and gets no appends until then. The flag is set once, after the topic file lists the
     /// partition. A stale `false` is harmless, because `Topics::create_partition` checks again under a lock.
@@ -91,6 +93,7 @@ impl Partition {
         flusher: Arc<Flusher>,
         fetch_limits: Arc<FetchLimits>,
         clock: Arc<dyn Clock>,
+        deletion_observer: SharedDeletionObserver,
     ) -> Self {
         let consumer_positions = ConsumerReadPositions::new(log.as_ref().map_or(0, Log::log_start));
         let is_owned = !log.as_ref().is_ok_and(Log::is_written_by_other_process);
@@ -105,6 +108,7 @@ impl Partition {
             flusher,
             clock,
             flush_state: FlushState::new(),
+            deletion_observer,
             has_directory: AtomicBool::new(true),
             is_directory_unconfirmed: false,
             added_in_topic_map_version: AtomicU64::new(0),

@@ -6,10 +6,24 @@ use super::Partition;
 use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
 use crate::error::Result;
 use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
-use crate::sync::Arc;
+use crate::sync::{Arc, OnceLock, Weak};
 use crate::types::{Offset, Timestamp};
 
+/// The layer that must store something before records are deleted on request.
+pub(crate) trait DeletionObserver: Send + Sync {
+    /// Prepares for the loss of the records below `end`. After an error, they are kept. The caller holds no lock.
+    fn before_deletion(&self, partition: &Partition, end: Offset) -> Result<()>;
+}
+
+pub(crate) type SharedDeletionObserver = Arc<OnceLock<Weak<dyn DeletionObserver>>>;
+
 impl Partition {
+    /// Tells the jobs layer that the records below `end` are about to be deleted, or skipped by the group of their queue.
+    pub(crate) fn announce_deletion(&self, end: Offset) -> Result<()> {
+        let observer = self.deletion_observer.get().and_then(Weak::upgrade);
+        observer.map_or(Ok(()), |observer| observer.before_deletion(self, end))
+    }
+
     /// Deletes the records below the offset `before`, and returns the new log start.
     ///
     /// The result is larger than `before` if the log already started after it. The deletion is durable when the call returns.
@@ -24,6 +38,8 @@ impl Partition {
     /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
     /// - A disk error.
     pub fn delete_records(&self, before: Offset) -> Result<Offset> {
+        self.fail_if_topic_deleted(self.log()?.check_records_can_be_deleted(before))?;
+        self.announce_deletion(before)?;
         let log_start = self.log()?.delete_records(before, self.clock.now());
         self.wake_all(); // fetches below the new log start must now fail
         self.fail_if_topic_deleted(log_start)

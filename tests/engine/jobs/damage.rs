@@ -47,7 +47,9 @@ fn corrupt_job_state_stops_deliveries_until_it_is_repaired() {
     let ids = ["accepted", "rejected"].map(|job| w.push(job));
     let data = w.data();
     let (disk, dir) = w.stop(Restart::Close);
-    overwrite(&data.join("__thalweg_jobs-0/00000000000000000000.log"), 90, b"damage");
+    let segment = data.join("__thalweg_jobs-0/00000000000000000000.log");
+    let reason = std::fs::read(&segment).unwrap().windows(6).position(|bytes| bytes == b"\0\0\0\x02no").unwrap();
+    overwrite(&segment, reason as _, b"damage");
 
     let broker = disk.open_broker(&data, broker_config()).unwrap();
     assert!(!broker.recovery().is_whole(), "{}", broker.recovery());

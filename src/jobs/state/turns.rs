@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::keys::KeyHash;
+use crate::jobs::headers::KeyHash;
 use crate::share::JobLocation;
 
 /// The unfinished records with a key that workers have reached. Only the first of each key may be delivered.
@@ -30,17 +30,14 @@ impl KeyTurns {
         self.in_order.range((hash, 0)..=(hash, u64::MAX)).next().map(|(_, location)| *location)
     }
 
-    pub(super) fn key_of(&self, location: JobLocation) -> Option<KeyHash> {
-        self.by_location.get(&location).map(|(hash, _)| *hash)
+    /// Removes a record, and returns its key if it had a turn.
+    pub(super) fn remove(&mut self, location: JobLocation) -> Option<KeyHash> {
+        let turn = self.by_location.remove(&location)?;
+        self.in_order.remove(&turn).map(|_| turn.0)
     }
 
-    pub(super) fn remove(&mut self, location: JobLocation) {
-        if let Some(turn) = self.by_location.remove(&location) {
-            self.in_order.remove(&turn);
-        }
-    }
-
-    pub(super) fn locations(&self) -> Vec<JobLocation> {
-        self.by_location.keys().copied().collect()
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&JobLocation) -> bool) {
+        self.by_location.retain(|location, _| is_kept(location));
+        self.in_order.retain(|_, location| is_kept(location));
     }
 }

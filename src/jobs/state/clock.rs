@@ -1,0 +1,46 @@
+//! The time by which windows and outcomes expire: the wall clock without its jumps.
+
+use crate::types::Timestamp;
+
+/// A smaller step, in milliseconds, can be the time between the readings of the two clocks.
+const JUMP_MIN_MS: u64 = 2000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::jobs) struct ClockReading {
+    pub(in crate::jobs) wall: Timestamp,
+    /// Milliseconds by a clock that cannot be set, and that keeps running during suspend.
+    pub(in crate::jobs) uptime: i64,
+    /// Identifies the origin of `uptime`.
+    pub(in crate::jobs) boot: i64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::jobs) struct SteadyClock {
+    pub(in crate::jobs) last: ClockReading,
+    /// The milliseconds that this clock is ahead of the wall clock.
+    pub(in crate::jobs) skew: i64,
+}
+
+impl SteadyClock {
+    pub(super) fn now(&self) -> Timestamp {
+        self.last.wall.saturating_add(self.skew)
+    }
+
+    /// Takes a reading, and returns whether the clock must be stored again.
+    pub(super) fn advance(&mut self, now: ClockReading) -> bool {
+        let (before, last) = (self.now(), std::mem::replace(&mut self.last, now));
+        let skew_min = before.saturating_sub(now.wall);
+        if now.boot != last.boot || now.uptime < last.uptime {
+            // The wall clock may have been corrected during the reboot. Assume the shorter downtime.
+            self.skew = [self.skew, 0].into_iter().filter(|skew| skew_min <= *skew).min().unwrap_or(skew_min);
+            return true;
+        }
+        let skew = skew_min.saturating_add(now.uptime.saturating_sub(last.uptime));
+        let has_jumped = JUMP_MIN_MS <= skew.abs_diff(self.skew);
+        if has_jumped {
+            // A jump that undoes nearly all of the skew is its correction, and the rest is downtime.
+            self.skew = if skew.unsigned_abs() < self.skew.unsigned_abs() / 16 { 0 } else { skew };
+        }
+        has_jumped
+    }
+}

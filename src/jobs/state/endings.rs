@@ -1,0 +1,155 @@
+//! The outcomes of jobs: success, death and cancellation.
+//!
+//! An outcome is undecided until it is durable, so its job can still start. From then on, any outcome but `Dead` is final: the job's
+//! records are withdrawn, the schedule skips it, and a redrive discards its dead letter. Only the success of a handler that was already
+//! running overrides it. `Dead` stays through a redrive, so that the job's next end is stored too.
+
+use super::outcomes::{Entry, SIZE_UNIT, Stored};
+use super::{Effect, QueueState};
+use crate::error::Result;
+use crate::jobs::headers::{Job, JobKey, KeyMode};
+use crate::jobs::id::JobId;
+use crate::jobs::store::record::{Change, Outcome, OutcomeKind, StoredKey, StoredValue};
+use crate::share::{JobLocation, RecordProgress};
+use crate::types::Offset;
+
+/// The time after which the driver looks for a durable cancellation, in case its caller has stopped waiting.
+pub(super) const UNDECIDED_CHECK_MS: u64 = 500;
+
+/// An outcome that is not durable yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Undecided {
+    store_offset: Offset,
+    /// The final outcome that holds until then.
+    before: Option<OutcomeKind>,
+    key: Option<JobKey>,
+}
+
+impl QueueState {
+    /// Returns the outcome of a job if it is durable, and forbids further deliveries.
+    pub(in crate::jobs) fn final_outcome(&self, id: JobId) -> Option<OutcomeKind> {
+        self.undecided
+            .get(&id)
+            .map_or_else(|| self.latest_outcome(id).filter(|kind| kind.is_final()), |undecided| undecided.before)
+    }
+
+    pub(in crate::jobs) fn latest_outcome(&self, id: JobId) -> Option<OutcomeKind> {
+        self.outcomes.get(id).map(|outcome| outcome.kind)
+    }
+
+    /// Returns whether a job has an outcome that is final, or will be after the next sync.
+    pub(in crate::jobs) fn is_ending(&self, id: JobId) -> bool {
+        self.latest_outcome(id).is_some_and(OutcomeKind::is_final)
+    }
+
+    pub(in crate::jobs) fn must_stop_handler(&self, id: JobId) -> bool {
+        matches!(self.final_outcome(id), Some(OutcomeKind::Cancelled | OutcomeKind::Purged))
+    }
+
+    pub(super) fn outcome<'a>(
+        &self,
+        id: JobId,
+        kind: OutcomeKind,
+        attempts: i16,
+        detail: Option<&'a [u8]>,
+    ) -> Change<'a> {
+        let outcome = Outcome { kind, ended_at: self.record.clock.now(), attempts, detail };
+        (StoredKey::Outcome(id), Some(StoredValue::Outcome(outcome)))
+    }
+
+    /// Returns the cancellation of a job, unless it has ended. The job's record must be durable before it is appended.
+    pub(in crate::jobs) fn cancel(&self, job: Job, progress: &RecordProgress) -> Result<Option<Change<'static>>> {
+        let has_ended = self.is_ending(job.id) && self.latest_outcome(job.id) != Some(OutcomeKind::Replaced);
+        if has_ended || !self.may_run(job.id, progress) {
+            return Ok(None);
+        }
+        self.check_not_sent(job.id)?;
+        if job.key.is_some_and(|key| key.mode == KeyMode::Replace) {
+            self.check_index_is_complete()?; // only this job shows that an unread one was replaced
+        }
+        Ok(Some(self.outcome(job.id, OutcomeKind::Cancelled, 0, None)))
+    }
+
+    /// Reports the key of a job whose cancellation was appended. A scheduled job has no record that would show it later.
+    pub(in crate::jobs) fn on_cancelled(&mut self, job: Job) {
+        self.undecided.entry(job.id).and_modify(|undecided| undecided.key = job.key);
+    }
+
+    /// Returns the outcome for a scheduled job that is purged, unless it has ended or entered the queue.
+    pub(in crate::jobs) fn purge(&self, id: JobId) -> Option<Change<'static>> {
+        (self.is_scheduled(id) && !self.is_ending(id)).then(|| self.outcome(id, OutcomeKind::Purged, 0, None))
+    }
+
+    /// Returns what must be durable before the record of a job that has succeeded is accepted. It is usually nothing.
+    pub(in crate::jobs) fn succeed<'a>(
+        &self,
+        job: Job,
+        result: Option<&'a [u8]>,
+        needs_proof: bool,
+    ) -> Vec<Change<'a>> {
+        let needs_outcome =
+            self.latest_outcome(job.id).map_or(result.is_some() || needs_proof, |kind| kind != OutcomeKind::Done);
+        let outcome = needs_outcome.then(|| self.outcome(job.id, OutcomeKind::Done, 0, result));
+        self.start_window(job).into_iter().chain(outcome).collect()
+    }
+
+    /// Returns the death of a job, unless it is stored, or the job has ended in another way and therefore gets no dead letter.
+    pub(in crate::jobs) fn die<'a>(
+        &self,
+        location: JobLocation,
+        id: JobId,
+        attempts: i16,
+        reason: &'a str,
+    ) -> Option<Change<'a>> {
+        let is_needed = self.latest_outcome(id).is_none_or(|kind| !kind.is_final() && !self.dying.contains(&location));
+        is_needed.then(|| self.outcome(id, OutcomeKind::Dead, attempts, Some(reason.as_bytes())))
+    }
+
+    pub(in crate::jobs) fn on_death_stored(&mut self, location: JobLocation) {
+        self.dying.extend(self.watched.contains_key(&location).then_some(location));
+    }
+
+    pub(super) fn apply_outcome(&mut self, id: JobId, outcome: Outcome<'_>, offset: Offset) {
+        let Outcome { kind, ended_at, detail, .. } = outcome;
+        if self.durable_end <= offset && kind.is_final() {
+            self.undecided.insert(id, Undecided { store_offset: offset, before: self.final_outcome(id), key: None });
+            self.effects.extend(kind.is_cancellation().then_some(Effect::Maintain(UNDECIDED_CHECK_MS)));
+        }
+        let detail_units = ((detail.unwrap_or_default().len() + SIZE_UNIT / 2) / SIZE_UNIT) as i64;
+        self.outcomes.set(id, Some(Entry { kind, stored: Some(Stored { ended_at, offset, detail_units }) }));
+        self.start_expiry();
+    }
+
+    /// Reports that the store is durable below `end`.
+    pub(in crate::jobs) fn on_durable(&mut self, end: Offset) {
+        if std::mem::replace(&mut self.durable_end, end) == end {
+            return;
+        }
+        let decided = self.undecided.iter().filter(|(_, undecided)| undecided.store_offset < end);
+        for job @ Job { id, .. } in decided.map(|(&id, undecided)| Job { id, key: undecided.key }).collect::<Vec<_>>() {
+            self.undecided.remove(&id);
+            self.release_key(job);
+            match self.location_of(id) {
+                Some(location) => self.effects.push(Effect::Withdraw(id, location)),
+                None => self.remove_from_index(id),
+            }
+            self.effects.push(Effect::Wake(Some(id)));
+        }
+    }
+
+    /// Returns the jobs with an outcome whose records are unfinished, as after a crash or a reset.
+    pub(in crate::jobs) fn revived(&self, is_unfinished: impl Fn(JobLocation) -> bool) -> Vec<(JobId, JobLocation)> {
+        self.outcomes
+            .iter()
+            .filter_map(|(id, _)| Some((id, self.location_of(id).filter(|at| is_unfinished(*at))?)))
+            .collect()
+    }
+
+    /// Keeps a job from running if its outcome is final. Otherwise its next end replaces that outcome.
+    pub(in crate::jobs) fn on_revived(&mut self, id: JobId, location: JobLocation) {
+        match self.final_outcome(id) {
+            Some(_) => self.effects.push(Effect::Withdraw(id, location)),
+            None => _ = self.watched.entry(location).or_insert(Job { id, key: None }),
+        }
+    }
+}

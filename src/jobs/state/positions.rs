@@ -1,0 +1,53 @@
+//! Sets of jobs, by the log and the offset at which they were first stored.
+
+use std::ops::Range;
+
+use crate::jobs::id::Source;
+use crate::types::Offset;
+
+/// Sorted ranges of offsets that do not touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::jobs) struct PositionSet(Vec<(Source, Range<Offset>)>);
+
+impl FromIterator<(Source, Range<Offset>)> for PositionSet {
+    fn from_iter<I: IntoIterator<Item = (Source, Range<Offset>)>>(ranges: I) -> Self {
+        let mut set = PositionSet(ranges.into_iter().filter(|(_, range)| !range.is_empty()).collect());
+        set.0.sort_by_key(|(source, range)| (*source, range.start));
+        set.close_gaps(0);
+        set
+    }
+}
+
+impl PositionSet {
+    pub(in crate::jobs) fn iter(&self) -> impl ExactSizeIterator<Item = (Source, Range<Offset>)> + '_ {
+        self.0.iter().cloned()
+    }
+
+    pub(super) fn contains(&self, (source, offset): (Source, Offset)) -> bool {
+        let next = self.0.partition_point(|(other, range)| (*other, range.end) <= (source, offset));
+        self.0.get(next).is_some_and(|(other, range)| *other == source && range.start <= offset)
+    }
+
+    /// Adds positions until the set has at most `count` gaps, starting with the smallest ones.
+    pub(super) fn widen_to(&mut self, count: usize) {
+        let neighbours = self.iter().zip(self.iter().skip(1)).filter(|(a, b)| a.0 == b.0);
+        let mut gaps: Vec<_> = neighbours.map(|(a, b)| b.1.start.saturating_sub(a.1.end)).collect();
+        gaps.sort_unstable();
+        self.close_gaps(gaps.into_iter().nth_back(count).unwrap_or(0));
+    }
+
+    /// Returns the `count` longest ranges.
+    pub(super) fn longest(mut self, count: usize) -> Self {
+        self.0.sort_by_key(|(_, range)| range.start.saturating_sub(range.end));
+        self.iter().take(count).collect()
+    }
+
+    fn close_gaps(&mut self, len_max: Offset) {
+        self.0.dedup_by(|(source, next), (other, range)| {
+            let is_near = source == other && next.start.saturating_sub(range.end) <= len_max;
+            range.end = if is_near { range.end.max(next.end) } else { range.end };
+            is_near
+        });
+        self.0.shrink_to_fit();
+    }
+}
