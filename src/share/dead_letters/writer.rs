@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::topic::{append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, get_or_create};
 use crate::error::{ErrorKind, Result};
+use crate::log::Records;
 use crate::record::{BatchBuilder, Record};
 use crate::share::in_flight::InFlightRecords;
 use crate::share::partition::reader::BufferedRecordReader;
@@ -135,54 +136,62 @@ impl SharePartition {
             Ok(target) => target,
             Err(error) => return (first, Err(error)),
         };
-        let (mut end, mut outcome, mut reader) = (first, Ok(()), BufferedRecordReader::default());
-        let mut outcome_write = None;
-        for failed in letters {
-            match self.archive_record(rules, target.as_ref(), &mut reader, failed) {
-                Ok(write) => (end, outcome_write) = (failed.offset + 1, write.or(outcome_write)),
-                Err(error) => {
-                    outcome = Err(error);
-                    break;
-                }
-            }
+        let (mut reader, mut deaths) = (BufferedRecordReader::default(), Vec::new());
+        let recorded = letters.iter().try_for_each(|failed| {
+            let Some(records) = self.read_failed_record(&mut reader, failed)? else {
+                deaths.push(DeathRecord::default());
+                return Ok(());
+            };
+            self.record_death(rules, failed, records.iter().next().as_ref()).map(|death| deaths.push(death))
+        });
+        // A job whose death a power cut has undone can still succeed. Only its stored outcome then stops a redrive of its letter.
+        let sync = |write: Option<_>| {
+            topics.flusher().sync_thread.sync_to(write.as_slice()).into_iter().collect::<Result<()>>()
+        };
+        if let Err(error) = sync(deaths.iter().rev().find_map(|death| death.write.clone())) {
+            return (first, Err(error));
         }
-        let letters_write = target.as_ref().map(|target| (Arc::clone(target), target.log_end().unwrap_or(0)));
-        let writes: Vec<_> = letters_write.into_iter().chain(outcome_write).collect();
-        match topics.flusher().sync_thread.sync_to(&writes).into_iter().find(Result::is_err) {
-            Some(failed) => (first, failed),
-            None => (end, outcome),
+        let mut end = first;
+        let appended = letters.iter().zip(deaths).try_for_each(|(failed, death)| {
+            if let Some(records) = self.read_failed_record(&mut reader, failed)?.filter(|_| !death.has_other_outcome) {
+                self.append_dead_letter(rules, target.as_ref(), failed, records.iter().next(), death)?;
+            }
+            end = failed.offset + 1;
+            Ok(())
+        });
+        match sync(target.map(|target| (Arc::clone(&target), target.log_end().unwrap_or(0)))) {
+            Ok(()) => (end, appended.and(recorded)),
+            failed => (first, failed),
         }
     }
 
-    /// Appends the outcome and the dead letter of one record. Returns the write of the outcome, if there is one.
-    fn archive_record(
-        &self,
-        rules: &GroupRules,
-        target: Option<&Arc<Partition>>,
-        reader: &mut BufferedRecordReader,
-        failed: &FailedRecord,
-    ) -> Result<Option<(Arc<Partition>, Offset)>> {
+    /// Reads one record. The result is empty if it is corrupt, and `None` if it no longer exists.
+    fn read_failed_record(&self, reader: &mut BufferedRecordReader, failed: &FailedRecord) -> Result<Option<Records>> {
         // Ignore the group's isolation level: the record may have been delivered under other settings.
         let plan = InFlightRecords::read_only_plan(failed.offset, failed.offset);
-        let records = match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
+        match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => {
                 // The record was deleted. If it were only archived, its job would count as done.
-                return self.advance_to_log_start(&mut self.state.lock()).map(|()| None);
+                self.advance_to_log_start(&mut self.state.lock()).map(|()| None)
             }
             Err(error)
                 if matches!(error.kind(), ErrorKind::CorruptRecord { .. })
                     && self.partition.is_corrupt_in_place(failed.offset) =>
             {
-                None
+                Ok(Some(Records::empty(self.name().clone(), failed.offset + 1)))
             }
-            Ok(records) if records.is_empty() => return Ok(None),
-            records => Some(records?),
-        };
-        let record = records.as_ref().and_then(|records| records.iter().next());
-        let death = self.record_death(rules, failed, record.as_ref())?;
-        if death.has_other_outcome {
-            return Ok(death.write);
+            records => Ok(Some(records?).filter(|records| !records.is_empty())),
         }
+    }
+
+    fn append_dead_letter(
+        &self,
+        rules: &GroupRules,
+        target: Option<&Arc<Partition>>,
+        failed: &FailedRecord,
+        record: Option<Record<'_>>,
+        death: DeathRecord,
+    ) -> Result<()> {
         if let Some(target) = target {
             let timestamp = record.map_or(NO_TIMESTAMP, |record| record.timestamp());
             let dead_letter = |copied| self.build_dead_letter(failed, timestamp, death.id.as_deref(), copied);
@@ -206,7 +215,7 @@ impl SharePartition {
             reason = failed.reason,
             "a record has failed permanently, and is not delivered again"
         );
-        Ok(death.write)
+        Ok(())
     }
 
     /// Reports a dead job to the jobs layer, if this share-partition belongs to a queue.
