@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thalweg::queue::{Queue, QueueConfig};
 use thalweg::{AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, Durability, FetchOptions, Offset, Partition};
 use thalweg::{Producer, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
@@ -15,6 +16,8 @@ const VALUE: [u8; 100] = [7; 100];
 
 /// The number of records in the log for the read paths.
 const RECORDS: usize = 10_000;
+
+const JOBS: usize = 1000;
 
 /// A closure that performs some operations and returns their number.
 pub(crate) type Operation<'a> = Box<dyn FnMut() -> usize + 'a>;
@@ -27,7 +30,7 @@ pub(crate) struct HotPath {
     pub(crate) prepare: fn(&BenchBroker) -> Operation<'_>,
 }
 
-pub(crate) const PATHS: [HotPath; 9] = [
+pub(crate) const PATHS: [HotPath; 12] = [
     HotPath { name: "send-wait", operations: 2_000, prepare: send_wait },
     HotPath { name: "send-streamed", operations: 20_000, prepare: send_streamed },
     HotPath { name: "send-all-100-wait", operations: 10_000, prepare: send_all_wait },
@@ -37,6 +40,9 @@ pub(crate) const PATHS: [HotPath; 9] = [
     HotPath { name: "point-read-streamed", operations: 500, prepare: |store| point_read(store.streamed()) },
     HotPath { name: "point-read-single", operations: 2_000, prepare: |store| point_read(store.single()) },
     HotPath { name: "commit-async", operations: 2_000, prepare: commit_async },
+    HotPath { name: "queue-push", operations: JOBS, prepare: queue_push },
+    HotPath { name: "queue-push-with-id", operations: JOBS, prepare: queue_push_with_id },
+    HotPath { name: "queue-take-accept", operations: JOBS, prepare: queue_take_accept },
 ];
 
 fn send_wait(store: &BenchBroker) -> Operation<'_> {
@@ -55,6 +61,29 @@ fn send_streamed(store: &BenchBroker) -> Operation<'_> {
 
 fn send_all_wait(store: &BenchBroker) -> Operation<'_> {
     Box::new(move || store.producer.send_all((0..100).map(|_| record())).unwrap().wait().unwrap().len())
+}
+
+fn queue(store: &BenchBroker) -> Queue {
+    store.broker.queue_with("jobs", QueueConfig::new().durability(Durability::Os)).unwrap()
+}
+
+fn queue_push(store: &BenchBroker) -> Operation<'_> {
+    let queue = queue(store);
+    Box::new(move || queue.push(VALUE).unwrap().wait().map(|_| 1).unwrap())
+}
+
+fn queue_push_with_id(store: &BenchBroker) -> Operation<'_> {
+    let queue = queue(store);
+    Box::new(move || queue.job(VALUE).push().wait().map(|_| 1).unwrap())
+}
+
+fn queue_take_accept(store: &BenchBroker) -> Operation<'_> {
+    let queue = queue(store);
+    (0..3 * JOBS).for_each(|_| _ = queue.push(VALUE).unwrap().wait().unwrap());
+    Box::new(move || {
+        queue.take(Duration::ZERO).unwrap().unwrap().accept().detach();
+        1
+    })
 }
 
 /// Fetches and decodes the log from start to end, and then starts over.

@@ -92,3 +92,14 @@ impl SimulatedDisk {
         self.restart();
     }
 }
+
+impl SimulatedClock {
+    /// Opens the absolute path `directory` on the real disk, with this clock and without background threads. Long benchmarks need that,
+    /// because a simulated disk keeps all operations in memory.
+    #[doc(hidden)]
+    pub fn open_broker(&self, directory: &Path, config: BrokerConfig) -> Result<Broker> {
+        config.check()?;
+        let disk = Arc::new(crate::sys::RealDisk::with_read_mode(config.get_read_mode()));
+        Broker::open_configured(directory, disk, Arc::new(self.clone()), config, broker::BackgroundMode::Manual)
+    }
+}

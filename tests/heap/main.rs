@@ -1,0 +1,61 @@
+//! What jobs and queues leave on the heap. This is a separate binary with one test, because it counts all allocations of the process.
+
+#![cfg(all(unix, not(thalweg_portable)))]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
+
+mod allocator;
+
+use std::time::Duration;
+
+use thalweg::queue::{End, Queue, QueueConfig};
+use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::{Broker, BrokerConfig};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Returns the heap that is left `hours` after `count` steps, beside a job that never finishes. Outcomes are kept for an hour.
+fn heap_after(count: usize, hours: u32, step: fn(&Broker, &Queue, usize)) -> usize {
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let (clock, before) = (SimulatedDisk::new().clock().clone(), allocator::bytes_in_use());
+    let config = BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1);
+    let broker = clock.open_broker(dir.path(), config).unwrap();
+    let queue = broker.queue_with("q", QueueConfig::new().outcome_retention(HOUR)).unwrap();
+    queue.job("never finishes").push().wait().unwrap();
+    queue.run_due(|_| End::Postpone(1000 * HOUR)).unwrap();
+    queue.job("waits").push().wait().unwrap();
+    (0..count).for_each(|number| step(&broker, &queue, number));
+    for _ in 0..hours {
+        clock.advance(HOUR);
+        Background::of(&broker).run_due();
+        Background::of(&broker).run().unwrap();
+    }
+    allocator::bytes_in_use() - before
+}
+
+#[test]
+fn heap_follows_the_unfinished_jobs() {
+    let mut too_large = Vec::new();
+    let mut check = |what: &str, bytes_max: usize, count: usize, hours, step| {
+        heap_after(1, hours, step); // fills the caches of the process
+        let bytes = heap_after(3 * count, hours, step).saturating_sub(heap_after(count, hours, step)) / (2 * count);
+        too_large.extend((bytes_max < bytes).then(|| format!("{what} keeps {bytes} bytes")));
+    };
+    let with_result = |_: &Broker, queue: &Queue, _| {
+        queue.job("job").push().wait().unwrap();
+        queue.run_due(|job| job.set_result("42")).unwrap();
+    };
+    check("a result", 16, 1024, 0, with_result);
+    check("an expired result", 0, 1024, 5, with_result);
+    // Until their records are deleted, these need their ids, and their share of the logs' indexes.
+    check("a replaced job", 6, 1024, 5, |_, queue, _| _ = queue.job("job").replace("key").push().wait().unwrap());
+    check("a debounced job", 6, 1024, 5, |_, queue, _| {
+        queue.job("job").replace("key").delay(100 * HOUR).push().wait().unwrap();
+    });
+    check("a deleted queue", 0, 32, 5, |broker, _, number| {
+        let queue = broker.queue(&format!("tenant-{number}")).unwrap();
+        queue.job("job").unique("key").push().wait().unwrap();
+        queue.run_due(|_| End::Reject("no".to_owned())).unwrap();
+        broker.delete_queue(queue.name()).unwrap();
+    });
+    assert!(too_large.is_empty(), "{too_large:?}");
+}
