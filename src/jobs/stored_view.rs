@@ -12,7 +12,7 @@ use super::recurring::{RecurringJob, describe_stored};
 use super::state::{Answer, FoundRecord, IndexScan, UnreadSources};
 use super::status::JobStatus;
 use super::store::{Loaded, StoredQueue, read_status};
-use super::view::{QueueView, boot_of, read_clocks, read_job_record, scan_records};
+use super::view::{QueueView, aborted_records, boot_of, read_clocks, read_job_record, scan_records};
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
@@ -34,6 +34,7 @@ pub(crate) struct StoredQueueView {
     lost: Arc<LostJobs>,
     read_at: Timestamp,
     queue: StoredQueue,
+    skips_aborted_jobs: bool,
     /// The partition of `__thalweg_jobs`, if it exists.
     store: Option<Arc<Partition>>,
     partitions: Vec<(JobLocation, StoredPartition)>,
@@ -106,6 +107,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
             queue: loaded.queues.remove(&topic_id).unwrap_or_else(|| StoredQueue::new(topic_id)),
+            skips_aborted_jobs: limits.as_ref().is_ok_and(|limits| limits.skips_aborted_jobs),
             store: store.clone(),
             partitions: Vec::new(),
             errors: BTreeMap::new(),
@@ -184,13 +186,15 @@ impl StoredQueueView {
         Ok(())
     }
 
-    /// Returns whether another job is stored at `location`, as after a power cut or a restore that lost the job `id`.
-    fn is_position_reused(&self, id: JobId, location: JobLocation) -> Result<bool> {
+    /// Returns whether `location` has an aborted job, or another one than `id` as after a power cut.
+    fn is_absent(&self, id: JobId, location: JobLocation) -> Result<bool> {
         let found = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location });
         let Some((_, stored)) = found else { return Ok(false) };
         let found =
             read_job_record(&stored.log, location.offset, |record| JobId::of_record(self.topic_id, location, record));
-        Ok(found?.is_some_and(|found| found != id))
+        Ok(found?.is_some_and(|found| found != id)
+            || self.skips_aborted_jobs
+                && !aborted_records(&stored.log, location.offset..location.offset + 1)?.is_empty())
     }
 
     /// Returns the location and the state of a job's record, if the queue has ever had that offset.
@@ -243,7 +247,7 @@ impl QueueView for StoredQueueView {
         }
         let progress = match (self.find(id), id.first_location()) {
             _ if self.queue.state.is_scheduled(id) => Some(RecordProgress::Waiting),
-            (Some((location, _)), _) if self.is_position_reused(id, location)? => None,
+            (Some((location, _)), _) if self.is_absent(id, location)? => None,
             // The files do not show whether the worker is still alive.
             (Some((_, RecordProgress::Acquired { .. })), _) => Some(RecordProgress::Waiting),
             (Some((_, progress)), _) => Some(progress),

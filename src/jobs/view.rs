@@ -1,5 +1,7 @@
 //! The state of a queue as a listing needs it, whether it comes from a running broker or from the files.
 
+use std::ops::Range;
+
 use uuid::Uuid;
 
 use super::id::JobId;
@@ -8,6 +10,7 @@ use super::recurring::RecurringJob;
 use super::state::ClockReading;
 use super::status::JobStatus;
 use crate::clock::Clock;
+use crate::config::IsolationLevel;
 use crate::error::{ErrorKind, Result};
 use crate::random::random_u64;
 use crate::record::Record;
@@ -95,4 +98,23 @@ pub(super) fn scan_records(
         offset = next_wanted(records.next_offset().max(offset + 1));
     }
     Ok(count)
+}
+
+/// Returns those `offsets` whose records are stored, but belong to aborted transactions.
+pub(super) fn aborted_records(partition: &Partition, offsets: Range<Offset>) -> Result<Vec<Range<Offset>>> {
+    let options = FetchOptions::new().max_bytes(if offsets.start + 1 == offsets.end { 1 } else { 1 << 20 });
+    let (mut next, mut aborted) = (offsets.start.max(partition.log_start()?), Vec::new());
+    while next < offsets.end.min(partition.last_stable_offset()?) {
+        let fetched = partition.fetch(next, &options.clone().isolation_level(IsolationLevel::ReadCommitted))?;
+        let end = fetched.next_offset().clamp(next + 1, offsets.end);
+        if fetched.aborted_transactions().next().is_some() {
+            let committed: Vec<_> = fetched.decode(false)?.iter().map(|record| record.offset()).collect();
+            let all = partition.fetch(next, &options)?.decode(false)?;
+            let hidden =
+                all.iter().map(|record| record.offset()).filter(|at| *at < end && committed.binary_search(at).is_err());
+            aborted.extend(hidden.map(|offset| offset..offset + 1));
+        }
+        next = end;
+    }
+    Ok(aborted)
 }

@@ -7,6 +7,7 @@ use super::calls::{
 use super::cluster::{job_id_of, scheduled_job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
+use crate::broker::Broker;
 use crate::client::RecordMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -40,6 +41,35 @@ impl<T> JobInfo<T> {
     pub(crate) fn new(job: ListedJob<'_>, value: T) -> Self {
         let ListedJob { id, status, priority, key, headers, .. } = job;
         JobInfo { id, status, priority, key: key.map(<[u8]>::to_vec), value, headers: owned_headers(headers) }
+    }
+}
+
+impl Broker {
+    /// Deletes a queue with its jobs, results, keys, recurring entries, dead letters, settings and group. That is durable on return.
+    ///
+    /// Running handlers are signalled, and the workers of open handles fail with `UnknownTopicOrPartition`. To work on a new queue with
+    /// this name, open a new handle. A dead-letter topic that others use too, or that is not `dlq.<name>`, only loses this queue's letters.
+    ///
+    /// ```
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = thalweg::Broker::open(dir.path())?;
+    /// broker.queue("tenant-7")?.push("job")?.wait()?;
+    /// broker.delete_queue("tenant-7")?;
+    /// assert!(broker.groups().is_empty());
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if nothing is left of such a queue.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the name is that of an ordinary topic or share group.
+    /// - The errors of [`delete_topic`](Broker::delete_topic). After those or a crash, repeat the call to delete the rest.
+    pub fn delete_queue(&self, name: &str) -> Result<()> {
+        let engine = self.engine();
+        engine.check_topic_is_mutable(name)?;
+        engine.share_groups.delete_queue(name, |topic| engine.delete_topic(topic))
     }
 }
 

@@ -297,14 +297,21 @@ impl ShareGroup {
     }
 
     /// Blocks joins until the guard is dropped. Fails with `NonEmptyGroup` if the group has members.
-    pub(super) fn block_joins(self: &Arc<Self>) -> Result<EmptyGroupGuard> {
+    pub(super) fn block_joins(self: &Arc<Self>, must_be_empty: bool) -> Result<EmptyGroupGuard> {
         let mut members = self.members.lock();
-        if !members.by_member_number.is_empty() {
+        if must_be_empty && !members.by_member_number.is_empty() {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: self.name.to_string() }));
         }
         members.check_joinable(&self.name)?;
         members.is_join_blocked = true;
         Ok(EmptyGroupGuard { group: Arc::clone(self), is_deleted: false })
+    }
+
+    /// Fails for the remaining members of a deleted queue, which must not consume a new queue with its name.
+    pub(super) fn check_not_deleted(&self) -> Result<()> {
+        let deleted =
+            || Error::new(ErrorKind::UnknownTopicOrPartition { topic: self.name.to_string(), partition: None });
+        if self.members.lock().is_join_blocked { Err(deleted()) } else { Ok(()) }
     }
 
     pub(super) fn leave(&self, member_number: u32) {

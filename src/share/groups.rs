@@ -262,7 +262,7 @@ impl ShareGroups {
 
     /// Checks that a group exists and has no members, and blocks joins until the guard is dropped.
     fn lock_empty_group(&self, name: &str) -> Result<EmptyGroupGuard> {
-        self.existing_group(name)?.block_joins()
+        self.existing_group(name)?.block_joins(true)
     }
 
     /// Resets the start offsets of an empty group and discards its in-flight state. The reset is durable on return.
@@ -371,7 +371,11 @@ impl ShareGroups {
 
     /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
-        let mut guard = self.lock_empty_group(name)?;
+        self.delete_locked(&mut self.lock_empty_group(name)?)
+    }
+
+    pub(super) fn delete_locked(&self, guard: &mut EmptyGroupGuard) -> Result<()> {
+        let name = &*Arc::clone(&guard.group.name);
         self.context.state_log.check_deletable(|key, _| key.group == name)?;
         self.context.state_log.delete_preserved_states(|key| key.group == name, self.context.clock.now())?;
         self.delete_share_partitions(&guard.group, |_| true)?;

@@ -105,6 +105,7 @@ impl ShareMember {
 
     fn resolve_subscription(&self, topics: Vec<Arc<str>>, subscribed_at_version: u64) -> Result<ResolvedSubscription> {
         let seen = self.group.context.topics.topic_map_version();
+        self.group.check_not_deleted()?;
         let mut share_partitions: Vec<Vec<_>> = Vec::new();
         let resolve = |name: &str| match self.group.context.topics.get(name) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()), // not created yet

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
+use super::queue::Priority;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
@@ -207,7 +208,10 @@ impl ShareGroups {
             let mut ranges = ranges.unwrap_or_else(everything);
             ranges.extend(self.retention.retained_ranges(&queue));
             let unfinished = UnfinishedJobOffsets::new(ranges, rewinds);
-            match topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency) {
+            // No unfinished record is deleted, but the finished ones can include aborted jobs.
+            let may_have_aborted = self.job_limits(Priority::split_topic(queue.name().topic()).0).skips_aborted_jobs;
+            let announced = if may_have_aborted { queue.announce_deletion(0) } else { Ok(()) };
+            match announced.and_then(|()| topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency)) {
                 Ok(bytes) => freed += bytes,
                 Err(error) => outcome = outcome.and(Err(error)),
             }

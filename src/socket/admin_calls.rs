@@ -27,6 +27,7 @@ calls! {
         broker.create_partitions(&name, count)
     };
     64 AtMostOnce DeleteTopic { name: String } -> () = |broker: &Broker| broker.delete_topic(&name);
+    49 AtMostOnce DeleteQueue { name: String } -> () = |broker: &Broker| broker.delete_queue(&name);
     65 AtMostOnce DeleteRecords { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
         broker.partition(&partition)?.delete_records(before)
     };

@@ -177,6 +177,11 @@ impl Connection {
         self.change_topics(DeleteTopic { name: name.to_owned() })
     }
 
+    /// See [`Broker::delete_queue`].
+    pub fn delete_queue(&self, name: &str) -> Result<()> {
+        self.change_topics(DeleteQueue { name: name.to_owned() })
+    }
+
     /// See [`Partition::delete_records`](crate::Partition::delete_records).
     pub fn delete_records(&self, partition: &TopicPartition, before: Offset) -> Result<Offset> {
         self.administer(DeleteRecords { partition: partition.clone(), before })

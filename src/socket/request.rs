@@ -157,6 +157,7 @@ requests! { |call, session, engine|
     AlterTopic => administer(call),
     CreatePartitions => administer(call),
     DeleteTopic => administer(call),
+    DeleteQueue => administer(call),
     DeleteRecords => administer(call),
     ListGroups => administer(call),
     DescribeGroup => administer(call),

@@ -104,6 +104,18 @@ fn threads_and_unsafe_appear_only_in_listed_files() {
     }
 }
 
+#[test]
+fn state_machine_of_jobs_has_no_locks_clock_or_files() {
+    let machine: Vec<_> = sources().into_iter().filter(|(path, _)| path.starts_with("jobs/state")).collect();
+    assert!(!machine.is_empty());
+    for (path, text) in machine {
+        for name in ["sync::", "crate::clock", "crate::topic", "crate::sys", "crate::wait", "SharePartition", "Tracker"]
+        {
+            assert!(!text.contains(name), "{name} in {}", path.display());
+        }
+    }
+}
+
 fn layering_violations(path: &Path, text: &str) -> Vec<String> {
     let Some(from) = module_of(path) else { return Vec::new() };
     let mut wrong = Vec::new();

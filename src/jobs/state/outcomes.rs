@@ -135,3 +135,32 @@ fn decode(mut bytes: &[u8]) -> impl Iterator<Item = (Key, Entry)> + '_ {
         Some((key, Entry { kind: *OutcomeKind::ALL.get((tag >> 1 & 7) as usize)?, stored }))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_behaves_like_a_map_and_shrinks_with_its_entries() {
+        let (queue, mut seed) = (QueueTag::of(uuid::Uuid::nil()), 1_i64);
+        let mut next = || {
+            seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+            seed.rotate_left(31)
+        };
+        let (mut table, mut model) = (OutcomeTable::new(queue), BTreeMap::new());
+        let ids: Vec<_> = (0..1024)
+            .flat_map(|_| JobId::from_parts(queue, next(), (next() & 3) as u16 * 10_000, next() & 255))
+            .collect();
+        for kind in OutcomeKind::ALL.into_iter().cycle().take(8000) {
+            let id = ids[(next() & 1023) as usize];
+            assert_eq!(table.get(id), model.remove(&id));
+            let stored = Some(Stored { ended_at: next(), offset: next(), detail_units: next() }).filter(|_| next() < 0);
+            model.extend((next() & 3 != 0).then_some((id, Entry { kind, stored })));
+            table.set(id, model.get(&id).copied());
+        }
+        assert_eq!(BTreeMap::from_iter(table.iter()), model);
+        ids[20..].iter().for_each(|id| table.set(*id, None));
+        table.merge_recent();
+        assert_eq!(table.blocks.len(), 1);
+    }
+}

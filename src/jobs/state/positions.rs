@@ -51,3 +51,18 @@ impl PositionSet {
         self.0.shrink_to_fit();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_drop_the_shortest_ranges_or_close_the_smallest_gaps_of_one_source() {
+        let mut set =
+            PositionSet::from_iter([(1, 21..30), (0, 20..21), (0, 2..5), (0, 0..2), (0, 3..4), (0, 6..8), (2, 7..7)]);
+        assert!((0..30).filter(|offset| set.contains((0, *offset))).eq([0, 1, 2, 3, 4, 6, 7, 20]));
+        assert_eq!(set.clone().longest(2).0, [(0, 0..5), (1, 21..30)]);
+        set.widen_to(1);
+        assert_eq!(set.0, [(0, 0..8), (0, 20..21), (1, 21..30)]);
+    }
+}

@@ -14,6 +14,7 @@ use crate::jobs::view::read_clocks;
 use crate::share::{DeferredWakeups, JobLocation, RecordProgress, RetainedRecords};
 use crate::sync::{Arc, MutexGuard};
 use crate::topic::Partition;
+use crate::types::Offset;
 use crate::wait::Waiter;
 
 /// What the driver still owes.
@@ -25,6 +26,8 @@ pub(super) struct Backlog {
     pub(super) needs_rebuild: bool,
     /// Keeps the records that the schedule may send again, until it has reached them.
     pub(super) retained: BTreeMap<JobId, Arc<RetainedRecords>>,
+    /// For each topic id and partition, the offset below which the aborted jobs are forgotten.
+    pub(super) checked_for_aborts: BTreeMap<(uuid::Uuid, i32), Offset>,
     /// The earliest time of the next search for copies of expired jobs.
     pub(super) next_search: Option<Instant>,
 }

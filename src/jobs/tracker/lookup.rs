@@ -8,7 +8,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::state::Answer;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::read_status;
-use crate::jobs::view::read_job_record;
+use crate::jobs::view::{aborted_records, read_job_record};
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
@@ -230,7 +230,7 @@ impl Locked<'_> {
         })
     }
 
-    /// Returns whether the position in `id` has no job or another one, as after a power cut that has lost the job `id`.
+    /// Returns whether the position in `id` has no job, an aborted one, or another one as after a power cut.
     pub(super) fn is_absent(&self, id: JobId) -> Result<bool> {
         let Some(location) = id.first_location().filter(|_| !self.is_indexed(id)) else {
             // An unreadable slot does not matter to a job with an outcome, and the machine reports it for any other.
@@ -240,6 +240,11 @@ impl Locked<'_> {
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(true) };
         if partition.log_end()? <= location.offset {
             return partition.availability().loaded().map(|_| true);
+        }
+        if self.tracker.limits().skips_aborted_jobs
+            && !aborted_records(&partition, location.offset..location.offset + 1)?.is_empty()
+        {
+            return Ok(true);
         }
         Ok(self.job_at(location)?.map_or_else(|| matches!(self.may_be_lost(id), Ok(true)), |job| job.id != id))
     }

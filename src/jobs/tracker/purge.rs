@@ -1,12 +1,14 @@
 //! Jobs that leave the queue without running: by a purge, a reset, or the loss or deletion of their records.
 
+use std::ops::Range;
+
 use super::Tracker;
 use super::relocation::location_in;
 use crate::error::{ErrorKind, Result};
 use crate::jobs::state::QueueState;
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
-use crate::jobs::view::QueueView;
+use crate::jobs::view::{QueueView, aborted_records};
 use crate::topic::Partition;
 use crate::types::Offset;
 
@@ -40,13 +42,29 @@ impl Tracker {
             Ok(Some(share)) => share.unfinished_ranges(end),
             _ => Vec::from_iter(Some(partition.log_start()?..end).filter(|range| !range.is_empty())),
         };
+        self.forget_aborted_jobs(partition).and_then(|()| self.forget(partition, &ranges))
+    }
+
+    /// Durably forgets the aborted jobs that workers have skipped, while their records still show which they are.
+    fn forget_aborted_jobs(&self, partition: &Partition) -> Result<()> {
+        let (true, Ok(Some(share))) = (self.limits().skips_aborted_jobs, self.share_of(partition)) else {
+            return Ok(());
+        };
+        let (key, end) = ((partition.topic_id(), partition.name().partition()), share.end_offset());
+        let start = self.lock().backlog().checked_for_aborts.get(&key).copied().unwrap_or(0);
+        self.forget(partition, &aborted_records(partition, start..end)?)?;
+        self.lock().backlog().checked_for_aborts.insert(key, end);
+        Ok(())
+    }
+
+    fn forget(&self, partition: &Partition, ranges: &[Range<Offset>]) -> Result<()> {
         if ranges.is_empty() {
             return Ok(());
         }
         // Only its successor shows that a job was replaced.
         let prepared = self.ensure_index_if(false).and_then(|()| self.complete_replacements());
         let mut locked = self.lock();
-        let mut redriven = locked.forget_records(location_in(partition.name(), 0), &ranges);
+        let mut redriven = locked.forget_records(location_in(partition.name(), 0), ranges);
         redriven.retain(|id| locked.latest_outcome(*id) == Some(OutcomeKind::Dead));
         let delete = |ids: &[_]| locked.commit(ids.iter().map(|id| (StoredKey::Outcome(*id), None)));
         let deleted = redriven.chunks(CHANGES_PER_BATCH).try_for_each(delete);

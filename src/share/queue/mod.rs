@@ -8,6 +8,7 @@
 
 mod access;
 mod controls;
+mod deletion;
 mod key_slots;
 mod priority;
 mod rate_limit;

@@ -38,6 +38,8 @@ pub(crate) struct GroupRules {
 /// The settings of a queue that the jobs layer and the async workers apply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JobLimits {
+    /// Whether the jobs of aborted transactions finish without running.
+    pub(crate) skips_aborted_jobs: bool,
     pub(crate) outcome_retention_ms: i64,
     pub(crate) max_result_bytes: usize,
     pub(crate) max_unique_keys: usize,
@@ -47,6 +49,7 @@ pub(crate) struct JobLimits {
 impl JobLimits {
     pub(crate) fn new(config: &ShareConsumerConfig) -> Self {
         JobLimits {
+            skips_aborted_jobs: config.get_share_isolation_level() == IsolationLevel::ReadCommitted,
             outcome_retention_ms: config.get_queue_outcome_retention().as_millis().try_into().unwrap_or(i64::MAX),
             max_result_bytes: config.get_queue_result_max_bytes(),
             max_unique_keys: config.get_queue_unique_max_keys(),

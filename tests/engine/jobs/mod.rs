@@ -6,9 +6,11 @@ mod async_workers;
 mod browser;
 mod cancel;
 mod damage;
+mod expiry;
 mod forwarding;
 mod limits;
 mod logging;
+mod purge;
 #[cfg(feature = "cron")]
 mod recurring;
 mod restore;

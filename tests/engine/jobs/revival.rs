@@ -248,3 +248,51 @@ fn scheduled_job_whose_write_could_not_be_undone_is_deleted_with_its_queue() {
     w.advance(2 * SECOND);
     assert_eq!(w.run_all(), ["new"]);
 }
+
+#[test]
+fn stale_dead_letter_does_not_run_a_job_whose_end_has_expired() {
+    for is_cancelled in [false, true] {
+        let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+        let id = w.push("job");
+        reject_next(&w);
+        (0..4).for_each(|_| w.advance(HOUR));
+        let w = rewind(w);
+        is_cancelled.then(|| w.q.cancel(id).unwrap());
+        assert_eq!(w.run_all().len(), usize::from(!is_cancelled));
+        w.broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+        (0..4).for_each(|_| w.advance(HOUR));
+        assert_eq!((w.status(id), redrive(&w), w.broker.dead_letters("q").unwrap().len()), (JobStatus::Unknown, 0, 0));
+    }
+}
+
+#[test]
+fn redrive_that_a_power_cut_interrupts_runs_the_newest_version_once() {
+    let w = World::new();
+    for version in ["1", "2"] {
+        w.q.job(version).replace("key").push().wait().unwrap();
+        reject_next(&w);
+    }
+    w.broker.discard("q", |_| false).unwrap(); // creates the group that tracks redrives
+    let start = w.disk.operations();
+    redrive(&w);
+    for (at, works_first) in (start..=w.disk.operations()).flat_map(|at| [(at, false), (at, true)]) {
+        let w = w.after_cut(at, Survival::Everything, SECOND);
+        let mut runs = if works_first { w.run_all() } else { Vec::new() };
+        redrive(&w);
+        runs.extend(w.run_all());
+        assert!(runs == ["2"] || works_first && runs == ["1", "2"], "{runs:?} at {at}");
+    }
+}
+
+#[test]
+fn revived_job_gets_its_window_although_a_newer_one_has_the_key() {
+    let w = World::new();
+    let push = |w: &World| w.q.job("job").unique_for("key", HOUR).push().wait().unwrap().id;
+    let old = push(&w);
+    reject_next(&w);
+    push(&w);
+    let w = rewind(w);
+    w.take().accept().wait().unwrap();
+    reject_next(&w);
+    assert_eq!(push(&w), old);
+}

@@ -524,3 +524,13 @@ fn queue_that_is_deleted_without_its_delivery_state_can_be_created_again() {
         assert_eq!(run_all(queue), ["new"]);
     });
 }
+
+#[test]
+fn successor_waits_while_the_job_that_it_replaces_may_be_unavailable() {
+    let w = World::new();
+    w.q.job("old").replace("key").priority(Priority::Low).push().wait().unwrap();
+    w.q.job("new").replace("key").push().detach();
+    let dir = Directory(w.stop(Restart::Kill).1);
+    dir.without("__priority-low.q-0", || dir.with_queue(MINUTE, |q| _ = q.run_due(|_| ())));
+    dir.with_queue(2 * MINUTE, |q| assert_eq!(run_all(q), ["new"]));
+}

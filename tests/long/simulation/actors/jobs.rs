@@ -57,14 +57,15 @@ impl Actors<'_> {
         if plan.has(ShortRetention) { config.outcome_retention(3 * SECOND) } else { config }
     }
 
+    fn delete_queue(&self) -> thalweg::Result<()> {
+        if one_in(2) { self.broker.delete_queue(QUEUE) } else { self.broker.delete_topic(QUEUE) }
+    }
+
     pub(super) fn open_queue(&self) -> Option<Queue> {
         let (process, plan) = (self.process, &self.process.plan);
         if process.models().jobs.is_being_deleted() {
-            let delete = || {
-                self.broker
-                    .delete_topic(QUEUE)
-                    .or_else(|error| if is_deleted(error.kind()) { Ok(()) } else { Err(error) })
-            };
+            let delete =
+                || self.delete_queue().or_else(|error| if is_deleted(error.kind()) { Ok(()) } else { Err(error) });
             process.call("* complete the deletion of the queue", delete)?;
             process.models().jobs.confirm_deletion();
         } else if let Some(reset) = plan
@@ -194,9 +195,15 @@ impl Actors<'_> {
                 process.models().jobs.purge();
                 process.call(format!("* purge the jobs before offset {before}"), || log.delete_records(before))?;
             }
+            Purge if one_in(4) => {
+                let start = process.now();
+                process.models().jobs.begin_purge();
+                let purged = process.call("* purge the queue", || queue.purge());
+                process.models().jobs.end_purge(purged.map(|_| start), process.now());
+            }
             DeletedQueue if self.has_successor && one_in(8) => {
                 process.models().jobs.begin_deletion();
-                process.call("* delete the queue", || self.broker.delete_topic(QUEUE))?;
+                process.call("* delete the queue", || self.delete_queue())?;
             }
             _ => {}
         }

@@ -130,7 +130,9 @@ impl Jobs {
         let may_lack_outcome = (job.is_recurring || job.options.due.is_some()) && self.plan.has(Feature::IoErrors);
         let may_be_forgotten = may_lack_outcome && !has_result
             || self.plan.has(Feature::ShortRetention)
-            || !has_result && self.plan.has_any(&[Feature::ClockJumps, Feature::Purge]);
+            || !has_result && self.plan.has(Feature::ClockJumps)
+ // Without the store, a purge can record only its time.
+ || !has_result && self.plan.has(Feature::Purge) && self.plan.has_any(&[Feature::FullDisk, Feature::IoErrors, Feature::TransientErrors, Feature::UnavailablePartitions]);
         assert!(!job.is_stored_before(start) || may_have_ended && may_be_forgotten, "D21: job#{number} is unknown");
     }
 

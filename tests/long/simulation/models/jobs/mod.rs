@@ -80,6 +80,8 @@ struct Job {
     /// When the job was known to be stored, unless it may have been lost or purged since.
     stored: Option<Moment>,
     may_be_purged: bool,
+    /// When a purge had durably removed the job, unless it had ended before.
+    purged: Option<Moment>,
     /// Why the job must not exist.
     absence: Option<&'static str>,
     runs: Vec<Run>,
@@ -109,6 +111,7 @@ pub(crate) struct Jobs {
     /// The pairs of an older and a newer job with one `replace` key that were redriven together.
     redriven_versions: Vec<(usize, usize, Moment)>,
     is_redriving: bool,
+    is_purging: bool,
     /// When the job timeout was raised beyond any handler's time.
     timeout_raised: Option<Moment>,
     /// The end of the last reset to the start of the queue, which makes finished jobs run again.
@@ -161,6 +164,7 @@ impl Jobs {
             last_process_end: i64::MAX,
             redriven_versions: Vec::new(),
             is_redriving: false,
+            is_purging: false,
             timeout_raised: None,
             rewound: Moment::default(),
             process_start: Moment::default(),
@@ -171,6 +175,7 @@ impl Jobs {
 
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
         let mut new = Job { options, pushed: now, disruptions: usize::from(self.is_faulty) * 100, ..Job::default() };
+        new.may_be_purged = self.is_purging;
         if matches!(options.key, Some(JobKey::Replace(_))) {
             for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
                 other.may_be_cancelled = true;
@@ -227,7 +232,7 @@ impl Jobs {
 
     pub(crate) fn select_for_redrive(&mut self, number: usize) {
         self.is_redriving = true;
-        self.jobs[number].redriven = Some(Moment::NEVER);
+        (self.jobs[number].redriven, self.jobs[number].purged) = (Some(Moment::NEVER), None);
         self.jobs[number].ended.take_if(|(_, status)| *status == "dead");
     }
 
@@ -251,9 +256,23 @@ impl Jobs {
         self.jobs.iter_mut().for_each(|job| job.may_be_purged = true);
     }
 
+    pub(crate) fn begin_purge(&mut self) {
+        self.is_purging = true;
+        self.purge();
+    }
+
+    /// `start` is that of the call, if it has succeeded.
+    pub(crate) fn end_purge(&mut self, start: Option<Moment>, now: Moment) {
+        self.is_purging = false;
+        for job in self.jobs.iter_mut().filter(|job| job.stored.is_some() && job.stored < start) {
+            job.purged.get_or_insert(now);
+        }
+    }
+
     pub(crate) fn rewind(&mut self, now: Moment) {
         self.rewound = now;
         for job in &mut self.jobs {
+            job.purged = None;
             job.ended.take_if(|(_, status)| *status != "cancelled");
             job.cancelled.take_if(|_| job.runs.iter().any(Run::has_succeeded));
         }
@@ -296,6 +315,7 @@ impl Jobs {
             // The schedule sends a job again if its record was lost, or deleted for space, even if it had run by then (D20).
             let is_end_kept = is_end_kept && !((may_lose_jobs || may_lack_space) && job.options.due.is_some());
             job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
+            job.purged = restart.keep(job.purged).filter(|_| !(may_lack_space && job.options.due.is_some()));
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.disruptions += usize::from(!restart.is_after_close);
             if restart.undoes_changes_after < job.pushed && !job.is_recurring {
@@ -307,6 +327,7 @@ impl Jobs {
         }
         self.is_paused.restart(restart);
         self.redriven_versions.clear();
+        self.is_purging = false;
         self.last_process_end = wall_clock().as_millis() as i64;
         (self.process_start, self.timeout_raised, self.is_redriving, self.is_faulty) = (restart.at, None, false, false);
     }

@@ -30,8 +30,9 @@ impl Jobs {
             let spans_due_time = |run: &Run| age < run.duration(now) && !run.may_have_timed_out(now);
             let is_first_try =
                 |job: &Job| job.redriven.is_none() && self.rewound < job.pushed && self.process_start < job.pushed;
-            let earlier =
-                self.find(|job| job.is_recurring && is_first_try(job) && job.running().is_some_and(spans_due_time));
+            let earlier = self.find(|job| {
+                job.is_recurring && !job.may_be_purged && is_first_try(job) && job.running().is_some_and(spans_due_time)
+            });
             assert!(
                 earlier.is_none() || self.plan.has(Feature::ClockJumps),
                 "job#{number} recurs during job#{}",
@@ -80,6 +81,10 @@ impl Jobs {
         assert!(job.ended.is_none(), "D23, D28: job#{number} starts although it is {}", job.ended.unwrap().1);
         let is_cancelled = job.cancelled.is_some_and(|cancelled| self.is_before_acquisition(cancelled, now));
         assert!(!is_cancelled, "D28: job#{number} starts after its cancellation");
+        assert!(
+            !job.purged.is_some_and(|at| self.is_before_acquisition(at, now)),
+            "job#{number} starts after its purge"
+        );
         assert!(job.running().is_none(), "D22: job#{number} runs twice at the same time");
         let is_due = job.options.due <= Some(wall_clock().as_millis() as i64);
         assert!(is_due || self.plan.has(Feature::ClockJumps), "D20: job#{number} starts before it is due");
@@ -100,14 +105,16 @@ impl Jobs {
 
     fn check_keys_are_free(&self, number: usize, now: Moment) {
         let JobOptions { key, record_key, priority, .. } = self.jobs[number].options;
-        let holder =
-            self.find(|job| key.is_some() && job.options.key == key && job.running().is_some() && !job.may_be_purged);
+        // A job from `take` has no handler that would keep its key after a purge. No worker uses `take` beside overruns.
+        let is_running =
+            |job: &Job| job.running().is_some() && (!job.may_be_purged || self.plan.has(Feature::Overruns));
+        let holder = self.find(|job| key.is_some() && job.options.key == key && is_running(job));
         assert!(holder.is_none(), "D30: job#{number} starts while job#{} runs with its key", holder.unwrap());
         if record_key.is_none() || !self.plan.has(Feature::KeyLimit) {
             return;
         }
         let with_key = || self.jobs.iter().enumerate().filter(|(_, job)| job.options.record_key == record_key);
-        let running: Vec<_> = with_key().filter(|(_, job)| job.running().is_some() && !job.may_be_purged).collect();
+        let running: Vec<_> = with_key().filter(|(_, job)| is_running(job)).collect();
         assert!(
             running.len() < self.plan.jobs_per_key,
             "job#{number} exceeds the limit of its key with job#{}",

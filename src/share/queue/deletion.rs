@@ -1,0 +1,56 @@
+//! Deleting a queue with everything that belongs to it.
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::share::groups::ShareGroups;
+use crate::share::redrive_tracking_group_id;
+use crate::topic::none_if_unknown;
+
+impl ShareGroups {
+    /// Implements [`Broker::delete_queue`](crate::Broker::delete_queue). The group and the settings go last, because they show a
+    /// repeated call that the queue has existed, and where its dead letters are.
+    pub(crate) fn delete_queue(&self, name: &str, delete_topic: impl Fn(&str) -> Result<()>) -> Result<()> {
+        let (context, has_group) = (&*self.context, self.has_share_group(name)?);
+        let is_plain_topic = context.topics.find(name)?.is_some_and(|topic| !topic.config().get_retention_share_hold());
+        let of_other_topics = self.find(name).is_some_and(|group| {
+            group.share_partitions().iter().any(|it| super::Priority::split_topic(it.name().topic()).0 != name)
+        });
+        if is_plain_topic || of_other_topics {
+            let reason = format!(
+                "{name} is not a queue, or its group also reads other topics: use delete_topic and delete_group"
+            );
+            return Err(Error::illegal_argument(reason));
+        }
+        if !self.has_ever_had_queue(name) {
+            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
+        }
+        let mut guard = has_group.then(|| self.existing_group(name)?.block_joins(false)).transpose()?;
+        let shares = guard.iter().flat_map(|guard| guard.group.share_partitions()).collect::<Vec<_>>();
+        none_if_unknown(delete_topic(name))?;
+        guard.iter().for_each(|guard| guard.group.notify_available()); // nothing would wake its idle workers later
+        shares.iter().for_each(|share| share.stop_dead_letter_writes());
+        self.discard_dead_letters_of_deleted_queue(name)?;
+        let letters = format!("dlq.{name}");
+        if !self.is_used_by_others(&letters, name)? {
+            none_if_unknown(delete_topic(&letters))?;
+            let redrives = redrive_tracking_group_id(&letters);
+            self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose()?;
+        }
+        guard.as_mut().map_or(Ok(()), |guard| self.delete_locked(guard))?;
+        let _altering = context.settings.alter_lock.lock();
+        // Another thread may have created the queue again.
+        if self.is_share_group(name) { Ok(()) } else { context.settings.store(context, name, &Default::default()) }
+    }
+
+    /// Returns whether the dead-letter topic `letters` has unhandled records, or is that of another group than `queue`.
+    fn is_used_by_others(&self, letters: &str, queue: &str) -> Result<bool> {
+        let Some(topic) = self.context.topics.find(letters)? else { return Ok(false) };
+        let mut is_used = self.is_share_group(letters);
+        for partition in topic.loaded_partitions()? {
+            is_used |= self.next_unhandled_offset_finder(partition)?(partition.log_start()?) < partition.log_end()?;
+        }
+        for group in self.all().iter().filter(|group| *group.name != *queue) {
+            is_used |= self.dead_letter_topic(&group.name)?.is_some_and(|other| other == letters);
+        }
+        Ok(is_used)
+    }
+}

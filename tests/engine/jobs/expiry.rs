@@ -1,0 +1,67 @@
+//! When outcomes and the windows of keys end.
+
+use thalweg::queue::{End, JobStatus, QueueConfig};
+use thalweg::simulation::{Background, Survival};
+
+use super::world::{DAY, DONE, HOUR, MINUTE, Restart, SECOND, World};
+
+#[test]
+fn wrong_clock_neither_ends_nor_extends_results_and_windows() {
+    const YEAR: i64 = 365 * 86_400_000;
+    // The clock is set before the job runs, afterwards, and ten minutes later.
+    let steps = [[0, YEAR, -YEAR], [0, -YEAR, YEAR], [YEAR, -YEAR, 0], [-YEAR, YEAR, 0], [0, YEAR, 0], [0, -YEAR, 0]];
+    for (steps, is_restarted) in steps.into_iter().flat_map(|steps| [(steps, false), (steps, true)]) {
+        let mut w = World::with(QueueConfig::new().outcome_retention(HOUR));
+        let push = |w: &World| w.q.job("job").unique_for("key", HOUR).push().wait().unwrap();
+        w.disk.clock().set_wall_clock(steps[0]);
+        let (id, done) = (push(&w).id, JobStatus::Done { result: Some(b"42".to_vec()) });
+        w.q.run_due(|job| job.set_result("42")).unwrap();
+        for step in [steps[1], steps[2], 0, 0, 0] {
+            w.disk.clock().set_wall_clock(step);
+            w = if is_restarted { w.restart(Restart::Kill) } else { w };
+            w.advance(10 * MINUTE);
+            assert_eq!((push(&w).id, &w.status(id)), (id, &done), "{steps:?}, {is_restarted}");
+        }
+        w.advance(20 * MINUTE);
+        assert!(!push(&w).is_duplicate && w.status(id) != done, "{steps:?}, {is_restarted}");
+    }
+}
+
+#[test]
+fn window_keeps_its_length_if_a_reboot_corrects_the_clock() {
+    for error in [-400, 400].map(|days: i64| days * 86_400_000) {
+        let w = World::new();
+        let is_held = |w: &World| w.q.job("job").unique_for("key", HOUR).push().wait().unwrap().is_duplicate;
+        assert!(!is_held(&w) && w.run_all().len() == 1);
+        w.disk.clock().set_wall_clock(error);
+        w.advance(MINUTE);
+        let w = w.after_cut_at_time(w.disk.operations(), Survival::Everything, w.now() - error + 1000);
+        assert!(is_held(&w));
+        w.advance(HOUR);
+        assert!(!is_held(&w));
+    }
+}
+
+#[test]
+fn job_that_never_finishes_holds_back_no_other_and_is_not_forgotten() {
+    for is_delayed in [false, true] {
+        let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+        let push = |job| if is_delayed { w.q.job(job).delay(SECOND).push().wait().unwrap().id } else { w.push(job) };
+        let [stuck, ended @ ..] = ["stuck", "done", "dead", "cancelled"].map(push);
+        w.advance(2 * SECOND);
+        w.q.cancel(ended[2]).unwrap();
+        for end in [End::Postpone(DAY), End::Accept, End::Reject("no".to_owned())] {
+            w.take().end(end).wait().unwrap();
+        }
+        assert!(w.run_all().is_empty());
+        for _ in 0..4 {
+            w.advance(HOUR);
+            Background::of(&w.broker).run().unwrap();
+        }
+        assert_eq!(ended.map(|id| w.status(id).name()), ["unknown"; 3]);
+        let w = w.restart_after(Restart::Kill, DAY);
+        assert_eq!(w.run_all(), ["stuck"]);
+        w.advance(59 * MINUTE);
+        assert_eq!(w.status(stuck), DONE);
+    }
+}

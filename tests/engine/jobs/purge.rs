@@ -1,0 +1,202 @@
+//! Jobs that leave their queue without running, and the deletion of queues.
+
+use std::time::Duration;
+
+use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig, StopCause};
+use thalweg::simulation::Survival;
+use thalweg::{
+    Durability, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
+};
+
+use super::world::{DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
+
+/// Adds a retrying, a redriven, a waiting, an urgent, an overdue and a scheduled job, and returns them after one that is done.
+fn fill(w: &World) -> (JobId, Vec<JobId>) {
+    let job = |name: &str| w.q.job(name).unique(name);
+    let mut ids = Vec::from(["retrying", "redriven"].map(|name| job(name).push().wait().unwrap().id));
+    let done = w.push("done");
+    for end in [End::Postpone(HOUR), End::Reject("no".to_owned()), End::Accept] {
+        w.take().end(end).wait().unwrap();
+    }
+    let others =
+        [job("waiting"), job("urgent").priority(Priority::High), job("overdue").at(w.now()), job("later").delay(HOUR)];
+    ids.extend(others.map(|job| job.push().wait().unwrap().id));
+    w.advance(SECOND);
+    assert_eq!(w.broker.redrive("q", |_| true, None).unwrap().sent, 1);
+    (done, ids)
+}
+
+#[test]
+fn purge_removes_every_unfinished_job_and_no_other() {
+    for (restart, mode) in RESTARTS.into_iter().zip([Durability::Fsync, Durability::Interval, Durability::Os]) {
+        let w = World::with(QueueConfig::new().durability(mode).max_unique_keys(7));
+        let (done, ids) = fill(&w);
+        let cancelled = w.push("cancelled");
+        w.q.cancel(cancelled).unwrap();
+        assert_eq!([w.q.purge().unwrap(), w.q.purge().unwrap(), w.q.len().unwrap()], [6, 0, 0]);
+        assert!(ids.iter().all(|id| w.q.finished(*id).try_wait().unwrap().unwrap() == JobStatus::Unknown));
+        let keys = (0..7).map(|key| w.q.job("new").unique(key.to_string()).delay(MINUTE).push().wait().unwrap());
+        let new: Vec<_> = keys.collect();
+
+        let w = w.restart_after(restart, 2 * HOUR);
+        assert_eq!(w.run_all(), ["new"; 7]);
+        let stored = ReadOnlyBroker::open(w.data()).unwrap().browse_jobs().unwrap();
+        for id in ids {
+            assert_eq!([w.status(id), stored.job("q", id).unwrap().status], [JobStatus::Unknown, JobStatus::Unknown]);
+        }
+        assert_eq!([done, new[0].id, cancelled].map(|id| w.status(id)), [DONE, DONE, JobStatus::Cancelled]);
+    }
+}
+
+#[test]
+fn power_cut_during_a_purge_or_a_deletion_of_records_makes_no_job_done() {
+    for is_purge in [true, false] {
+        let w = World::new();
+        let ((_, ids), start) = (fill(&w), w.disk.operations());
+        let log = w.broker.partition(&TopicPartition::new("q", 0)).unwrap();
+        if is_purge { w.q.purge().map(drop) } else { log.delete_records(log.log_end().unwrap()).map(drop) }.unwrap();
+        w.q.run_due(|_| End::Postpone(HOUR)).unwrap();
+        for at in start..=w.disk.operations() {
+            let w = w.after_cut(at, if at % 2 == 0 { Survival::Nothing } else { Survival::Everything }, 2 * HOUR);
+            w.advance(SECOND);
+            assert!(ids.iter().all(|id| !["done", "dead"].contains(&w.status(*id).name())), "at {at}");
+        }
+    }
+}
+
+#[test]
+fn job_that_is_deleted_while_its_queue_has_no_group_is_unknown() {
+    let w = World::new();
+    let id = w.push("job");
+    w.q.close(Duration::ZERO).and_then(|_| w.broker.delete_group("q")).unwrap();
+    w.broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+    assert_eq!(w.restart(Restart::PowerCut).status(id), JobStatus::Unknown);
+}
+
+#[test]
+fn purge_frees_a_full_disk() {
+    let w = World::new();
+    w.disk.set_capacity(Some(w.disk.used_bytes() + (4 << 20)));
+    let push = || w.q.job([7; 50_000]).push().wait();
+    let ids: Vec<_> = std::iter::from_fn(|| push().ok()).collect();
+    assert_eq!(w.q.purge().unwrap(), ids.len() as u64);
+    push().unwrap();
+    assert_eq!(w.restart_after(Restart::PowerCut, SECOND).status(ids[0]), JobStatus::Unknown);
+}
+
+#[test]
+fn handler_of_a_purged_job_is_signalled_and_keeps_its_keys() {
+    for is_record_key in [false, true] {
+        let (w, mut events) = (World::with(QueueConfig::new().one_at_a_time_by_key()), Vec::new());
+        let push =
+            |job| if is_record_key { w.q.job(job).key("k") } else { w.q.job(job).unique("k") }.push().wait().unwrap();
+        push("purged");
+        let handler = |job: &thalweg::queue::Delivery| {
+            if job.value() == b"purged" {
+                w.q.purge().unwrap();
+                push("next");
+                events.extend(w.run_all().into_iter().map(|job| (job, None)));
+            }
+            events.push((job.text().into_owned(), job.stop_cause()));
+        };
+        w.q.run_due(handler).unwrap();
+        assert_eq!(events, [("purged".to_owned(), Some(StopCause::Released)), ("next".to_owned(), None)]);
+    }
+}
+
+#[test]
+fn job_of_an_aborted_transaction_is_unknown() {
+    let group = ShareConsumerConfig::new().share_isolation_level(IsolationLevel::ReadCommitted);
+    let w = World::with(QueueConfig::new().group(group));
+    let producer = w.broker.producer(ProducerConfig::new().transactional_id("t")).unwrap();
+    producer.init_transactions().and_then(|()| producer.begin_transaction()).unwrap();
+    let aborted = w.q.job_id(&producer.send(ProducerRecord::new("q", "aborted")).unwrap().wait().unwrap()).unwrap();
+    let ids = [aborted, w.push("between")];
+    producer.abort_transaction().unwrap();
+    drop(producer);
+    w.push("after");
+    assert_eq!(w.run_all(), ["between", "after"]);
+    let stored = ReadOnlyBroker::open(w.data()).unwrap().browse_jobs().unwrap();
+    assert_eq!(ids.map(|id| stored.job("q", id).unwrap().status), [JobStatus::Unknown, DONE]);
+    assert_eq!(ids.map(|id| w.status(id)), [JobStatus::Unknown, DONE]);
+
+    let w = w.restart_after(Restart::Kill, MINUTE);
+    w.broker.enforce_retention().unwrap();
+    assert!(1 < w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap());
+    let w = w.restart(Restart::PowerCut);
+    assert_eq!(ids.map(|id| w.status(id)), [JobStatus::Unknown, DONE]);
+}
+
+#[test]
+fn deleted_queue_leaves_nothing_even_if_the_call_must_be_repeated() {
+    let w = World::with(QueueConfig::new().max_attempts(1));
+    fill(&w);
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    w.q.pause().unwrap();
+    let start = w.disk.operations();
+    w.broker.delete_queue("q").unwrap();
+    let end = w.disk.operations();
+    for at in (start..=end).rev().step_by(crate::search_size::search_size(16, 2)) {
+        let (disk, dir) = (thalweg::simulation::SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let cut = thalweg::simulation::Cut { at, survival: Survival::Nothing, seed: 0 };
+        w.disk.cut(&cut).write(w.data(), dir.path().join("data")).unwrap();
+        let broker = disk.open_broker(dir.path().join("data"), super::world::broker_config()).unwrap();
+        assert!(broker.delete_queue("q").is_err() || at < end);
+        assert!(broker.topics().iter().all(|topic| !topic.name().ends_with('q')), "at {at}");
+        assert!(broker.groups().iter().all(|group| !group.group.ends_with('q')), "at {at}");
+        broker.close().unwrap();
+
+        let w = World::open(disk, dir);
+        w.advance(2 * HOUR);
+        w.q.job("new").unique("later").push().wait().unwrap();
+        w.take().fail("it has the default attempts again").detach();
+        w.advance(MINUTE);
+        assert_eq!(w.run_all(), ["new"], "at {at}");
+    }
+}
+
+#[test]
+fn handle_of_a_deleted_queue_takes_no_job_of_its_successor() {
+    let w = World::new();
+    w.push("old");
+    let running = w.take();
+    w.broker.delete_queue("q").unwrap();
+    assert!(running.is_cancelled());
+    let new = w.broker.queue("q").unwrap();
+    new.job("new").push().wait().unwrap();
+    assert!(matches!(w.q.take(Duration::ZERO).unwrap_err().kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+    assert_eq!(new.run_due(|_| ()).unwrap(), 1);
+}
+
+#[test]
+fn deletion_of_a_queue_spares_plain_topics_and_the_dead_letters_of_others() {
+    let w = World::new();
+    w.broker.create_topic("plain", 1, TopicConfig::new()).unwrap();
+    assert!(matches!(w.broker.delete_queue("plain").unwrap_err().kind(), ErrorKind::IllegalArgument { .. }));
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("dlq.q");
+    let other = w.broker.queue_with("other", QueueConfig::new().group(group)).unwrap();
+    for queue in [&w.q, &other] {
+        queue.job("job").push().wait().unwrap();
+        queue.run_due(|_| End::Reject("no".to_owned())).unwrap();
+    }
+    w.broker.delete_queue("dlq.q").unwrap_err();
+    w.broker.delete_queue("q").unwrap();
+    assert_eq!(
+        Vec::from_iter(w.broker.dead_letters("other").unwrap().into_iter().map(|letter| letter.group)),
+        ["other"]
+    );
+}
+
+#[cfg(all(unix, not(thalweg_portable)))]
+#[test]
+fn another_process_can_purge_and_delete_a_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = thalweg::Broker::open(dir.path()).unwrap();
+    let connection = thalweg::Broker::connect(dir.path()).unwrap();
+    let queue = connection.queue("q").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    assert_eq!(queue.purge().unwrap(), 1);
+    connection.delete_queue("q").unwrap();
+    assert!(broker.topic("q").is_err() && broker.groups().is_empty());
+}
