@@ -147,7 +147,6 @@ impl Cleaner<'_> {
 
     /// Records in the checkpoint that offsets below `end` may have gaps. Must be called before any gap is created.
     pub(super) fn allow_offset_gaps_below(&self, end: Offset) -> Result<()> {
-        // After a power cut, the old limit can lie in a segment whose last records are not visible yet.
         if end <= self.log.offset_gaps_allowed_below() {
             return Ok(());
         }
@@ -163,7 +162,9 @@ impl Cleaner<'_> {
     fn check_no_segment_is_missing_below(&self, end: Offset) -> Result<()> {
         let view = self.log.view.load_full();
         let pairs = view.segments().iter().zip(view.segments().iter().skip(1));
-        for (segment, next) in pairs.take_while(|(segment, _)| segment.base() < end) {
+        // `end` can lie in a segment whose last records are not visible yet. No compaction rewrites such a segment.
+        let visible_end = view.high_watermark_segment_and_end().1.offset;
+        for (segment, next) in pairs.take_while(|(segment, next)| segment.base() < end && next.base() <= visible_end) {
             match self.log.check_gap_to_next_segment(segment, next.base()) {
                 Err(failure) if !segment.is_removed() => {
                     return Err(self.log.read_error(segment, segment.base(), failure));

@@ -436,3 +436,18 @@ fn corrupt_batch_offsets_next_to_compaction_gap_are_detected() {
     }
     assert_eq!(offsets_from(41).unwrap(), [42, 44, 46, 48]);
 }
+
+/// A compaction with nothing to do ends where it starts, which can be within a segment.
+#[test]
+fn unpublished_records_in_the_segment_of_the_log_start_are_not_corruption() {
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(
+        1,
+        compacted().durability(Durability::Fsync).cleanup_policy(CleanupPolicy::CompactAndDelete),
+    );
+    (0..2).for_each(|_| _ = send(broker, "t", 1));
+    broker.partition(&tp(0)).unwrap().delete_records(1).unwrap();
+    for len in [200, 800] {
+        producer(broker).send(ProducerRecord::new("t", &vec![0; len]).key("k")).unwrap().detach(); // the second rolls
+    }
+    broker.compact_now().unwrap();
+}
