@@ -207,6 +207,8 @@ impl Broker {
         recovery
             .damaged_files
             .extend(directory.meta_properties_damage().into_iter().chain(producer_ids.id_file_damage()));
+        #[cfg(feature = "cron")]
+        jobs.declaration_waits().on_opened(clock.instant());
         let engine = Arc::new(Engine {
             topics,
             coordinator,

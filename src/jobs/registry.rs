@@ -44,7 +44,7 @@ pub(super) struct JobsContext {
     #[cfg(feature = "cron")]
     pub(super) opened_at: Timestamp,
     #[cfg(feature = "cron")]
-    pub(super) started: std::time::Instant,
+    pub(super) declaration_waits: super::recurring::DeclarationWaits,
     pub(super) lost: LostJobs,
     /// The jobs that the schedule would send again after a crash. Only their records show recovery that it must not.
     pub(super) uncommitted_sends: Mutex<Vec<Arc<RetainedRecords>>>,
@@ -106,7 +106,7 @@ impl Jobs {
             #[cfg(feature = "cron")]
             opened_at: clock.now(),
             #[cfg(feature = "cron")]
-            started: clock.instant(),
+            declaration_waits: Default::default(),
             lost,
             uncommitted_sends: Mutex::default(),
             closed: AtomicBool::new(false),
@@ -264,11 +264,22 @@ impl Jobs {
         }
     }
 
+    #[cfg(feature = "cron")]
+    pub(crate) fn declaration_waits(&self) -> &super::recurring::DeclarationWaits {
+        &self.context.declaration_waits
+    }
+
+    /// Ends the wait of missed runs for their declaration if a worker has found `queue` empty. Returns whether it has ended one.
+    #[cfg(feature = "cron")]
+    pub(crate) fn push_missed_runs_for_worker(&self, queue: &str) -> bool {
+        self.declaration_waits().delays_worker(queue) && self.tracker(queue).map(|it| it.push_missed_runs()).is_ok()
+    }
+
     /// Stops the background work, and fails all waits for jobs.
     pub(crate) fn close(&self) {
-        // A short program that declares nothing would otherwise never get its missed runs.
+        // A short worker that declares nothing would otherwise never get its missed runs.
         #[cfg(feature = "cron")]
-        self.all_trackers().iter().for_each(|tracker| tracker.push_missed_runs());
+        self.all_trackers().iter().for_each(|tracker| _ = self.push_missed_runs_for_worker(tracker.name()));
         self.context.closed.store(true, Ordering::Release);
         for tracker in self.all_trackers() {
             tracker.close();

@@ -76,6 +76,8 @@ impl Broker {
         self.engine().check_open()?;
         let engine = Arc::clone(self.engine());
         let member = engine.share_groups.join(&config)?;
+        #[cfg(feature = "cron")]
+        engine.jobs.declaration_waits().on_idle_worker(config.get_group_id(), || engine.clock.instant());
         Ok(ShareConsumer { engine, config, member, waiter: Arc::default(), last_polled_deliveries: Vec::new() })
     }
 }

@@ -5,6 +5,7 @@
 //! `int64` next due time or -1, `int64` last due time or -1, `int8` whether a job id follows, nullable bytes payload, and an
 //! array of headers, each a string and nullable bytes. An entry of release 58814e4d ends there. Others continue with an array of the
 //! [spans](super::progress) that have passed, each two `int64`, an array of the ids of earlier jobs, and `int8` catching up.
+//! During a trigger, its `int64` time follows.
 
 use uuid::Uuid;
 
@@ -54,6 +55,8 @@ pub(super) struct EntryRecord {
     pub(super) earlier_jobs: Vec<JobId>,
     /// Whether more missed runs follow the last job, so that they do not count as overlapping it.
     pub(super) is_catching_up: bool,
+    /// The time of the earliest trigger whose job may be in the queue without being listed here.
+    pub(super) triggered_at: Option<Timestamp>,
 }
 
 /// The limit of [`EntryRecord::earlier_jobs`]. It is enough for the longest catch-up.
@@ -126,6 +129,12 @@ impl Entry {
         }
     }
 
+    /// Returns whether the triggered job `id` can be one that a crash or an error has kept out of the record.
+    pub(super) fn may_have_missed_trigger(&self, id: JobId) -> bool {
+        let record = &self.record;
+        record.triggered_at.is_some() && record.last_job != Some(id) && !record.earlier_jobs.contains(&id)
+    }
+
     pub(super) fn add_job(&mut self, id: JobId) {
         let record = &mut self.record;
         let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX;
@@ -151,6 +160,7 @@ impl EntryRecord {
             last_job: None,
             earlier_jobs: Vec::new(),
             is_catching_up: false,
+            triggered_at: None,
         }
     }
 
@@ -185,6 +195,9 @@ impl EntryRecord {
         writer.array_count(self.earlier_jobs.len())?;
         self.earlier_jobs.iter().for_each(|id| write_id(&mut writer, *id));
         writer.i8(self.is_catching_up.into());
+        if let Some(time) = self.triggered_at {
+            writer.i64(time);
+        }
         Ok(bytes)
     }
 
@@ -222,8 +235,18 @@ impl EntryRecord {
             }
             is_catching_up = reader.i8()? != 0;
         }
+        let triggered_at = (0 < reader.remaining()).then(|| reader.i64()).transpose()?;
         let progress = Progress::from_stored(next_due, last_due, passed);
-        Ok(EntryRecord { recurrence, payload, is_paused, progress, last_job, earlier_jobs, is_catching_up })
+        Ok(EntryRecord {
+            recurrence,
+            payload,
+            is_paused,
+            progress,
+            last_job,
+            earlier_jobs,
+            is_catching_up,
+            triggered_at,
+        })
     }
 }
 
@@ -235,7 +258,7 @@ mod tests {
     use crate::jobs::id::QueueTag;
 
     #[test]
-    fn entry_round_trips_and_its_only_valid_prefix_is_the_released_form() {
+    fn entry_round_trips_and_its_only_valid_prefixes_are_its_shorter_forms() {
         let queue = Uuid::from_u128(7);
         let payload = Payload::of(&ProducerRecord::new("", "report").header("schema", Some("1")));
         for (recurrence, last_job) in [
@@ -252,9 +275,10 @@ mod tests {
             let (progress, earlier_jobs) =
                 (Progress::from_stored(Some(5), None, vec![1..=3, 8..=9]), Vec::from_iter(last_job));
             let record = EntryRecord { progress, earlier_jobs, is_catching_up: true, ..released.clone() };
-            let bytes = record.encode().unwrap();
+            let triggered = EntryRecord { triggered_at: Some(4), ..record.clone() };
+            let bytes = triggered.encode().unwrap();
             let prefixes = (0..=bytes.len()).filter_map(|len| EntryRecord::decode(queue, &bytes[..len]).ok());
-            assert_eq!(prefixes.collect::<Vec<_>>(), [released, record]);
+            assert_eq!(prefixes.collect::<Vec<_>>(), [released, record, triggered]);
         }
     }
 }

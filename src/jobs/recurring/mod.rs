@@ -2,12 +2,14 @@
 //!
 //! An occurrence is appended to the queue and synced, and then the entry's progress is. The job is not deleted in between.
 //! After a crash in between, the broker therefore finds the job by its header, and advances the progress past it.
+//! A trigger has no due time from which to search, so the entry stores its time before the job is appended.
 
 mod calendar;
 mod cron;
 mod entry;
 mod progress;
 mod recurrence;
+mod wait;
 
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use self::entry::EntryRecord;
 pub(crate) use self::entry::Payload;
 use self::progress::Progress;
 pub use self::recurrence::{MissedRuns, Recurrence};
+pub(super) use self::wait::DeclarationWaits;
 use super::headers::{RECURRING_HEADER, job_header, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
@@ -55,8 +58,8 @@ const MAX_ENTRIES_PER_QUEUE: usize = 10_000;
 /// How late an occurrence can be pushed without counting as missed.
 const ON_TIME_MS: Timestamp = 60_000;
 
-/// How long after the open a missed run waits for the program to declare its entry.
-const DECLARATION_WAIT: Duration = Duration::from_secs(10);
+/// The due time in the header of a triggered job.
+const TRIGGERED: Timestamp = -1;
 
 /// The longest interval between two checks of the wall clock, which can be set at any time.
 const CLOCK_CHECK_INTERVAL_MS: Timestamp = 1000;
@@ -94,19 +97,19 @@ impl Tracker {
         }
         self.topic_for(record.recurrence.priority)?;
         self.context().store.create()?;
-        // The occurrences that are already due follow the old times, but today's workers must understand their payload.
-        let is_due = self.lock_recurring().get_mut(name).is_some_and(|old| {
-            old.awaits_declaration = false;
-            old.is_unwritten |= std::mem::replace(&mut old.record.payload, record.payload.clone()) != record.payload;
-            has_work(old, now)
-        });
-        if is_due {
-            self.run_recurring();
-        }
+        let has_space = self.make_space(0);
 
         let mut wakeups = Wakeups::default(); // dropped after the lock
+        let _retained = self.context().shares.retain_finished_records();
         let mut entries = self.lock_recurring();
         if let Some(old) = entries.get_mut(name) {
+            // The occurrences that are already due follow the old times, but today's workers must understand their payload.
+            old.awaits_declaration = false;
+            let stored_payload = std::mem::replace(&mut old.record.payload, record.payload.clone());
+            if let Err(error) = self.push_due(name, old, &has_space, &mut wakeups) {
+                tracing::error!(queue = &**self.name(), name, "cannot push a recurring job: {error}");
+            }
+            old.record.payload = stored_payload; // it changes in one write with the times
             self.write_entry(name, old, &mut wakeups)?;
             let (before, after) = (&old.record.recurrence, &record.recurrence);
             let has_same_times =
@@ -173,9 +176,13 @@ impl Tracker {
         let mut entries = self.lock_recurring();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
         let _ = self.has_unfinished_job(entry); // keeps the list of earlier jobs short
-        // The due time -1 keeps recovery from taking this job for an occurrence.
-        let id =
-            self.push_occurrence(entry, &occurrence_header(name, -1, 0), self.context().clock.now(), &mut wakeups)?;
+        let (now, unresolved) = (self.context().clock.now(), entry.record.triggered_at);
+        if !entry.record.recurrence.allows_overlap {
+            (entry.record.triggered_at, entry.is_unwritten) = (Some(unresolved.unwrap_or(now).min(now)), true);
+            self.write_entry(name, entry, &mut wakeups)?;
+        }
+        let id = self.push_occurrence(entry, &occurrence_header(name, TRIGGERED, 0), now, &mut wakeups)?;
+        entry.record.triggered_at = unresolved;
         entry.add_job(id);
         self.write_entry(name, entry, &mut wakeups).map(|()| id)
     }
@@ -186,9 +193,8 @@ impl Tracker {
 
     /// Pushes the missed runs that wait for a declaration, because the program is not going to make one.
     pub(crate) fn push_missed_runs(&self) {
-        let release = |entry: &mut Entry| usize::from(std::mem::take(&mut entry.awaits_declaration));
-        let released: usize = self.lock_recurring().values_mut().map(release).sum();
-        if 0 < released {
+        self.context().declaration_waits.remove(self.name());
+        if self.lock_recurring().values().any(|entry| entry.awaits_declaration) {
             self.run_recurring();
         }
     }
@@ -198,9 +204,9 @@ impl Tracker {
         let (clock, mut is_due) = (&self.context().clock, false);
         let mut entries =
             Some(self.lock_recurring()).filter(|entries| entries.values().any(|entry| entry.is_recovered))?;
-        let (now, is_starting) = (clock.now(), clock.instant() < self.context().started + DECLARATION_WAIT);
+        let (now, wait) = (clock.now(), self.context().declaration_waits.remaining(self.name(), clock.instant()));
         for entry in entries.values_mut() {
-            entry.awaits_declaration &= is_starting;
+            entry.awaits_declaration &= wait.is_some();
             entry.check_clock(now);
             is_due |= has_work(entry, now);
         }
@@ -208,8 +214,9 @@ impl Tracker {
         if is_due && !self.push_all_due() {
             return Some(Duration::from_secs(1));
         }
+        let wait_end = now.saturating_add(wait.map_or(0, |wait| wait.as_millis().max(1) as Timestamp));
         let next_check =
-            |entry: &Entry| next_run(entry).map(|due| if entry.awaits_declaration { Timestamp::MAX } else { due });
+            |entry: &Entry| next_run(entry).map(|due| if entry.awaits_declaration { wait_end } else { due });
         let earliest = self.lock_recurring().values().filter_map(next_check).min()?;
         Some(Duration::from_millis(
             earliest.saturating_sub(clock.now()).clamp(0, CLOCK_CHECK_INTERVAL_MS).unsigned_abs(),
@@ -341,10 +348,11 @@ impl Tracker {
         let mut wakeups = Wakeups::default();
         let mut entries = self.lock_recurring();
         entries.values_mut().for_each(|entry| entry.is_recovered = true); // the timer sees this after the unlock
-        let Some(earliest) = entries.values().filter_map(next_run).min() else { return Ok(()) };
-        let mut found = Vec::new();
+        let times = entries.values().flat_map(|entry| [next_run(entry), entry.record.triggered_at]);
+        let Some(earliest) = times.flatten().min() else { return Ok(()) };
+        let (mut found, mut unread) = (Vec::new(), None);
         // An entry waits while a partition of its topic is not loaded, so a later open can still find its occurrence there.
-        for (first, partition) in &self.opened_partitions(&mut None)? {
+        for (first, partition) in &self.opened_partitions(&mut unread)? {
             let write = PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync);
             match write.wait_under_lock() {
                 Err(error) if error.is_retriable() => return Err(error),
@@ -368,16 +376,23 @@ impl Tracker {
         }
         found.sort_unstable();
         for (due, name, is_last, id) in found {
-            if let Some(entry) = entries.get_mut(&name).filter(|entry| {
-                next_run(entry).is_some() && entry.record.progress.is_pending(due, self.context().opened_at)
-            }) {
+            let Some(entry) = entries.get_mut(&name) else { continue };
+            if due == TRIGGERED {
+                if entry.may_have_missed_trigger(id) && self.is_unfinished(id).unwrap_or(true) {
+                    entry.add_job(id);
+                }
+            } else if next_run(entry).is_some() && entry.record.progress.is_pending(due, self.context().opened_at) {
                 entry.add_occurrence(due, is_last, id);
             }
         }
         for (name, entry) in entries.iter_mut() {
+            entry.is_unwritten |= entry.record.triggered_at.take_if(|_| unread.is_none()).is_some();
             let _ = self.write_entry(name, entry, &mut wakeups); // the timer retries
             entry.awaits_declaration = entry.record.recurrence.missed_runs != MissedRuns::Skip
                 && overdue_run(entry, self.context().opened_at).is_some();
+            if entry.awaits_declaration {
+                self.context().declaration_waits.add(self.name());
+            }
         }
         Ok(())
     }

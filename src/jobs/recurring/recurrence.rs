@@ -178,10 +178,7 @@ impl Recurrence {
             return Err(Error::illegal_argument(reason));
         }
         let name = &self.time_zone;
-        // The system's rules may be newer than the bundled ones, but many systems have only some zones.
-        let find = || TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
-        let zone = (name.len() <= 100).then(find).flatten().filter(|zone| !zone.is_unknown());
-        let zone = zone.ok_or_else(|| {
+        let zone = find_zone(jiff::tz::db(), name).ok_or_else(|| {
             Error::illegal_argument(format!(
                 "unknown time zone {:?}: expected an IANA name such as Europe/Berlin",
                 shorten(name)
@@ -194,5 +191,22 @@ impl Recurrence {
             Times::EveryMillis(millis) => Ok(Calendar::Interval(*millis)),
             Times::Cron(expression) => Ok(Calendar::Cron(Box::new(cron::parse(expression)?), zone)),
         }
+    }
+}
+
+/// The system's rules may be newer than the bundled ones, but many systems have only some zones.
+fn find_zone(system: &TimeZoneDatabase, name: &str) -> Option<TimeZone> {
+    let find = || system.get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
+    (name.len() <= 100).then(find).flatten().filter(|zone| !zone.is_unknown())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_that_the_system_lacks_comes_from_the_bundle() {
+        let zone = find_zone(&TimeZoneDatabase::none(), "Asia/Tokyo").unwrap();
+        assert_eq!(zone.to_offset(jiff::Timestamp::UNIX_EPOCH).seconds(), 9 * 3600);
     }
 }

@@ -105,6 +105,8 @@ impl WorkerPool {
             }
             nothing => {
                 self.gate.leave();
+                #[cfg(feature = "cron")]
+                self.engine.jobs.declaration_waits().on_idle_worker(self.group_name(), || self.clock().instant());
                 nothing.map(|_| None)
             }
         }
@@ -131,6 +133,10 @@ impl WorkerPool {
             let taken = self.acquire(is_for_in_process_handler)?;
             let is_timed_out = || deadline.is_some_and(|deadline| deadline <= clock.instant());
             if taken.is_some() || self.gate.is_closing() || is_timed_out() {
+                #[cfg(feature = "cron")]
+                if taken.is_none() && self.engine.jobs.push_missed_runs_for_worker(self.group_name()) {
+                    continue;
+                }
                 return Ok(taken);
             }
             waiter.wait_until(deadline);

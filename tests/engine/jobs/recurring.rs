@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use thalweg::queue::{MissedRuns, Priority, QueueConfig, Recurrence};
+use thalweg::scheduler::{elapsed, thread};
+use thalweg::simulation::{Fault, SimulatedDisk, Survival};
 use thalweg::{ErrorKind, Timestamp};
 
-use super::world::{DAY, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
+use super::world::{DAY, HOUR, MINUTE, RESTARTS, Restart, SECOND, World, broker_config};
+use crate::support::{WakeCounter, in_virtual_time};
 
 /// 2024-03-30 00:00 and 2024-10-26 00:00 UTC, the days before the clocks change in Berlin.
 const BEFORE_SPRING_CHANGE: Timestamp = 1_711_756_800_000;
@@ -261,25 +264,105 @@ fn entry_resumes_after_a_clock_that_was_a_year_ahead() {
     }
 }
 
+/// Returns a queue that was just opened, and has missed a run with the payload "old".
+fn with_missed_run() -> World {
+    let w = World::new();
+    w.q.recurring("daily", Recurrence::every(DAY), "old").unwrap();
+    w.restart_after(Restart::Close, DAY + HOUR)
+}
+
 #[test]
-fn missed_run_waits_for_its_declaration_but_does_not_need_one() {
-    let missed = || {
-        let w = World::new();
-        w.q.recurring("daily", Recurrence::every(DAY), "old").unwrap();
-        let w = w.restart_after(Restart::Close, DAY + HOUR);
-        w.advance(9 * SECOND);
-        w
-    };
-    let w = missed();
+fn missed_run_waits_for_its_declaration_even_through_a_short_open() {
+    let w = with_missed_run().restart(Restart::Close);
+    w.advance(9 * SECOND);
     w.q.recurring("daily", Recurrence::every(DAY), "new").unwrap();
-    assert_eq!(w.take().text(), "new");
-    let w = missed();
-    w.advance(SECOND);
-    assert_eq!(w.take().text(), "old");
-    assert_eq!(missed().restart(Restart::Close).take().text(), "old");
-    let w = missed();
+    assert_eq!((w.q.len().unwrap(), &*w.take().text()), (1, "new"));
+}
+
+#[test]
+fn undeclared_missed_run_is_pushed_after_ten_seconds_or_for_a_call_that_would_end_without_it() {
+    let w = with_missed_run();
+    w.advance(10 * SECOND);
+    assert_eq!(w.q.len().unwrap(), 1);
+    assert_eq!(with_missed_run().take().text(), "old");
+    let w = with_missed_run();
     w.q.work_until_empty(1, |_| ()).unwrap();
     assert!(w.status(w.q.recurring_jobs().unwrap()[0].last_job.unwrap()).is_finished());
+}
+
+#[test]
+fn idle_worker_shortens_the_wait_of_a_missed_run_to_a_second_or_the_close() {
+    for is_closed in [false, true] {
+        let mut w = with_missed_run();
+        assert!(WakeCounter::new().poll(&mut Box::pin(w.q.take_async())).is_pending());
+        w.advance(SECOND * 9 / 10);
+        assert_eq!(w.q.len().unwrap(), 0);
+        if is_closed {
+            w = w.restart(Restart::Close)
+        } else {
+            w.advance(SECOND / 10)
+        }
+        assert_eq!(w.q.len().unwrap(), 1);
+    }
+}
+
+#[test]
+fn slow_recovery_does_not_shorten_the_wait_of_a_missed_run() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let open = || disk.open_broker_with_threads(dir.path(), broker_config()).unwrap();
+        let broker = open();
+        let queue = broker.queue_with("q", QueueConfig::new().durability(thalweg::Durability::Os)).unwrap();
+        queue.recurring("tick", Recurrence::every(MINUTE), "old").unwrap();
+        queue.push("recovery syncs this job").unwrap().wait().unwrap();
+        disk.kill_broker(broker);
+        thread::sleep(MINUTE);
+        disk.set_sync_time(10 * SECOND);
+        let (start, broker) = (elapsed(), open());
+        disk.set_sync_time(Duration::ZERO);
+        assert!(start + 10 * SECOND <= elapsed());
+        for (time, is_pushed) in [(9 * SECOND, false), (20 * SECOND, true)] {
+            thread::sleep(time);
+            assert_eq!(broker.queue("q").unwrap().recurring_jobs().unwrap()[0].last_job.is_some(), is_pushed);
+        }
+    });
+}
+
+#[test]
+fn interrupted_declaration_changes_both_payload_and_times_or_neither() {
+    let w = with_missed_run();
+    let start = w.disk.operations();
+    w.q.recurring("daily", Recurrence::every(2 * DAY), "new").unwrap();
+    for at in start..=w.disk.operations() {
+        let w = w.after_cut(at, Survival::Nothing, SECOND);
+        assert_eq!(w.run_all().len(), 1, "{at}");
+        let is_old = w.q.recurring_jobs().unwrap()[0].recurrence == Recurrence::every(DAY);
+        w.advance(2 * DAY);
+        assert_eq!(w.run_all(), [if is_old { "old" } else { "new" }], "{at}");
+    }
+}
+
+#[test]
+fn job_of_an_interrupted_trigger_is_not_overlapped() {
+    for (is_paused, restart) in [(false, Restart::PowerCut), (true, Restart::Kill)] {
+        for good_operations in 0.. {
+            let w = World::new();
+            w.q.recurring("hourly", Recurrence::every(HOUR), "job").unwrap();
+            if is_paused {
+                w.q.pause_recurring("hourly").unwrap();
+            }
+            w.disk.fail(Fault::any().after(good_operations).for_ever());
+            let is_triggered = w.q.trigger_recurring("hourly").is_ok();
+            w.disk.heal();
+            let w = w.restart(restart).restart(Restart::Kill);
+            w.q.resume_recurring("hourly").unwrap();
+            w.advance(HOUR);
+            assert_eq!(w.run_all(), ["job"], "{restart:?} after {good_operations}");
+            if is_triggered {
+                break;
+            }
+        }
+    }
 }
 
 #[test]

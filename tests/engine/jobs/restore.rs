@@ -5,13 +5,13 @@ use thalweg::queue::{JobId, JobStatus, Priority};
 
 use super::world::{DONE, HOUR, Restart, SECOND, World};
 
-fn back_up(w: &World) -> tempfile::TempDir {
+pub(super) fn back_up(w: &World) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     w.broker.checkpoint(dir.path().join("data")).unwrap();
     dir
 }
 
-fn restore(w: World, backup: tempfile::TempDir) -> World {
+pub(super) fn restore(w: World, backup: tempfile::TempDir) -> World {
     let (disk, _) = w.stop(Restart::Kill);
     disk.clock().advance(SECOND);
     World::open(disk, backup)
@@ -95,7 +95,9 @@ fn occurrence_that_was_due_before_the_restore_is_done_when_it_succeeds() {
     let backup = back_up(&w);
     w.disk.clock().advance(HOUR);
     let w = restore(w, backup);
-    w.advance(10 * SECOND);
+    assert!(crate::support::WakeCounter::new().poll(&mut Box::pin(w.q.take_async())).is_pending());
+    w.advance(SECOND);
+    assert_eq!(w.q.len().unwrap(), 1);
     let w = w.restart(Restart::Kill);
     let job = w.take();
     let id = job.id();

@@ -19,8 +19,6 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
     ("unavailable_job_misses_its_replacement", &[&[Replacement], &[UnavailablePartitions]]),
     // A reset respects the keys of the jobs that it revives.
     ("revived_job_gets_no_window", &[&[Rewind], &[KeyWindows], &[Failures, Redrive]]),
-    // A recurring job does not overlap its earlier ones.
-    ("interrupted_trigger_is_overlapped", &[&[Recurring], &[Triggers], INTERRUPTIONS]),
     // A wrong clock does no lasting harm.
     ("clock_ahead_drops_results_and_windows", &[&[ClockJumps], &[Results, KeyWindows]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
