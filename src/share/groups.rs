@@ -7,11 +7,12 @@ use super::group::{EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
 use super::isolation::PoisonRecordIsolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
-use super::queue::{Priority, QueueRegistry};
+use super::queue::{Priority, QueueRegistry, RateLimit};
 use super::retention::ShareRetention;
+use super::settings::queue::decode;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
-use super::state::record::StateKey;
+use super::state::record::{StateKey, Update};
 use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
@@ -19,7 +20,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, Mutex};
 use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name};
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
 
 /// The registry of share groups. Persistent changes are appended to the state log before they are applied in memory.
@@ -116,12 +117,6 @@ impl ShareGroups {
     ) -> Result<bool> {
         let group = self.get_or_create(&key.group);
         let now = self.context.read_clocks();
-        if let Some(last_start) =
-            self.context.topics.may_have_lost_unsynced_writes().then_some(now.wall).or(stored.changed_at)
-        {
-            let idle = u64::try_from(now.wall.saturating_sub(last_start)).unwrap_or(0);
-            group.rate_limiter.lock().resume_after(std::time::Duration::from_millis(idle));
-        }
         let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         let log = self.context.state_log.partition(&key)?;
         let mut writer = StateWriter::new(key, log, stored.progress);
@@ -131,10 +126,30 @@ impl ShareGroups {
             let end = writer.append_snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
             written.push((Arc::clone(&writer.log), end));
         }
+        self.resume_rate_limit(&group, &stored, &mut writer, now.wall);
         let share = SharePartition::new(&group, Arc::clone(partition), writer, in_flight);
         share.mark_initialized();
         group.insert(share);
         Ok(lost_from.is_some())
+    }
+
+    /// Passes the time of the last write to the rate limiter. If a loss or a wrong clock makes that time unreliable, a queue with
+    /// a limit stores the time that it assumes instead, so that later opens agree with this one.
+    fn resume_rate_limit(&self, group: &ShareGroup, stored: &StoredState, writer: &mut StateWriter, now: Timestamp) {
+        let has_lost_writes = self.context.topics.may_have_lost_unsynced_writes();
+        let Some(mut used_at) = stored.changed_at.or(has_lost_writes.then_some(stored.progress.created)) else {
+            return;
+        };
+        if has_lost_writes || now < used_at {
+            let settings = self.context.settings.for_group(&self.context, &group.name);
+            let limit = settings.ok().and_then(|stored| RateLimit::of(&decode(&group.name, &stored).ok()??));
+            used_at = used_at.clamp(now.saturating_sub(limit.map_or(0, RateLimit::interval_ms)), now);
+            if limit.is_some() {
+                // It needs no sync, because an open that has lost it writes it again. A full disk must not fail the open.
+                let _ = writer.append_update(&mut Update::default(), used_at);
+            }
+        }
+        group.rate_limiter.lock().resume_after(std::time::Duration::from_millis(now.abs_diff(used_at)));
     }
 
     fn get_or_create(&self, name: &str) -> Arc<ShareGroup> {

@@ -1,10 +1,15 @@
 //! The limit on deliveries per period, by the generic cell rate algorithm.
 //!
 //! It stores nothing. Each delivery is in the share state log, so an open assumes that the burst was used up at the last write.
+//!
+//! A power cut or a restore can lose writes. The open then allows no burst, but it does allow one delivery if the known writes do,
+//! because a short program would otherwise get none. Each such loss can therefore add one delivery to the limit.
 
 use std::time::Duration;
 
+use crate::config::ShareConsumerConfig;
 use crate::share::in_flight::Micros;
+use crate::types::Timestamp;
 
 /// A rate, with the number of deliveries that may start at once after an idle time.
 #[derive(Clone, Copy, Debug)]
@@ -14,10 +19,19 @@ pub(in crate::share) struct RateLimit {
 }
 
 impl RateLimit {
+    pub(in crate::share) fn of(config: &ShareConsumerConfig) -> Option<Self> {
+        let (count, period) = (config.get_share_rate_limit_records(), config.get_share_rate_limit_period());
+        RateLimit::new(count, period, config.get_share_rate_limit_burst())
+    }
+
     /// Returns the limit of `count` deliveries per `period`, or `None` if `count` is 0.
-    pub(in crate::share) fn new(count: usize, period: Duration, burst: usize) -> Option<Self> {
+    fn new(count: usize, period: Duration, burst: usize) -> Option<Self> {
         let interval_nanos = (0 < count).then(|| period.as_nanos().div_ceil(count as u128).max(1))?;
         Some(RateLimit { interval_nanos, burst: burst.max(1) as u128 })
+    }
+
+    pub(in crate::share) fn interval_ms(self) -> Timestamp {
+        Timestamp::try_from(self.interval_nanos.div_ceil(1_000_000)).unwrap_or(Timestamp::MAX)
     }
 }
 

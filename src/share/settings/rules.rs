@@ -63,11 +63,7 @@ impl GroupRules {
             max_waiting_records: config.get_share_partition_max_waiting_records(),
             is_ordered_by_key: config.get_share_order() == ShareOrder::Key,
             key_concurrency: config.get_share_key_concurrency(),
-            rate_limit: RateLimit::new(
-                config.get_share_rate_limit_records(),
-                config.get_share_rate_limit_period(),
-                config.get_share_rate_limit_burst(),
-            ),
+            rate_limit: RateLimit::of(config),
             job_limits: JobLimits::new(config),
             is_for_queue: false,
             isolation_level: config.get_share_isolation_level(),

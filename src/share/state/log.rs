@@ -97,7 +97,7 @@ pub(in crate::share) struct StoredState {
 pub(in crate::share) struct SnapshotEpochsAndSizes {
     snapshot_epoch: i32,
     state_epoch: i32,
-    created: Timestamp,
+    pub(in crate::share) created: Timestamp,
     snapshot_len: usize,
     /// The total size in bytes of the updates after the latest snapshot.
     update_bytes: usize,

@@ -257,21 +257,6 @@ fn new_job_timeout_applies_to_an_open_handle() {
 }
 
 #[test]
-fn rate_limit_holds_across_restarts_and_counts_the_downtime() {
-    for restart in RESTARTS {
-        let mut w = World::with(QueueConfig::new().rate_limit(10, HOUR).rate_limit_burst(10));
-        w.q.push_all(["job"; 50]).unwrap().wait().unwrap();
-        assert_eq!(w.run_all().len(), 10);
-        w = w.restart(restart);
-        assert_eq!(w.run_all().len(), 0, "{restart:?}");
-        for (downtime, starts) in [(5 * MINUTE, 0), (MINUTE, 1), (2 * HOUR, 10)] {
-            w = w.restart_after(Restart::Close, downtime);
-            assert_eq!(w.run_all().len(), starts, "{restart:?}, {downtime:?}");
-        }
-    }
-}
-
-#[test]
 fn freed_key_goes_to_the_high_job_that_has_waited_for_it_unless_that_is_cancelled() {
     for (is_cancelled, expected) in [(false, &["high", "low"][..]), (true, &["low"])] {
         let w = World::with(QueueConfig::new().one_at_a_time_by_key());
@@ -290,14 +275,31 @@ fn freed_key_goes_to_the_high_job_that_has_waited_for_it_unless_that_is_cancelle
 }
 
 #[test]
-fn dropped_handles_leave_no_producer_state() {
-    let [one, many] = [1, 20].map(|handles| {
+fn dropped_handle_leaves_no_producer_state() {
+    let has_snapshot_after = |push: fn(&World) -> thalweg::Result<thalweg::Ack>| {
         let w = World::new();
-        (0..handles).for_each(|_| _ = w.broker.queue("q").unwrap().push("job").unwrap().wait().unwrap());
-        let (log, _stopped) = (w.data().join("q-0"), w.stop(Restart::Close));
-        let files = std::fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
-        let snapshots = files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
-        snapshots.map(|path| path.metadata().unwrap().len()).max()
-    });
-    assert_eq!(one, many);
+        push(&w).unwrap().wait().unwrap();
+        w.restart(Restart::Close).data().join("q-0/00000000000000000001.snapshot").exists()
+    };
+    assert!(has_snapshot_after(|w| crate::support::producer(&w.broker).send(thalweg::ProducerRecord::new("q", "job"))));
+    assert!(!has_snapshot_after(|w| w.broker.queue("q")?.push("job")));
+}
+
+#[test]
+fn overrunning_handler_holds_its_key_across_priorities() {
+    let w = World::with(QueueConfig::new().one_at_a_time_by_key().job_timeout(2 * SECOND));
+    w.q.job("slow").key("k").push().wait().unwrap();
+    let (mut during, mut later) = (None, Vec::new());
+    let handler = |job: &thalweg::queue::Delivery| {
+        if during.is_some() {
+            return later.push(job.text().into_owned());
+        }
+        w.q.job("high").key("k").priority(Priority::High).push().wait().unwrap();
+        (0..3).for_each(|_| w.advance(SECOND)); // one long step would count as a suspension
+        during = Some((job.is_cancelled(), w.run_all()));
+    };
+    w.q.run_due(handler).unwrap();
+    assert_eq!(during, Some((true, Vec::new())));
+    w.advance(SECOND);
+    assert_eq!([later, w.run_all()].concat(), ["high"]);
 }

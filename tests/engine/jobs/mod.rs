@@ -9,6 +9,7 @@ mod damage;
 mod forwarding;
 mod limits;
 mod logging;
+mod rate_restarts;
 #[cfg(feature = "cron")]
 mod recurring;
 mod restore;
