@@ -7,7 +7,7 @@
 //! An application that writes to its database and to a queue can fail between the two. Instead, the shop writes the
 //! order and its event in one database transaction, and a relay moves the events to the queue. The relay can fail
 //! between pushing an event and deleting it, and then pushes it again. So it uses the event's id as a unique key, with a
-//! window that outlasts the job.
+//! window that outlasts the job. The warehouse stores that id with each shipment, which covers an outage beyond the window.
 //!
 //! In this example the relay stops at that point once, and each order still becomes one job.
 

@@ -9,7 +9,10 @@ use thalweg::queue::Queue;
 
 use crate::Result;
 
-/// How long a finished job still holds its key. If the relay crashes and stays down for longer, it repeats its last batch.
+pub(crate) const EVENT_ID_HEADER: &str = "event-id";
+
+/// How long a finished job still holds its key. If the relay crashes and stays down for longer, it pushes its last batch again,
+/// and the warehouse ignores those jobs by their [`EVENT_ID_HEADER`].
 ///
 /// The rate of events times this window must stay below `QueueConfig::max_unique_keys`. With its default of one million, an hour
 /// allows 270 events a second.
@@ -51,7 +54,7 @@ impl Relay {
     pub(crate) fn send(&self) -> Result<Vec<i64>> {
         let mut sent = Vec::new();
         for event in self.oldest()? {
-            let job = self.queue.job(&event.value).key(&event.key);
+            let job = self.queue.job(&event.value).key(&event.key).header(EVENT_ID_HEADER, event.id.to_string());
             match job.unique_for(event.id.to_string(), DEDUPLICATION_WINDOW).push().wait() {
                 Ok(_) => sent.push(event.id),
                 Err(error) if sent.is_empty() => return Err(error.into()),

@@ -6,20 +6,22 @@ use rusqlite::Connection;
 use thalweg::queue::Delivery;
 
 use crate::Result;
+use crate::relay::EVENT_ID_HEADER;
 
 pub(crate) struct Warehouse(Connection);
 
 impl Warehouse {
     pub(crate) fn open(file: &Path) -> Result<Self> {
         let database = Connection::open(file)?;
-        database.execute_batch("CREATE TABLE shipped (job TEXT UNIQUE NOT NULL, item TEXT NOT NULL)")?;
+        database.execute_batch("CREATE TABLE shipped (event BLOB UNIQUE NOT NULL, item TEXT NOT NULL)")?;
         Ok(Warehouse(database))
     }
 
-    /// Ships an order. A job that is delivered again after a crash has the same id, and is ignored.
+    /// Ships an order. An event that is delivered or pushed again after a crash has the same id, and is ignored.
     pub(crate) fn ship(&self, job: &Delivery) -> Result<()> {
-        let insert = "INSERT OR IGNORE INTO shipped (job, item) VALUES (?1, ?2)";
-        self.0.execute(insert, (job.id().to_string(), job.text()))?;
+        let event = job.headers().get(EVENT_ID_HEADER).and_then(|id| id.value()).ok_or("the job has no event id")?;
+        let insert = "INSERT OR IGNORE INTO shipped (event, item) VALUES (?1, ?2)";
+        self.0.execute(insert, (event, job.text()))?;
         Ok(())
     }
 
