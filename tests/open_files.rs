@@ -56,14 +56,6 @@ fn maps(dir: &Path) -> usize {
     fs::read_to_string("/proc/self/maps").unwrap().lines().filter(|line| is_log(line, dir)).count()
 }
 
-/// Waits up to a minute for `condition`. Background threads release large maps and deleted segments.
-fn becomes_true(condition: impl Fn() -> bool) -> bool {
-    (0..6000).any(|attempt| {
-        std::thread::sleep(std::time::Duration::from_millis(attempt.min(10)));
-        condition()
-    })
-}
-
 fn value(partition: i32, round: usize) -> [u8; 50] {
     let mut value = [round as u8; 50];
     value[..4].copy_from_slice(&partition.to_be_bytes());
@@ -164,7 +156,7 @@ fn fetched_slices_stay_readable_after_their_segments_are_evicted_from_mmap_cache
         assert_values(fetched, partition, 3);
     }
     drop(held);
-    assert!(becomes_true(|| maps(dir.path()) == 0), "{} maps", maps(dir.path()));
+    assert_eq!(maps(dir.path()), 0);
 }
 
 /// In `pread` mode, reads need descriptors too, but at most as many as writes.
@@ -223,9 +215,15 @@ impl Drop for RlimitGuard {
 }
 
 /// An address space limit makes large maps fail, as all maps do when a process has too many.
+#[cfg(feature = "_scheduler")]
 #[test]
 fn reads_fall_back_to_pread_when_mmap_fails() {
     let _guard = lock_process();
+    assert_eq!(thalweg::scheduler::Simulation::new(0).run(read_with_and_without_address_space).failure, None);
+}
+
+#[cfg(feature = "_scheduler")]
+fn read_with_and_without_address_space() {
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     let pages: u64 = fs::read_to_string("/proc/self/statm").unwrap().split(' ').next().unwrap().parse().unwrap();
@@ -242,7 +240,8 @@ fn reads_fall_back_to_pread_when_mmap_fails() {
     drop(limited);
     append_to_all(&broker, 2);
     read_all(&broker, 3);
-    assert!(becomes_true(|| (1..=4 * FEW).contains(&maps(dir.path()))), "{} maps", maps(dir.path()));
+    thalweg::scheduler::thread::sleep(std::time::Duration::from_millis(1)); // a background thread releases large maps
+    assert!((1..=4 * FEW).contains(&maps(dir.path())), "{} maps", maps(dir.path()));
     broker.close().unwrap();
 }
 

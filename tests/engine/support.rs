@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use thalweg::scheduler::locks::{Condvar, Mutex};
 use thalweg::scheduler::{Simulation, elapsed, thread};
-use thalweg::simulation::{Background, Held, SimulatedDisk};
+use thalweg::simulation::{Background, Cut, Held, SimulatedDisk, Survival};
 use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, Error, ErrorKind, Offset, Producer,
     ProducerConfig,
@@ -225,6 +225,15 @@ impl SimulatedBroker {
         simulated
     }
 
+    /// Opens a copy of the directory that has only what was synced.
+    pub(crate) fn after_power_cut(&self) -> Self {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let cut = Cut { at: self.disk.operations(), survival: Survival::Nothing, seed: 0 };
+        self.disk.cut(&cut).write(self.store.dir.path(), store.dir.path()).unwrap();
+        let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().read_mode(read_mode())).unwrap();
+        SimulatedBroker { broker, disk, store }
+    }
+
     /// Syncs all partitions, which moves their high watermarks to the log ends.
     pub(crate) fn sync_all(&self) {
         Background::of(&self.broker).flush();
@@ -382,20 +391,11 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(crate) fn new(what: &'static str) -> Self {
-        Watchdog::with_limit(what, Duration::from_secs(30))
-    }
-
-    /// Allows for a search on real threads, whose duration depends on the machine's load.
-    pub(crate) fn for_search(what: &'static str) -> Self {
-        Watchdog::with_limit(what, Duration::from_secs(180))
-    }
-
     #[expect(clippy::print_stdout, reason = "names the test that hangs")]
-    fn with_limit(what: &'static str, limit: Duration) -> Self {
+    pub(crate) fn new(what: &'static str) -> Self {
         let (end, ended) = channel::<()>();
         std::thread::spawn(move || {
-            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(Duration::from_secs(30)) == Err(RecvTimeoutError::Timeout) {
                 println!("HANG: {what}");
                 std::process::abort();
             }

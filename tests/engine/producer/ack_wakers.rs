@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::search_size::{is_full_search, search_size};
-use crate::support::{Watchdog, block_on};
+use crate::support::{Watchdog, block_on, with_schedules};
 
 /// A waker that runs a closure once, on the thread that wakes it.
 struct RunOnce(Mutex<Option<Box<dyn FnOnce() + Send>>>);
@@ -56,7 +57,10 @@ fn ack_waker_can_send_to_another_partition_without_deadlock() {
 /// runs. Then the broker closes.
 #[test]
 fn ack_waiters_never_hang_during_topic_changes_and_close() {
-    let _watchdog = Watchdog::for_search("ack_waiters_never_hang_during_topic_changes_and_close");
+    with_schedules(1, wait_for_acks_during_changes);
+}
+
+fn wait_for_acks_during_changes() {
     // The sample runs each of the four changes once.
     for round in (0..8).filter(|round| is_full_search() || [0, 3, 5, 6].contains(round)) {
         let dir = tempfile::tempdir().unwrap();
@@ -68,7 +72,7 @@ fn ack_waiters_never_hang_during_topic_changes_and_close() {
             Mutex::new(Some(Arc::new(broker.producer(ProducerConfig::new().retries(0).linger(linger)).unwrap())));
         let (acked, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
         let get = || producer.lock().unwrap().clone();
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             for thread in 0..64 {
                 let (acked, stop) = (&acked, &stop);
                 scope.spawn(move || {
@@ -98,7 +102,7 @@ fn ack_waiters_never_hang_during_topic_changes_and_close() {
             let until = |count: usize| {
                 let from = acked.load(Ordering::Relaxed);
                 while acked.load(Ordering::Relaxed) < from + count {
-                    std::thread::yield_now();
+                    thread::sleep(Duration::from_micros(100));
                 }
             };
             until(search_size(50, 200));
@@ -115,7 +119,8 @@ fn ack_waiters_never_hang_during_topic_changes_and_close() {
                     until(search_size(25, 100));
                 }
                 2 => {
-                    producer.lock().unwrap().take();
+                    let taken = producer.lock().unwrap().take();
+                    drop(taken); // after the unlock, because it can block
                 }
                 _ => broker.checkpoint(dir.path().join("backup")).map(drop).unwrap_or_default(),
             }

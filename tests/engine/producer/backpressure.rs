@@ -6,25 +6,20 @@
 //! |---|---|---|
 //! | `THALWEG_STRESS_ROUNDS` | 6, or 20 in a full search | rounds |
 
-use std::future::Future;
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::Duration;
 
+use thalweg::scheduler::{self, thread};
 use thalweg::{Broker, Compression, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::search_size::search_size;
+use crate::support::{block_on, used_memory, with_schedules};
 
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const THREADS: u64 = 8;
 const RECORDS: u64 = 150;
-
-/// The timeout of a round, which normally takes a few tenths of a second.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// SplitMix64.
 struct Random(u64);
@@ -53,19 +48,8 @@ struct Counts {
 fn all_sends_complete_without_leaking_buffer_memory_under_random_load() {
     let rounds: u64 = std::env::var(ROUNDS).map_or(search_size(6, 20), |rounds| rounds.parse().unwrap());
     let counts = Arc::new(Counts::default());
-    for seed in 0..rounds {
-        let (ended, has_ended) = channel::<()>();
-        let watching = Arc::clone(&counts);
-        let watcher = thread::spawn(move || {
-            if has_ended.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                let _ = writeln!(std::io::stderr(), "the round with seed {seed} hangs: {}", watching.text());
-                std::process::abort();
-            }
-        });
-        round(seed, &counts);
-        drop(ended);
-        watcher.join().unwrap();
-    }
+    let shared = Arc::clone(&counts);
+    with_schedules(rounds, move || round(scheduler::random(), &shared));
     let _ = writeln!(std::io::stdout(), "{}", counts.text());
     assert!(counts.stored.load(Ordering::Relaxed) > 0 && counts.failed.load(Ordering::Relaxed) > 0);
 }
@@ -116,11 +100,12 @@ fn round(seed: u64, counts: &Arc<Counts>) {
     let registered = counts.registered.load(Ordering::Acquire);
     if closes_early {
         // The second close does not wait, and a background thread may still be completing a batch.
-        crate::support::eventually("all callbacks", || registered <= counts.called.load(Ordering::Acquire));
+        thread::sleep(Duration::from_millis(100));
     }
     let called = counts.called.load(Ordering::Acquire);
-    assert_eq!(registered, called, "seed {seed}: every registered callback must run");
-    crate::support::assert_memory_released(&producer);
+    assert_eq!(registered, called, "every registered callback must run");
+    thread::sleep(Duration::from_millis(100)); // the writer releases the memory of a batch after acknowledging it
+    assert_eq!(used_memory(&producer), 0);
 }
 
 /// Creates, alters and deletes topics until `is_over` is set.
@@ -137,7 +122,7 @@ fn change_topics(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
             }
             _ => _ = broker.alter_topic("stays", config).unwrap(),
         }
-        thread::yield_now();
+        thread::sleep(Duration::from_millis(random.below(20)));
     }
 }
 
@@ -207,24 +192,5 @@ impl Counts {
             load(&self.called),
             load(&self.registered)
         )
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn block_on<F: Future>(future: F) -> F::Output {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = std::pin::pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
     }
 }

@@ -8,7 +8,7 @@ use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, Severity, TopicConfig, verify};
 
 use crate::search_size::search_size;
-use crate::support::{Random, Watchdog, tp, values_by_offset};
+use crate::support::{Random, in_virtual_time, tp, values_by_offset};
 
 /// The reserve file is deleted, or replaced by a symlink, a larger file or a directory.
 #[test]
@@ -50,7 +50,10 @@ fn deleted_or_replaced_disk_space_reserve_file_does_not_prevent_open() {
 /// Repeatedly fills a disk that has a reserve, closes or kills the broker, reopens it and frees space.
 #[test]
 fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record() {
-    let _watchdog = Watchdog::for_search("repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record");
+    in_virtual_time(fill_disk_repeatedly);
+}
+
+fn fill_disk_repeatedly() {
     for seed in 1..search_size(2, 8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -140,7 +143,11 @@ fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record()
 /// Covers brokers with and without a disk reserve.
 #[test]
 fn durable_records_survive_power_cuts_on_full_disk() {
-    let _watchdog = Watchdog::for_search("durable_records_survive_power_cuts_on_full_disk");
+    in_virtual_time(cut_power_on_full_disk);
+}
+
+#[expect(clippy::print_stdout, reason = "the output of a test")]
+fn cut_power_on_full_disk() {
     for seed in search_size(2..4, 1..8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -243,7 +250,11 @@ fn durable_records_survive_power_cuts_on_full_disk() {
 
 #[test]
 fn oversized_disk_space_reserve_still_leaves_space_for_records() {
-    let _watchdog = Watchdog::for_search("oversized_disk_space_reserve_still_leaves_space_for_records");
+    in_virtual_time(fill_tmpfs_with_each_reserve);
+}
+
+#[expect(clippy::print_stdout, reason = "the output of a test")]
+fn fill_tmpfs_with_each_reserve() {
     struct Mounted(tempfile::TempDir);
     impl Drop for Mounted {
         fn drop(&mut self) {

@@ -14,7 +14,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::in_virtual_time;
+use crate::support::{SimulatedBroker, TestDir, in_virtual_time, send_each};
 
 fn send(producer: &Producer, durability: Durability) -> thalweg::Result<RecordMetadata> {
     producer.send(ProducerRecord::new("t", "v").durability(durability))?.wait()
@@ -341,4 +341,19 @@ fn journal_bypasses_the_page_cache() {
         std::fs::read_dir("/proc/self/fd").unwrap().flatten().filter_map(is_direct).any(|is_direct| is_direct)
     });
     assert!(is_found, "no journal file is open for direct I/O");
+}
+
+/// An open after a clean close takes a log without a snapshot to have no producers.
+#[test]
+fn first_producer_snapshot_survives_a_power_cut_after_a_close_without_appends() {
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+    send_each(&store.open_with_topic(1, TopicConfig::new()), ["v"]);
+    std::fs::remove_file(store.file("00000000000000000001.snapshot")).unwrap();
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    let SimulatedBroker { broker, disk, store } = SimulatedBroker { broker, disk, store }.after_power_cut();
+    broker.close().unwrap();
+    let (after, cut) = (TestDir::new(), Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 });
+    disk.cut(&cut).write(store.dir.path(), after.dir.path()).unwrap();
+    let mut files = std::fs::read_dir(after.file("")).unwrap().map(|file| file.unwrap().path());
+    assert!(files.any(|path| path.extension().is_some_and(|extension| extension == "snapshot")));
 }

@@ -12,14 +12,16 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset};
+use crate::support::{Random, in_virtual_time, tp, values_before_error, values_by_offset};
 
 /// Sends records with mixed durability while the topic's settings change and the broker restarts. Then simulates power
 /// cuts, and runs the offline tools and recovery on each result.
 #[test]
 fn records_acknowledged_as_durable_survive_random_power_cuts() {
-    let _watchdog = Watchdog::for_search("records_acknowledged_as_durable_survive_random_power_cuts");
+    in_virtual_time(search_random_power_cuts);
+}
 
+fn search_random_power_cuts() {
     for seed in 1..search_size(3, 12u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();

@@ -10,7 +10,6 @@ use crate::support::{Random, Watchdog, tp, values_by_offset};
 /// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
 #[test]
 fn concurrent_reader_never_sees_preallocated_tail() {
-    let _watchdog = Watchdog::for_search("concurrent_reader_never_sees_preallocated_tail");
     let count = search_size(40, 150);
     for preallocate in [false, true] {
         let dir = tempfile::tempdir().unwrap();
@@ -41,9 +40,11 @@ fn concurrent_reader_never_sees_preallocated_tail() {
             });
             let mut random = Random(7);
             for _ in 0..count {
+                let _watchdog = Watchdog::new("an append beside a read-only broker");
                 let value = vec![b'x'; [20, 3000, 100_000, 240_000][random.below(4)]];
                 producer.send(ProducerRecord::new("t", &value)).unwrap().wait().unwrap();
             }
+            let _watchdog = Watchdog::new("a read-only broker that reads to the end");
             stop.store(true, Ordering::Relaxed);
             assert_eq!(reader.join().unwrap(), count);
         });
