@@ -1,5 +1,6 @@
 //! Scheduled records: when they are delivered, and how they survive restarts, faults and clock changes.
 
+mod clock;
 mod jobs;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -291,115 +292,6 @@ fn scheduled_record_can_be_cancelled_until_due() {
     }
 }
 
-/// Defends D20.
-#[test]
-fn delivered_record_cannot_be_cancelled_after_clock_is_set_back() {
-    for (hours, back_ms) in [(0, 10_000), (0, 2 * HOUR_MS), (2, 3 * HOUR_MS)] {
-        let world = ScheduleFixture::new(1, no_fsync());
-        let at = now(&world.disk) + 1000;
-        let sent = schedule(world.broker(), "v", at);
-        world.advance(Duration::from_secs(2) + hours * HOUR);
-        assert_eq!(values(world.broker()), ["v"]);
-        world.disk.clock().set_wall_clock(-back_ms);
-        world.advance(Duration::from_secs(1));
-        let waits = schedule(world.broker(), "w", at);
-        assert!(!world.broker().cancel_scheduled(sent).unwrap(), "{hours} hours");
-        assert!(world.broker().cancel_scheduled(waits).unwrap(), "{hours} hours");
-        world.advance(4 * HOUR);
-        assert_eq!(values(world.broker()), ["v"]);
-    }
-}
-
-#[test]
-fn record_that_overtakes_another_after_clock_is_set_back_is_sent_once() {
-    let mut world = ScheduleFixture::new(1, no_fsync());
-    schedule(world.broker(), "first", now(&world.disk));
-    world.advance(Duration::from_secs(1));
-    for _ in 0..2 {
-        world.disk.clock().set_wall_clock(-HOUR_MS);
-        schedule(world.broker(), "waits", now(&world.disk) + 60_000);
-        schedule(world.broker(), "overtakes", now(&world.disk));
-        world.advance(Duration::from_secs(1));
-    }
-    world.reopen(false, Duration::ZERO);
-    world.advance(4 * HOUR);
-    assert_eq!(values(world.broker()), ["first", "overtakes", "overtakes", "waits", "waits"]);
-}
-
-#[test]
-fn record_scheduled_after_a_brief_clock_error_is_on_time_after_a_kill() {
-    let mut world = ScheduleFixture::new(1, no_fsync());
-    for error in [0, 72 * HOUR_MS] {
-        world.disk.clock().set_wall_clock(error);
-        schedule(world.broker(), "wakes the wheel", now(&world.disk));
-        world.advance(Duration::from_millis(1));
-        world.disk.clock().set_wall_clock(-error);
-    }
-    schedule(world.broker(), "last", now(&world.disk) + 5000);
-    world.reopen(true, Duration::ZERO);
-    world.advance(Duration::from_secs(6));
-    assert_eq!(values(world.broker()).last().unwrap(), "last");
-}
-
-#[test]
-fn record_is_refused_or_on_time_if_the_disk_fails_while_the_clock_is_ahead() {
-    let mut has_refused = false;
-    for (hours, good_writes) in [72, 9000].into_iter().flat_map(|hours| (0..6).map(move |writes| (hours, writes))) {
-        let mut world = ScheduleFixture::new(1, no_fsync());
-        schedule(world.broker(), "starts the wheel", now(&world.disk));
-        world.advance(Duration::from_secs(2));
-        world.disk.clock().set_wall_clock(hours * HOUR_MS);
-        world.disk.fail(Fault::of(OperationKind::Write).after(good_writes));
-        world.advance(Duration::from_secs(1));
-        world.disk.heal();
-        world.disk.clock().set_wall_clock(-hours * HOUR_MS);
-        let scheduled = producer(world.broker()).schedule(ProducerRecord::new("t", "last"), now(&world.disk) + 5000);
-        let is_accepted = scheduled.and_then(|ack| ack.wait()).is_ok();
-        world.reopen(true, Duration::ZERO);
-        world.advance(Duration::from_secs(6));
-        assert_eq!(values(world.broker()).last().unwrap() == "last", is_accepted, "{hours} {good_writes}");
-        assert!(is_accepted || good_writes < 5);
-        has_refused |= !is_accepted;
-    }
-    assert!(has_refused);
-}
-
-#[test]
-fn record_that_was_deferred_while_the_clock_was_ahead_is_on_time_after_a_restart() {
-    let mut world = ScheduleFixture::new(1, TopicConfig::new());
-    let due_at = now(&world.disk) + 600_000;
-    schedule(world.broker(), "deferred", due_at);
-    world.advance(Duration::from_secs(2));
-    crate::support::send_each(world.broker(), ["reserves producer ids"]);
-    world.disk.fail(Fault::of(OperationKind::Sync));
-    let append = producer(world.broker()).send(ProducerRecord::new("t", "fails the partition"));
-    append.and_then(|ack| ack.wait()).unwrap_err();
-    world.disk.clock().set_wall_clock(72 * HOUR_MS);
-    world.advance(Duration::from_secs(1));
-    world.disk.clock().set_wall_clock(-72 * HOUR_MS);
-    world.reopen(true, Duration::ZERO);
-    world.advance(Duration::from_millis((due_at - 100 - now(&world.disk)).try_into().unwrap()));
-    assert!(!values(world.broker()).contains(&"deferred".to_owned()));
-    world.advance(Duration::from_millis(100));
-    assert_eq!(values(world.broker()).last().unwrap(), "deferred");
-}
-
-#[test]
-fn cancellation_follows_its_record_while_the_wheel_catches_up_with_an_earlier_clock_error() {
-    let mut world = ScheduleFixture::new(1, no_fsync());
-    schedule(world.broker(), "first", now(&world.disk));
-    world.advance(Duration::from_secs(2));
-    world.disk.clock().set_wall_clock(72 * HOUR_MS);
-    world.advance(Duration::from_secs(1));
-    world.disk.clock().set_wall_clock(-72 * HOUR_MS);
-    let id = schedule(world.broker(), "cancelled", now(&world.disk) + 2 * HOUR_MS);
-    world.stop(true);
-    world.broker = Some(world.disk.open_broker(world.store.dir.path(), config()).unwrap());
-    assert!(world.broker().cancel_scheduled(id).unwrap());
-    [Duration::from_secs(1), 3 * HOUR].into_iter().for_each(|time| world.advance(time));
-    assert_eq!(values(world.broker()), ["first"]);
-}
-
 #[test]
 fn cancel_of_unknown_id_returns_false() {
     let world = ScheduleFixture::new(1, no_fsync());
@@ -497,47 +389,6 @@ fn power_cut_loses_no_scheduled_record() {
             let later = values(&broker).iter().filter(|value| *value == "later").count();
             assert!((1..=2).contains(&later), "{later} at {at}");
         }
-    }
-}
-
-#[test]
-fn due_time_of_scheduled_record_follows_wall_clock_changes() {
-    let world = ScheduleFixture::new(1, no_fsync());
-    schedule(world.broker(), "v", now(&world.disk) + 10_000);
-    world.disk.clock().set_wall_clock(-HOUR_MS);
-    world.advance(HOUR + Duration::from_secs(9));
-    assert_eq!(values(world.broker()), [""; 0]);
-    world.advance(Duration::from_secs(1));
-    assert_eq!(values(world.broker()), ["v"]);
-    schedule(world.broker(), "w", now(&world.disk) + 10_000);
-    world.disk.clock().set_wall_clock(HOUR_MS);
-    world.advance(Duration::from_secs(1));
-    assert_eq!(values(world.broker()), ["v", "w"]);
-}
-
-#[test]
-fn schedule_recovers_after_clock_was_wrong_by_years() {
-    for years in [1, -1, 50] {
-        let mut world = ScheduleFixture::new(1, no_fsync());
-        let day = 24 * HOUR_MS;
-        world.disk.clock().set_wall_clock(years * 365 * day);
-        let then = now(&world.disk);
-        schedule(world.broker(), "then", then + 3 * day);
-        schedule(world.broker(), "soon", then + 1000);
-        world.advance(Duration::from_secs(2));
-        world.disk.clock().set_wall_clock(-years * 365 * day);
-        world.advance(Duration::from_secs(2));
-        let at = now(&world.disk);
-        schedule(world.broker(), "hour", at + HOUR_MS);
-        schedule(world.broker(), "day", at + day);
-        let was_due = if years < 0 { vec!["soon", "then"] } else { vec!["soon"] };
-        world.reopen(years == 50, Duration::ZERO);
-        assert_eq!(values(world.broker()), was_due);
-        world.advance(HOUR);
-        assert_eq!(values(world.broker()).last().unwrap(), "hour");
-        world.advance(23 * HOUR);
-        assert_eq!(values(world.broker()).last().unwrap(), "day");
-        assert_eq!(values(world.broker()).len(), was_due.len() + 2);
     }
 }
 
