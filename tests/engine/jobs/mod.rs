@@ -12,6 +12,7 @@ mod logging;
 mod rate_restarts;
 #[cfg(feature = "cron")]
 mod recurring;
+mod reopening;
 mod restore;
 mod revival;
 mod status;

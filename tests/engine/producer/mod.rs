@@ -7,6 +7,7 @@ mod backpressure;
 mod callbacks;
 mod close;
 mod combined_writes;
+mod deleted_topic;
 mod direct_append;
 mod large_records;
 mod limits;
