@@ -79,7 +79,7 @@ impl Machine {
         let recovery = broker.recovery();
         assert!(lacks_partition || recovery.failed.is_empty(), "D14: a partition does not open: {recovery}");
         assert!(recovery.possible_losses.is_empty(), "D14: a crash is reported as a possible loss: {recovery}");
-        let actors = Actors::prepare(&process, &broker, ending.is_some());
+        let actors = Actors::prepare(&process, &broker, self.data.clone(), ending.is_some());
         let is_closed = thread::scope(|scope| {
             let load = actors.start(scope);
             process.wait_for_calls(calls);

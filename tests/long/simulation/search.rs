@@ -32,6 +32,7 @@ const RARE_PATHS: &[&str] = &[
     "a sync is taken over",
     "a batch is retried",
     "a record is rejected",
+    "a failed sync stops a log",
     "a topic is deleted during a sync",
     "a crash interrupts recovery",
     "a backup is restored",

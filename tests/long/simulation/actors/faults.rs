@@ -1,11 +1,13 @@
 //! Faults of the disk and of the wall clock.
 
 use std::path::Path;
+use std::time::Duration;
 
 use thalweg::scheduler::{move_wall_clock, thread};
 use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
 
 use super::Actors;
+use super::operator::partition_name;
 use crate::plan::{Feature, Plan};
 use crate::process::{Phase, Process};
 use crate::random::{below, millis, one_in, pause, pick};
@@ -27,7 +29,7 @@ impl Actors<'_> {
             Feature::ClockJumps,
         ]) {
             (0..below(12)).for_each(|_| pause());
-            let mut clock_error = 0;
+            let (mut clock_error, first_operation) = (0, disk.operations());
             match fault {
                 _ if self.process.phase() != Phase::Running => return,
                 Feature::IoErrors if self.has_successor => self.inject(choose_io_error()),
@@ -48,6 +50,26 @@ impl Actors<'_> {
             move_wall_clock(-clock_error);
             stop(disk, plan);
             self.process.note(format!("* {fault:?} ends"));
+            if fault == Feature::IoErrors {
+                self.probe_failed_logs(first_operation);
+            }
+        }
+    }
+
+    /// Sends a record to each log of the first topic that the disk has failed to sync since `first_operation`.
+    fn probe_failed_logs(&self, first_operation: usize) {
+        let mut failures = self.process.disk.history().split_off(first_operation);
+        failures.retain(|it| it.kind == "write-back failed" && it.path.extension().is_some_and(|end| end == "log"));
+        for place in self.places().filter(|place| place.0 == 0) {
+            let dir = self.data.join(partition_name(place).to_string());
+            if failures.iter().any(|failure| failure.path.starts_with(&dir)) {
+                thread::sleep(Duration::from_millis(200)); // the sync may not have returned yet
+                if self.process.phase() == Phase::Running {
+                    self.process.note(format!("* a sync of {place:?} has failed"));
+                    self.process.models().logs.fail(place);
+                    self.send_and_confirm(place);
+                }
+            }
         }
     }
 

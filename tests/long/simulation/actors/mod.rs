@@ -9,6 +9,7 @@ mod readers;
 mod schedule;
 mod workers;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(400);
 pub(crate) struct Actors<'a> {
     process: &'a Arc<Process>,
     broker: &'a Broker,
+    data: PathBuf,
     producer: Option<Producer>,
     queue: Option<Queue>,
     /// Whether another process follows, so that this one may be damaged for good.
@@ -35,8 +37,8 @@ pub(crate) struct Actors<'a> {
 
 impl<'a> Actors<'a> {
     /// Creates what is missing, and audits what earlier processes have left.
-    pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, has_successor: bool) -> Self {
-        let mut actors = Actors { process, broker, producer: None, queue: None, has_successor };
+    pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, data: PathBuf, has_successor: bool) -> Self {
+        let mut actors = Actors { process, broker, data, producer: None, queue: None, has_successor };
         if process.plan.has_logs {
             actors.create_topics();
             actors.audit_logs();

@@ -130,6 +130,11 @@ impl Actors<'_> {
         Some((Unconfirmed { number, place, acks, durability, may_be_refused }, ack?))
     }
 
+    pub(super) fn send_and_confirm(&self, place: Place) -> Option<()> {
+        let (record, ack) = self.send(self.producer.as_ref()?, Acks::All, place, self.process.now(), None)?;
+        record.confirm(self.process, || ack.wait())
+    }
+
     pub(super) fn produce(&self, _: usize) {
         // Other threads of a shared producer can hide a lost wake-up.
         let setting = one_in(2).then(|| pick(&[("acks", "0"), ("acks", "1"), ("enable.idempotence", "false")]));

@@ -33,6 +33,8 @@ pub(crate) struct Logs {
     deletions: Vec<(Moment, Option<Moment>)>,
     /// The records that were sent to the second topic before this moment may have been deleted with it.
     maybe_deleted_before: Moment,
+    /// The logs of which a sync has failed in this process.
+    failed: BTreeSet<Place>,
     process_start: Moment,
 }
 
@@ -112,12 +114,14 @@ impl Logs {
             unaudited_losses: BTreeSet::new(),
             deletions: Vec::new(),
             maybe_deleted_before: Moment::default(),
+            failed: BTreeSet::new(),
             process_start: Moment::default(),
         }
     }
 
     pub(crate) fn send(&mut self, sent: Sent) -> usize {
-        self.records.push(Record { sent, offset: None, written: None, stored: None, is_durable: false, absence: None });
+        let absence = self.failed.contains(&sent.place).then_some("it was sent after a failed sync (D10)");
+        self.records.push(Record { sent, offset: None, written: None, stored: None, is_durable: false, absence });
         self.records.len() - 1
     }
 
@@ -136,6 +140,12 @@ impl Logs {
         let record = &mut self.records[number];
         record.stored.get_or_insert(now);
         record.is_durable |= was_synced || self.plan.topic_durability[record.sent.place.0] == Durability::Fsync;
+    }
+
+    /// Records that a sync of a log has failed, so that it must reject all records from now until the restart (D10).
+    pub(crate) fn fail(&mut self, place: Place) {
+        reach("a failed sync stops a log");
+        self.failed.insert(place);
     }
 
     pub(crate) fn reject(&mut self, number: usize) {
@@ -315,6 +325,7 @@ impl Logs {
         }
         self.deletions.iter_mut().for_each(|(_, end)| *end = restart.keep(*end));
         self.maybe_deleted_before = self.maybe_deleted_before.min(restart.at);
+        self.failed.clear();
         self.process_start = restart.at;
         self.log_starts.values_mut().for_each(|start| start.restart(restart));
     }
