@@ -11,8 +11,10 @@ mod forwarding;
 mod limits;
 mod logging;
 mod purge;
+mod rate_restarts;
 #[cfg(feature = "cron")]
 mod recurring;
+mod reopening;
 mod restore;
 mod revival;
 mod status;

@@ -7,12 +7,8 @@ use crate::plan::Feature::{self, *};
 /// The name of a fault, and sets of features. The fault needs one feature of each set.
 pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
 
-const INTERRUPTIONS: &[Feature] = &[Kills, PowerCuts, Restores, IoErrors, TransientErrors, FullDisk];
-
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
-    // A recurring job does not overlap its earlier ones.
-    ("interrupted_trigger_is_overlapped", &[&[Recurring], &[Triggers], INTERRUPTIONS]),
-    // A wrong clock does no lasting harm.
+    // Only its time tells a lost job from the one that gets its offset, once that job's record is deleted.
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
     ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
 ];
