@@ -127,6 +127,27 @@ impl SimulatedDisk {
         self.state.lock().sync_time = time;
     }
 
+    /// Runs `call`, and asserts that the calling thread syncs no file or directory meanwhile. Other threads may. Use it around
+    /// an executor. Calls must not be nested.
+    ///
+    /// ```
+    /// let disk = thalweg::simulation::SimulatedDisk::new();
+    /// assert_eq!(disk.assert_no_syncs(|| disk.operations()), 0);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// After `call` has returned, if it has synced. The message lists the [`SyncPoint`]s.
+    #[track_caller]
+    pub fn assert_no_syncs<T>(&self, call: impl FnOnce() -> T) -> T {
+        let thread = std::thread::current().id();
+        self.state.lock().forbidden_syncs.insert(thread, Vec::new());
+        let result = call();
+        let points = self.state.lock().forbidden_syncs.remove(&thread).unwrap_or_default();
+        assert!(points.is_empty(), "this thread must not sync, but did at {points:?}");
+        result
+    }
+
     /// Simulates a failed background write-back of a file. The next sync on each open descriptor of the file fails
     /// once.
     ///

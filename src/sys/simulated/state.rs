@@ -43,6 +43,8 @@ pub(super) struct DiskState {
     pub(super) unreadable: BTreeSet<Inode>,
     pub(super) disabled_sync_points: BTreeSet<SyncPoint>,
     pub(super) sync_counts: BTreeMap<SyncPoint, usize>,
+    /// For each running `assert_no_syncs`, its thread and the syncs that this thread has requested.
+    pub(super) forbidden_syncs: HashMap<std::thread::ThreadId, Vec<SyncPoint>>,
     pub(super) ignores_drop_cache: bool,
     pub(super) has_page_cache_identity: bool,
     pub(super) is_page_cache_pinned: bool,
@@ -125,6 +127,7 @@ impl DiskState {
             faults: PendingFaults::default(),
             disabled_sync_points: BTreeSet::new(),
             sync_counts: BTreeMap::new(),
+            forbidden_syncs: HashMap::default(),
             ignores_drop_cache: false,
             has_page_cache_identity: true,
             is_page_cache_pinned: false,
@@ -162,6 +165,7 @@ impl DiskState {
     /// Counts a sync request at `point`. Returns false if the test has disabled the syncs at that point.
     pub(super) fn count_sync_and_is_enabled(&mut self, point: SyncPoint) -> bool {
         *self.sync_counts.entry(point).or_default() += 1;
+        self.forbidden_syncs.entry(std::thread::current().id()).and_modify(|points| points.push(point));
         !self.disabled_sync_points.contains(&point)
     }
 
