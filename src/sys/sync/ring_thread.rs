@@ -5,16 +5,20 @@
 
 use std::fs::File;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::ring::Ring;
 use crate::sync::thread::{Builder, JoinHandle};
 use crate::sync::{Arc, Condvar, Mutex};
+use crate::sys::ForkGuard;
+
+type SyncResults = Vec<Option<io::Result<()>>>;
 
 #[derive(Debug)]
 pub(super) struct RingThread {
     channels: Arc<Channels>,
     thread: Option<JoinHandle<()>>,
-    process_id: u32,
+    fork_guard: ForkGuard,
 }
 
 #[derive(Debug)]
@@ -22,21 +26,28 @@ struct Channels {
     opened: Slot<io::Result<()>>,
     /// `None` ends the thread.
     files: Slot<Option<Vec<File>>>,
-    results: Slot<Vec<Option<io::Result<()>>>>,
+    results: Slot<SyncResults>,
 }
 
 impl RingThread {
     /// Starts the thread. Fails if that or [`Ring::open`] does.
     pub(super) fn start() -> io::Result<Self> {
+        RingThread::start_with(Ring::open, Ring::sync)
+    }
+
+    fn start_with<R: 'static>(
+        open: fn() -> io::Result<R>,
+        sync: fn(&mut R, &[&File]) -> SyncResults,
+    ) -> io::Result<Self> {
         let channels = Arc::new(Channels { opened: Slot::new(), files: Slot::new(), results: Slot::new() });
         let own = Arc::clone(&channels);
-        let thread = Builder::new().name("thalweg-ring".to_owned()).spawn(move || own.serve())?;
-        let started = RingThread { channels, thread: Some(thread), process_id: std::process::id() };
+        let thread = Builder::new().name("thalweg-ring".to_owned()).spawn(move || own.serve(open, sync))?;
+        let started = RingThread { channels, thread: Some(thread), fork_guard: ForkGuard::current() };
         started.channels.opened.take().map(|()| started)
     }
 
     /// Runs [`Ring::sync`]. Returns `None` without syncing if the process has no descriptors to pass the files with.
-    pub(super) fn sync(&mut self, files: &[&File]) -> Option<Vec<Option<io::Result<()>>>> {
+    pub(super) fn sync(&mut self, files: &[&File]) -> Option<SyncResults> {
         let copies = files.iter().map(|file| file.try_clone().ok()).collect::<Option<_>>()?;
         self.channels.files.put(Some(copies));
         Some(self.channels.results.take())
@@ -45,7 +56,7 @@ impl RingThread {
 
 impl Drop for RingThread {
     fn drop(&mut self) {
-        if self.process_id != std::process::id() {
+        if !self.fork_guard.is_current() {
             return std::mem::forget(self.thread.take()); // a forked child does not have the thread
         }
         self.channels.files.put(None);
@@ -54,14 +65,17 @@ impl Drop for RingThread {
 }
 
 impl Channels {
-    fn serve(&self) {
-        let mut ring = match Ring::open() {
+    fn serve<R>(&self, open: fn() -> io::Result<R>, sync: fn(&mut R, &[&File]) -> SyncResults) {
+        let panicked = || io::Error::other("the io_uring thread panicked");
+        let mut ring = match catch_unwind(open).unwrap_or_else(|_| Err(panicked())) {
             Ok(ring) => ring,
             Err(error) => return self.opened.put(Err(error)),
         };
         self.opened.put(Ok(()));
         while let Some(files) = self.files.take() {
-            let results = ring.sync(&files.iter().collect::<Vec<_>>());
+            // A panic may have discarded the only report of a failed sync, so the caller must not repeat it.
+            let results = catch_unwind(AssertUnwindSafe(|| sync(&mut ring, &files.iter().collect::<Vec<_>>())))
+                .unwrap_or_else(|_| files.iter().map(|_| Some(Err(panicked()))).collect());
             drop(files);
             self.results.put(results);
         }
@@ -89,6 +103,20 @@ impl<T> Slot<T> {
                 return value;
             }
             self.1.wait(&mut slot);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_of_the_ring_is_returned_as_an_error() {
+        RingThread::start_with::<()>(|| panic!("injected panic"), |_, _| Vec::new()).unwrap_err();
+        let mut thread = RingThread::start_with(|| Ok(()), |_, _| panic!("injected panic")).unwrap();
+        for _ in 0..2 {
+            assert!(matches!(thread.sync(&[&tempfile::tempfile().unwrap()]).as_deref(), Some([Some(Err(_))])));
         }
     }
 }
