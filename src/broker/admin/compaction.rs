@@ -51,17 +51,19 @@ impl Broker {
     ///
     /// The error of the first partition that could not be compacted. That partition may be left partly compacted, and
     /// the others are still compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
+    /// If a queue is compacted, also an error from deleting finished jobs beforehand.
     pub fn compact_now(&self) -> Result<Compacted> {
         self.engine().check_open()?;
         let is_held = |config: &crate::config::TopicConfig| {
             config.get_retention_share_hold() && config.get_cleanup_policy().compacts()
         };
+        let mut deleted = Ok(());
         if self.engine().topics.all().iter().any(|topic| is_held(topic.config())) {
             // This tells the logs which records are finished. After an error, they keep more.
-            let _ = self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine);
+            (_, deleted) = self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine);
         }
         let (cleaned, outcome) = self.engine().topics.compact_all();
-        outcome.map(|()| Compacted {
+        outcome.and(deleted).map(|()| Compacted {
             bytes_read: cleaned.bytes_read,
             bytes_written: cleaned.bytes_written,
             bytes_removed: cleaned.bytes_removed,

@@ -5,6 +5,7 @@
 mod async_workers;
 mod browser;
 mod cancel;
+mod compaction;
 mod damage;
 mod forwarding;
 mod limits;
