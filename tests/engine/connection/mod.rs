@@ -4,6 +4,7 @@ mod administration;
 mod producer;
 mod queue;
 mod socket;
+mod stop_rules;
 
 use std::time::Duration;
 
