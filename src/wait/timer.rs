@@ -17,7 +17,7 @@ pub(crate) trait TimerTask: Send + Sync {
 /// Runs each task at its own due time. Scheduling or running one task does not scan the others.
 ///
 /// Several threads can serve a timer. They run one task after the other, until one takes longer than [`SLOW_TASK`]. The others then
-/// continue beside it. No two of them run the same task at a time.
+/// continue beside it. No two of them run the same task at a time, unless it [allows](Timer::allow_concurrent_run) that.
 #[derive(Default)]
 pub(crate) struct Timer {
     state: Mutex<TimerState>,
@@ -112,10 +112,14 @@ impl TimerState {
     fn end(&mut self, id: TaskId, start: Instant) {
         self.idle_threads += 1;
         self.current.take_if(|(current, _)| *current == id);
-        let Some(entry) = self.tasks.get_mut(&id) else { return };
+        self.clear_running(id, Some(start));
+    }
+
+    fn clear_running(&mut self, id: TaskId, not_before: Option<Instant>) {
+        let Some(entry) = self.tasks.get_mut(&id).filter(|entry| entry.is_running) else { return };
         entry.is_running = false;
         if let Some(due) = entry.due.take() {
-            self.schedule(id, due.max(start));
+            self.schedule(id, due.max(not_before.unwrap_or(due)));
         }
     }
 
@@ -151,6 +155,12 @@ impl Timer {
         if is_next {
             self.changed.notify_one();
         }
+    }
+
+    /// Lets another thread start `task` when it is due, although its current run has not ended.
+    pub(crate) fn allow_concurrent_run(&self, task: &dyn TimerTask) {
+        self.state.lock().clear_running(std::ptr::from_ref(task).addr(), None);
+        self.changed.notify_one();
     }
 
     /// Records that a dedicated thread will call [`run`](Timer::run).

@@ -54,8 +54,8 @@ pub(crate) enum BackgroundMode {
 const FLUSH_THREAD: &str = "thalweg-flush";
 const LINGER_THREAD: &str = "thalweg-linger";
 
-/// The number of slow timer tasks that can run at a time.
-const LINGER_THREADS_MAX: usize = 16;
+/// The number of slow timer tasks that can run at a time. Each queue has up to three.
+const LINGER_THREADS_MAX: usize = 256;
 
 type Handles = Arc<Mutex<Vec<JoinHandle<()>>>>;
 

@@ -91,6 +91,9 @@ impl SharePartition {
                     FailedRecord { offset, delivery_count, reason }
                 };
                 let letters: Vec<_> = (first..=last).map(failed).collect();
+                // Retries and lock expiries must not wait for the sync.
+                self.group.context.timer.allow_concurrent_run(self);
+                self.schedule_timer(&state);
                 (first, last, is_sent, letters)
             };
             let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.append_dead_letters(&rules, &letters) };

@@ -14,6 +14,7 @@ mod logging;
 mod recurring;
 mod restore;
 mod revival;
+mod slow_disk;
 mod status;
 mod threads;
 mod typed;
