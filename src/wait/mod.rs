@@ -7,7 +7,8 @@
 //!   [`Offload`] to run their blocking calls.
 //!
 //! The module stores nothing on disk. It holds none of its own locks while a waker or a callback runs, because that is
-//! application code and may call back into the crate. Callers are responsible for their own locks: they wake after
+//! application code and may call back into the crate. The lock that orders the calls of an [`Offload`] is reentrant instead.
+//! Callers are responsible for their own locks: they wake after
 //! unlocking, or use a [`WakeDeferringMutex`].
 
 mod block_on;
@@ -31,9 +32,9 @@ pub(crate) use completion::{Completion, CompletionFuture};
 pub(crate) use deadlines::{DeadlineRegistration, Deadlines};
 pub(crate) use deferral::{WakeDeferringMutex, wake_or_defer};
 pub(crate) use due_queue::DueQueue;
-pub(crate) use offload::Offload;
+pub(crate) use offload::{Offload, Offloaded, is_deferring_blocking_steps, run_blocking_step};
 pub(crate) use oneshot::OneShot;
-pub(crate) use panics::PanicCounter;
+pub(crate) use panics::{PanicCounter, contain_panic};
 pub(crate) use reply::{Reply, check_may_wait_for_replies, forbid_waiting_for_replies};
 pub(crate) use timer::{Timer, TimerTask};
 pub(crate) use waiters::{Waiter, Waiters};

@@ -1,8 +1,14 @@
-//! Containment of panics on background threads, where the application cannot observe them.
+//! Containment of panics that must not end their thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::sync::{AtomicU64, Ordering};
+
+/// Runs `work`, and continues after a panic, which the panic hook has already reported.
+#[inline]
+pub(crate) fn contain_panic(work: impl FnOnce()) {
+    let _ = catch_unwind(AssertUnwindSafe(work));
+}
 
 /// Catches panics of background work, so that a panic ends the task but not its thread. Panics are logged, and counted
 /// for `Broker::stats`.
