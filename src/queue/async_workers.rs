@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,11 +11,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::deliveries::{Deliveries, ERROR_BACKOFF};
 use super::delivery::Delivery;
-use super::end::{End, IntoEnd, job_outcome_from_panic};
+use super::end::{End, IntoEnd, catch_job_panic};
 use super::local::IdleWorkers;
 use super::queue::Queue;
-use super::signal::{StopCause, TIMEOUT_REASON};
+use super::signal::StopCause;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::TIMEOUT_REASON;
 use crate::sync::{Arc, Mutex};
 
 /// The largest number of workers in one call. Starting and ending a job take time in proportion to it.
@@ -194,17 +194,20 @@ async fn run_handler<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(
     job: &Delivery,
     handler: &H,
 ) -> std::result::Result<End, StopCause> {
-    let span = job.span();
+    let span = match catch_job_panic(|| job.span()) {
+        Ok(span) => span,
+        Err(end) => return Ok(end),
+    };
     let mut running = pin!(Some(async { handler(job).await.into_end() }));
     let poll_handler = poll_fn(|context| {
-        let _entered = span.enter();
         let poll = || running.as_mut().as_pin_mut().map_or(Poll::Pending, |handler| handler.poll(context));
-        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|panic| Poll::Ready(job_outcome_from_panic(&*panic)))
+        catch_job_panic(|| span.in_scope(|| catch_job_panic(poll).unwrap_or_else(Poll::Ready)))
+            .unwrap_or_else(Poll::Ready)
     });
     let ended = match select(poll_handler, pin!(job.wait_until_handler_must_be_dropped())).await {
         Either::Left((end, _)) => Ok(end),
         Either::Right((signal, _)) => Err(signal),
     };
-    let _ = span.in_scope(|| catch_unwind(AssertUnwindSafe(|| running.set(None)))); // a destructor can panic too
+    let _ = catch_job_panic(move || span.in_scope(|| catch_job_panic(|| running.set(None)))); // a destructor can panic too
     ended
 }

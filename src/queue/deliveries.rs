@@ -1,11 +1,10 @@
 //! Delivery of single records to a pool of workers.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use super::cluster::ClusterPool;
 use super::delivery::{Acquired, Delivery};
-use super::end::{End, IntoEnd, job_outcome_from_panic};
+use super::end::{End, IntoEnd, catch_job_panic};
 use super::local::{ExchangeSlot, IdleWorkers, WorkerPool};
 use super::remote::RemotePool;
 use super::source::Pool;
@@ -255,6 +254,8 @@ impl Deliveries {
 
 /// Calls a handler in the span of its job, and converts its return value or its panic to the job's outcome.
 pub(super) fn run_handler<E: IntoEnd>(job: &Delivery, handler: impl FnOnce(&Delivery) -> E) -> End {
-    let _entered = job.span().entered();
-    catch_unwind(AssertUnwindSafe(|| handler(job).into_end())).unwrap_or_else(|panic| job_outcome_from_panic(&*panic))
+    // The span's subscriber can panic too. That would abort the process while the handler's panic is unwinding.
+    let in_span = || job.span().in_scope(|| catch_job_panic(|| handler(job).into_end()));
+    let (Ok(Ok(end) | Err(end)) | Err(end)) = catch_job_panic(in_span);
+    end
 }

@@ -3,7 +3,10 @@
 use std::any::Any;
 use std::error::Error;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
+
+use crate::wait::contain_panic;
 
 /// The outcome of a job, as a handler returns it to [`Deliveries::work`](super::Deliveries::work). A `Result` converts
 /// to an outcome too. A [timeout, a cancellation or a close](super::StopCause) can override any outcome but success.
@@ -90,9 +93,16 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
     }
 }
 
-/// Converts the payload of a handler's panic to a failure.
-pub(super) fn job_outcome_from_panic(payload: &(dyn Any + Send)) -> End {
+/// Runs a handler or the code around it, and converts a panic to the failure of its job.
+#[inline]
+pub(super) fn catch_job_panic<T>(call: impl FnOnce() -> T) -> Result<T, End> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(job_outcome_from_panic)
+}
+
+fn job_outcome_from_panic(payload: Box<dyn Any + Send>) -> End {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    End::Fail(format!("the handler panicked: {}", text.unwrap_or("it said nothing")))
+    let end = End::Fail(format!("the handler panicked: {}", text.unwrap_or("it said nothing")));
+    contain_panic(|| drop(payload));
+    end
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::delivery::Delivery;
 use super::end::End;
 use super::source::Lease;
-use crate::share::DeliveryStanding;
+use crate::share::{DeliveryStanding, TIMEOUT_REASON};
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
@@ -23,15 +23,13 @@ pub enum StopCause {
     Closing,
 }
 
-/// The failure of a job that has exceeded its time limit.
-pub(super) const TIMEOUT_REASON: &str = "the worker did not finish in time";
-
-/// Returns what the `end` of a handler counts as, by the rules of [`StopCause`].
+/// Returns what the `end` of a handler counts as, by the rules of [`StopCause`]. Logs a failure that does not count.
 #[inline]
 pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
     match end {
         End::Postpone(_) if has_timed_out(lease) => End::Fail(TIMEOUT_REASON.to_owned()),
-        End::Fail(_) | End::Reject(_) if lease.pool().gate().is_closing() && !has_timed_out(lease) => {
+        End::Fail(reason) | End::Reject(reason) if lease.pool().gate().is_closing() && !has_timed_out(lease) => {
+            lease.log_failure(&reason);
             End::Postpone(Duration::ZERO)
         }
         end => end,

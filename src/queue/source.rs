@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::error::Result;
 use crate::jobs::JobId;
 use crate::share::{DeliveryStanding, Priority};
-use crate::wait::{Deadlines, Waiters};
+use crate::wait::{Deadlines, Waiters, contain_panic};
 
 /// A pool of workers, apart from its acquisitions.
 pub(super) trait Pool: Sync {
@@ -60,7 +60,7 @@ pub(super) trait Lease {
     fn log_failure(&self, reason: &str) {
         if self.pool().check_open().is_ok() && self.standing() != DeliveryStanding::CancelRequested {
             let (queue, attempt) = (self.pool().group_name(), self.delivery_count());
-            tracing::warn!(queue, job.id = %self.id(), attempt, reason, "a job has failed");
+            contain_panic(|| tracing::warn!(queue, job.id = %self.id(), attempt, reason, "a job has failed"));
         }
     }
 }

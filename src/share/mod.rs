@@ -64,3 +64,6 @@ pub(crate) use retention::RetainedRecords;
 pub(crate) use settings::queue::read_queue_settings;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};
 pub(crate) use wakeups::DeferredWakeups;
+
+/// The failure of a job that has exceeded its time limit.
+pub(crate) const TIMEOUT_REASON: &str = "the worker did not finish in time";

@@ -13,6 +13,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
+use crate::share::TIMEOUT_REASON;
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, Deadlines, OneShot, Reply, Waiter, Waiters};
 
@@ -316,7 +317,7 @@ impl PoolCore {
             }
         }
         for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {
-            state.end(job.attempt, Outcome::Failed("the worker did not finish in time".to_owned()), None);
+            state.end(job.attempt, Outcome::Failed(TIMEOUT_REASON.to_owned()), None);
         }
         let mut overdue = Vec::new();
         for job in state.running.values_mut().filter(|job| job.deadline <= now && !job.is_overdue) {

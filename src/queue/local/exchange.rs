@@ -10,6 +10,7 @@ use super::pool::WorkerPool;
 use crate::error::{Error, Result};
 use crate::share::{AckAction, BatchedStateWrite, DeferredWakeups, ShareAck, StagedAcquisition};
 use crate::sync::{Arc, CachePadded};
+use crate::wait::contain_panic;
 
 /// The number of combiners of a pool. Jobs of different partitions share no append, so they mostly use different ones.
 const COMBINER_COUNT: usize = 16;
@@ -54,22 +55,23 @@ impl JobExchanger {
         // In a forked child, the leader of a round may not exist.
         let combiner = self.0.get(index).filter(|_| pool.engine.check_not_forked().is_ok());
         if let Some(mut round) = combiner.and_then(|combiner| combiner.submit(slot)) {
+            // Unwinding would drop the leader's staged acquisition, which no worker could then end.
             while let Some(mut exchange) = round.next_request() {
-                exchange.stage(pool, &mut wakeups);
+                contain_panic(|| exchange.stage(pool, &mut wakeups));
             }
             for mut exchange in round.requests() {
-                exchange.write(&mut wakeups);
+                contain_panic(|| exchange.write(&mut wakeups));
             }
         }
         let mut exchange = slot.lock();
-        // These calls do nothing, unless the leader has panicked before it completed this exchange.
+        // These calls do nothing, except in a forked child, or if a step of this exchange has panicked.
         exchange.stage(pool, &mut wakeups);
         exchange.write(&mut wakeups);
         let (job, error) = (exchange.job.take(), exchange.error.take());
         drop(exchange);
-        drop(wakeups);
+        contain_panic(|| drop(wakeups));
         if let Some(error) = error {
-            ShareAck::new(Err(error)).detach(); // logs it
+            contain_panic(|| ShareAck::new(Err(error)).detach()); // logs it
         }
         job.filter(|job| !job.is_outcome_submitted())
     }

@@ -1,5 +1,6 @@
 //! The state that the workers of one pool share, and their acquisitions.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use super::delivery::LocalDelivery;
@@ -97,15 +98,15 @@ impl WorkerPool {
         self.engine.check_open()?;
         self.gate.enter();
         let request = self.acquire_request(is_for_in_process_handler);
-        let taken = if self.gate.is_closing() { Ok(None) } else { self.share_member.acquire(request) };
-        match taken {
-            Ok(Some(acquired)) => {
+        let acquire = || if self.gate.is_closing() { Ok(None) } else { self.share_member.acquire(request) };
+        match catch_unwind(AssertUnwindSafe(acquire)) {
+            Ok(Ok(Some(acquired))) => {
                 let mut job = LocalDelivery::new(self, acquired);
                 Ok(self.admit(&mut job).then_some(job))
             }
             nothing => {
                 self.gate.leave();
-                nothing.map(|_| None)
+                nothing.unwrap_or_else(|panic| resume_unwind(panic)).map(|_| None)
             }
         }
     }

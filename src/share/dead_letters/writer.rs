@@ -19,6 +19,7 @@ use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
+use crate::wait::contain_panic;
 
 /// Prefix of the header names that a dead letter adds (Kafka's `ShareGroupDLQRecordHelper`).
 pub(crate) const HEADER_PREFIX: &str = "__dlq.";
@@ -199,16 +200,19 @@ impl SharePartition {
             let batch = finish_dead_letter_or_redriven_record(topics, target, &mut batch, has_key, is_accepted)?;
             append_dead_letter_or_redriven_record(target, batch)?;
         }
-        tracing::error!(
-            group = &*self.group.name,
-            partition = %self.name(),
-            offset = failed.offset,
-            job.id = death.id,
-            attempts = failed.delivery_count,
-            dead_letter_topic = rules.dead_letter_topic,
-            reason = failed.reason,
-            "a record has failed permanently, and is not delivered again"
-        );
+        // A panic of the subscriber would make the timer repeat the dead letter.
+        contain_panic(|| {
+            tracing::error!(
+                group = &*self.group.name,
+                partition = %self.name(),
+                offset = failed.offset,
+                job.id = death.id,
+                attempts = failed.delivery_count,
+                dead_letter_topic = rules.dead_letter_topic,
+                reason = failed.reason,
+                "a record has failed permanently, and is not delivered again"
+            )
+        });
         Ok(death.write)
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
+use crate::share::TIMEOUT_REASON;
 use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
@@ -239,11 +240,12 @@ impl SharePartition {
                     abandoned.push(range.first);
                 }
                 state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
-                let reason = "the worker did not finish in time".to_owned();
+                let reason = TIMEOUT_REASON.to_owned();
                 self.mark_delivery_ended(&mut state, range, AckAction::Fail(reason), rules.as_deref(), now);
             }
             Arc::clone(&state.next_write)
         };
+        let written = self.write_state_changes(&round); // first, because a subscriber of the log can panic
         for offset in abandoned {
             let (group, partition) = (&*self.group.name, self.name());
             tracing::warn!(group, %partition, offset, "a delivery has failed, because its acquisition lock expired");
@@ -257,7 +259,7 @@ impl SharePartition {
                  the same key is delivered again"
             );
         }
-        self.write_state_changes(&round).map(drop)
+        written.map(drop)
     }
 
     fn delayed_retry_state(&self, wait: Duration, counts_as_attempt: bool, now: Micros) -> StateAfterDelivery {

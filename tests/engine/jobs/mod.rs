@@ -20,4 +20,5 @@ mod threads;
 mod typed;
 mod unavailable;
 mod unique;
+mod worker_faults;
 mod world;
