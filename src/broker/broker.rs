@@ -22,8 +22,8 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
-    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition, RecoveredEnds,
-    RecoveryReport, TopicDescription, Topics, replay_journals,
+    CheckpointReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition,
+    RecoveredEnds, RecoveryReport, TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -214,6 +214,7 @@ impl Broker {
             transactions,
             schedule,
             jobs,
+            deferred_appends: DeferredAppends::new(&linger_timer, &clock),
             offload: Offload::new(&linger_timer, &clock),
             clock,
             timer,
@@ -457,6 +458,7 @@ impl Broker {
             );
         }
         self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
+        self.engine.deferred_appends.close();
         self.engine.schedule.close(); // while its progress can still be written
         self.engine.coordinator.report_records_deleted_before_consumed();
         self.engine.offload.close();

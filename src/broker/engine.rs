@@ -14,7 +14,7 @@ use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::ForkGuard;
-use crate::topic::Topics;
+use crate::topic::{DeferredAppends, Topics};
 use crate::transaction::TransactionCoordinator;
 use crate::wait::{Deadlines, Offload, Timer};
 
@@ -30,6 +30,7 @@ pub(crate) struct Engine {
     pub(crate) jobs: Arc<Jobs>,
     /// Runs the blocking calls of async tasks on `linger_timer`.
     pub(crate) offload: Arc<Offload>,
+    pub(crate) deferred_appends: DeferredAppends,
     pub(crate) clock: Arc<dyn Clock>,
     /// The timer for short tasks that never block on disk I/O.
     pub(crate) timer: Arc<Timer>,

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::id::JobId;
@@ -10,7 +10,7 @@ use super::status::JobStatus;
 use super::tracker::Tracker;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
+use crate::wait::{Completion, CompletionFuture, Offload, Offloaded, Reply, Waiter};
 
 /// The end of a job, from [`Queue::finished`](crate::queue::Queue::finished).
 ///
@@ -18,7 +18,11 @@ use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
 /// resolves to a [finished](JobStatus::is_finished) status. Dropping it does not affect the job.
 #[derive(Debug)]
 #[must_use = "this does nothing unless you await it or call `wait`"]
-pub struct JobCompletion(CompletionFuture<WatchedJob>);
+pub struct JobCompletion {
+    job: CompletionFuture<WatchedJob>,
+    /// The call that builds the queue's index, while a task waits for it.
+    indexing: Option<(Arc<Offload>, Offloaded<Result<()>>)>,
+}
 
 #[derive(Debug)]
 struct WatchedJob {
@@ -61,11 +65,14 @@ impl Completion for WatchedJob {
 impl JobCompletion {
     pub(crate) fn new(tracker: Result<Arc<Tracker>>, id: JobId) -> Self {
         let source = tracker.map_or_else(|error| StatusSource::Reply(Reply::ready(Err(error))), StatusSource::Local);
-        JobCompletion(CompletionFuture::new(WatchedJob { source, id }))
+        JobCompletion { job: CompletionFuture::new(WatchedJob { source, id }), indexing: None }
     }
 
     pub(crate) fn from_reply(reply: Reply<JobStatus>, id: JobId) -> Self {
-        JobCompletion(CompletionFuture::new(WatchedJob { source: StatusSource::Reply(reply), id }))
+        JobCompletion {
+            job: CompletionFuture::new(WatchedJob { source: StatusSource::Reply(reply), id }),
+            indexing: None,
+        }
     }
 
     /// Blocks until the job has ended. For a dead job, that includes storing its dead letter.
@@ -84,7 +91,7 @@ impl JobCompletion {
     ///
     /// The errors of [`wait`](JobCompletion::wait), and [`Timeout`](ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<JobStatus> {
-        let job = self.0.completion();
+        let job = self.job.completion();
         let ended = match &job.source {
             StatusSource::Local(_) => job.wait_timeout(timeout),
             StatusSource::Reply(reply) => reply.wait_timeout(timeout),
@@ -96,7 +103,7 @@ impl JobCompletion {
 
     /// Returns the result, or `None` if the job has not ended yet.
     pub fn try_wait(&self) -> Option<Result<JobStatus>> {
-        self.0.completion().try_get()
+        self.job.completion().try_get()
     }
 }
 
@@ -104,6 +111,15 @@ impl Future for JobCompletion {
     type Output = Result<JobStatus>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context)
+        if let (WatchedJob { source: StatusSource::Local(tracker), id }, None) = (self.job.completion(), &self.indexing)
+        {
+            self.indexing = tracker.prepare_lookup_in_background(*id);
+        }
+        if let Some((_, indexing)) = &mut self.indexing {
+            let indexed = ready!(Pin::new(indexing).poll(context));
+            self.indexing = None;
+            indexed?;
+        }
+        Pin::new(&mut self.job).poll(context)
     }
 }

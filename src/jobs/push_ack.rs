@@ -10,7 +10,7 @@ use super::id::JobId;
 use super::tracker::Tracker;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::topic::PendingWrite;
+use crate::topic::{DeferrableAppend, PendingWrite};
 use crate::wait::{Completion, CompletionFuture, Reply};
 
 /// The result of a push. It prints as the job's id, and the calls that take an id also accept it.
@@ -49,7 +49,7 @@ pub struct PushAck {
 
 #[derive(Debug)]
 enum PushState {
-    Local(Result<PendingPush>),
+    Local(CompletionFuture<DeferrableAppend<PendingPush>>),
     Remote(CompletionFuture<Reply<Pushed>>),
 }
 
@@ -57,22 +57,22 @@ enum PushState {
 #[derive(Debug)]
 pub(crate) struct PendingPush {
     pushed: Pushed,
-    write: CompletionFuture<PendingWrite>,
+    write: PendingWrite,
     tracker: Arc<Tracker>,
     has_replaced_a_job: bool,
 }
 
 impl PendingPush {
     pub(super) fn new(tracker: &Arc<Tracker>, pushed: Pushed, write: PendingWrite, has_replaced_a_job: bool) -> Self {
-        PendingPush { pushed, write: CompletionFuture::new(write), tracker: Arc::clone(tracker), has_replaced_a_job }
+        PendingPush { pushed, write, tracker: Arc::clone(tracker), has_replaced_a_job }
     }
 
     pub(crate) fn write(&self) -> &PendingWrite {
-        self.write.completion()
+        &self.write
     }
 
     pub(crate) fn wait(&self) -> Result<Pushed> {
-        self.write.completion().wait()?;
+        self.write.wait()?;
         if self.has_replaced_a_job {
             let _ = self.tracker.complete_replacements(); // so that the new job can be taken now; the timer retries
         }
@@ -80,9 +80,20 @@ impl PendingPush {
     }
 }
 
+impl AsRef<PendingWrite> for PendingPush {
+    fn as_ref(&self) -> &PendingWrite {
+        &self.write
+    }
+}
+
 impl PushAck {
     pub(crate) fn new(state: Result<PendingPush>) -> Self {
-        PushAck { state: PushState::Local(state), is_result_returned_to_caller: AtomicBool::new(false) }
+        PushAck::from_append(DeferrableAppend::Done(state))
+    }
+
+    pub(crate) fn from_append(append: DeferrableAppend<PendingPush>) -> Self {
+        let state = PushState::Local(CompletionFuture::new(append));
+        PushAck { state, is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
     pub(crate) fn from_reply(reply: Reply<Pushed>) -> Self {
@@ -102,7 +113,7 @@ impl PushAck {
     /// The errors that [`push`](crate::queue::JobBuilder::push) lists.
     pub fn wait(self) -> Result<Pushed> {
         match self.state_for_caller() {
-            PushState::Local(pending) => pending.as_ref().map_err(Error::clone)?.wait(),
+            PushState::Local(append) => append.completion().appended()?.wait(),
             PushState::Remote(reply) => reply.completion().wait(),
         }
     }
@@ -116,10 +127,9 @@ impl PushAck {
     /// The errors of [`wait`](PushAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Pushed> {
         let result = match self.state_for_caller() {
-            PushState::Local(Ok(pending)) => {
-                pending.write().wait_timeout(timeout).map(|done| done.map(|()| pending.pushed))
+            PushState::Local(append) => {
+                append.completion().wait_timeout(timeout).map(|done| pushed(append.completion(), done))
             }
-            PushState::Local(Err(error)) => Some(Err(error.clone())),
             PushState::Remote(reply) => reply.completion().wait_timeout(timeout),
         };
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout)))
@@ -128,14 +138,18 @@ impl PushAck {
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<Pushed>> {
         match self.state_for_caller() {
-            PushState::Local(Ok(pending)) => Some(pending.write().try_get()?.map(|()| pending.pushed)),
-            PushState::Local(Err(error)) => Some(Err(error.clone())),
+            PushState::Local(append) => Some(pushed(append.completion(), append.completion().try_get()?)),
             PushState::Remote(reply) => reply.completion().try_get(),
         }
     }
 
-    /// Discards the acknowledgement. If the job was rejected, the error is logged.
+    /// Discards the acknowledgement, after completing a [deferred](crate::queue::JobBuilder::push) append.
+    /// If the job was rejected, the error is logged.
     pub fn detach(self) {}
+}
+
+fn pushed(append: &DeferrableAppend<PendingPush>, done: Result<()>) -> Result<Pushed> {
+    done.and_then(|()| Ok(append.appended()?.pushed))
 }
 
 /// The future does not block on an fsync. The broker's background thread performs it.
@@ -144,14 +158,17 @@ impl Future for PushAck {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         self.state_for_caller();
-        let pending = match &mut self.state {
-            PushState::Local(pending) => pending.as_mut().map_err(|error| error.clone())?,
+        let append = match &mut self.state {
+            PushState::Local(append) => append,
             PushState::Remote(reply) => return Pin::new(reply).poll(context),
         };
-        if !pending.tracker.has_background_threads() {
+        if let Some(Ok(pending)) = append.completion().try_appended()
+            && !pending.tracker.has_background_threads()
+        {
             return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
         }
-        Poll::Ready(ready!(Pin::new(&mut pending.write).poll(context)).map(|()| pending.pushed))
+        let done = ready!(Pin::new(&mut *append).poll(context));
+        Poll::Ready(pushed(append.completion(), done))
     }
 }
 
@@ -160,7 +177,7 @@ impl Drop for PushAck {
         let log = |error: &Error| tracing::warn!("a job was not pushed: {error}");
         match &self.state {
             _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
-            PushState::Local(pending) => pending.as_ref().err().map_or((), log),
+            PushState::Local(append) => _ = append.completion().appended().inspect_err(log),
             PushState::Remote(reply) => reply.completion().log_failure(log),
         }
     }

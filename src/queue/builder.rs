@@ -12,6 +12,7 @@ use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::jobs::{KeyMode, NewJob, PushAck, Pushed};
 use crate::share::Priority;
+use crate::sync::{Arc, Ordering};
 use crate::types::Timestamp;
 use crate::wait::Reply;
 
@@ -130,9 +131,10 @@ impl<'a> JobBuilder<'a> {
 
     /// Appends the job, and returns its acknowledgement. `await` that, or call [`wait`](PushAck::wait) on it.
     ///
-    /// The call waits for the disk only when a feature is first used (a priority, a key, or an hour of the schedule),
-    /// and to delete finished jobs when the disk or the store is full. It does not wait for further space, even if
-    /// `store.full.policy` is `block`.
+    /// An append needs a sync when a feature is first used (a priority, a key, or an hour of the schedule), and to delete
+    /// finished jobs when the disk or the store is full. It is then deferred to a background thread, so that a task is not
+    /// blocked, and later pushes follow it in order. Detaching or dropping the acknowledgement without having waited blocks until
+    /// the job is appended. The push does not wait for further space, even if `store.full.policy` is `block`.
     ///
     /// # Errors
     ///
@@ -153,13 +155,26 @@ impl<'a> JobBuilder<'a> {
             Err(error) => return PushAck::new(Err(error)),
         };
         if record.key.is_some() {
-            queue.producer().write_open_batches(); // an earlier `push_with_key` must not be overtaken
+            queue.producer.write_open_batches(); // an earlier `push_with_key` must not be overtaken
         }
         match queue.backend() {
             Backend::Local(engine) => {
-                let key = key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
-                let job = NewJob { record: record.as_record(), priority, due_at, key, stamp: None };
-                PushAck::new(tracker_for_push(engine, queue.name()).and_then(|tracker| tracker.push(job)))
+                let tracker = match tracker_for_push(engine, queue.name()) {
+                    Ok(tracker) => tracker,
+                    Err(error) => return PushAck::new(Err(error)),
+                };
+                let job = new_job(&record, priority, due_at, key.as_ref());
+                if engine.deferred_appends.unfinished(queue.name()).is_none() && !tracker.push_may_sync(&job) {
+                    return PushAck::new(tracker.push(job));
+                }
+                let (count, added) =
+                    (Arc::clone(&queue.deferred_pushes), usize::from(due_at.is_none() && priority == Priority::Normal));
+                count.fetch_add(added, Ordering::Relaxed);
+                PushAck::from_append(engine.deferred_appends.defer(queue.name(), move || {
+                    let pushed = tracker.push(new_job(&record, priority, due_at, key.as_ref()));
+                    count.fetch_sub(added, Ordering::Release);
+                    pushed
+                }))
             }
             Backend::Remote(client) => {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
@@ -171,6 +186,16 @@ impl<'a> JobBuilder<'a> {
                 .map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply),
         }
     }
+}
+
+fn new_job<'a>(
+    record: &'a OwnedRecord,
+    priority: Priority,
+    due_at: Option<Timestamp>,
+    key: Option<&'a (Vec<u8>, KeyMode)>,
+) -> NewJob<'a> {
+    let key = key.map(|(key, mode)| (key.as_slice(), *mode));
+    NewJob { record: record.as_record(), priority, due_at, key, stamp: None }
 }
 
 fn push_to_cluster(

@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, Run, to_owned_properties};
 use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
 use crate::share::{Priority, ShareGroupDescription, ShareMember};
-use crate::sync::{Arc, thread};
+use crate::sync::{Arc, AtomicUsize, Ordering, thread};
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp};
 
@@ -37,7 +37,10 @@ use crate::types::{Durability, Timestamp};
 #[derive(Clone, Debug)]
 pub struct Queue {
     name: Arc<str>,
-    producer: Arc<Producer>,
+    pub(super) producer: Arc<Producer>,
+    /// The number of this handle's deferred jobs that `producer` could overtake. It is raised before the push returns, and lowered
+    /// after the append. A stale value that is too high only costs a lookup.
+    pub(super) deferred_pushes: Arc<AtomicUsize>,
     deliveries: Deliveries,
     backend: Backend,
 }
@@ -279,6 +282,7 @@ impl Broker {
         Ok(Queue {
             name: name.into(),
             producer: Arc::new(producer),
+            deferred_pushes: Arc::default(),
             deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, None))),
             backend: Backend::Local(Arc::clone(self.engine())),
         })
@@ -339,6 +343,7 @@ impl Queue {
         let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
         Ok(Queue {
             producer: Arc::new(Producer::for_client(client, producer_config(max_message_bytes))?),
+            deferred_pushes: Arc::default(),
             deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name))),
             backend: Backend::Remote(Arc::clone(client)),
             name,
@@ -362,6 +367,7 @@ impl Queue {
                 max_job_bytes,
                 backlog,
             })),
+            deferred_pushes: Arc::default(),
             deliveries: Deliveries(Source::Cluster(ClusterPool::new(queue, settings))),
         }
     }
@@ -400,8 +406,22 @@ impl Queue {
     }
 
     /// Returns the producer that adds the queue's jobs. Use it for records with headers, or for other topics.
+    #[inline]
     pub fn producer(&self) -> &Arc<Producer> {
+        self.finish_deferred_pushes();
         &self.producer
+    }
+
+    /// Blocks until a record of the producer cannot overtake a [deferred](super::JobBuilder::push) job.
+    #[inline]
+    pub(crate) fn finish_deferred_pushes(&self) {
+        if 0 < self.deferred_pushes.load(Ordering::Acquire)
+            && let Backend::Local(engine) = &self.backend
+            && engine.check_not_forked().is_ok()
+            && let Some(appends) = engine.deferred_appends.unfinished(&self.name)
+        {
+            appends.finish_calls();
+        }
     }
 
     /// Adds a job. When [`wait`](Ack::wait) returns, workers can see the job, and it is as durable as the queue's
@@ -411,7 +431,7 @@ impl Queue {
     ///
     /// The same as [`Producer::send`].
     pub fn push(&self, job: impl AsRef<[u8]>) -> Result<Ack> {
-        self.producer.send(ProducerRecord::new(&self.name, &job))
+        self.producer().send(ProducerRecord::new(&self.name, &job))
     }
 
     /// Adds a job with a key. See [`one_at_a_time_by_key`](QueueConfig::one_at_a_time_by_key).
@@ -420,7 +440,7 @@ impl Queue {
     ///
     /// The same as [`Producer::send`].
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: impl AsRef<[u8]>) -> Result<Ack> {
-        self.producer.send(ProducerRecord::new(&self.name, &job).key(&key))
+        self.producer().send(ProducerRecord::new(&self.name, &job).key(&key))
     }
 
     /// Adds many jobs, with one acknowledgement and as few writes as possible.
@@ -430,7 +450,7 @@ impl Queue {
     /// The same as [`Producer::send_all`].
     pub fn push_all<J: AsRef<[u8]>>(&self, jobs: impl IntoIterator<Item = J>) -> Result<SentAll> {
         let jobs: Vec<J> = jobs.into_iter().collect();
-        self.producer.send_all(jobs.iter().map(|job| ProducerRecord::new(&self.name, job)))
+        self.producer().send_all(jobs.iter().map(|job| ProducerRecord::new(&self.name, job)))
     }
 
     /// Adds a job that workers receive after `delay`.

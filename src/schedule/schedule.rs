@@ -324,6 +324,14 @@ impl Schedule {
         Ok(ChosenSlot { hour, partition: self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))? })
     }
 
+    /// Returns whether [`choose_slot`](Schedule::choose_slot) would have to create the slot, which syncs.
+    pub(crate) fn lacks_slot(&self, at: Timestamp) -> bool {
+        let Ok(slots) = self.topic() else { return false }; // `choose_slot` fails at once
+        let Some(slots) = slots else { return true };
+        let slot = wheel_slot_of_hour(self.current_wheel_hour().max(hour_of(at)));
+        !slots.partition(slot).is_ok_and(|slot| slot.has_directory())
+    }
+
     /// Appends an entry, and returns its id and its write. Returns `None` if the wheel has left the slot, or may have
     /// started to send the record that the entry cancels. The caller must wake the slot's waiters after releasing its locks.
     pub(crate) fn try_append(

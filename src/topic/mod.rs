@@ -22,6 +22,7 @@ mod cut;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod cut_tests;
+mod deferred_append;
 mod directory;
 mod fetch;
 mod internal;
@@ -38,6 +39,7 @@ pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome}
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
+pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
 pub(crate) use directory::backup::reject_incomplete_backup;
 pub(crate) use directory::expected_topics::ExpectedTopic;
 pub(crate) use directory::file_names::{

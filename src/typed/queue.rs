@@ -140,6 +140,7 @@ impl<T: 'static> Queue<T> {
     ///
     /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of [`Queue::push`](RawQueue::push).
     pub fn push(&self, job: &T) -> Result<Ack> {
+        self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job))
     }
 
@@ -149,6 +150,7 @@ impl<T: 'static> Queue<T> {
     ///
     /// The same as [`push`](Queue::push).
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: &T) -> Result<Ack> {
+        self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job).key(key.as_ref()))
     }
 

@@ -10,6 +10,7 @@
 //! - [`index`] builds the index of keys and of jobs that have moved.
 //! - [`maintenance`] recovers the state, and expires it on a timer.
 
+mod blocking;
 mod cancel;
 mod delivery;
 #[cfg(feature = "kafka")]
