@@ -55,7 +55,7 @@ macro_rules! dispatch {
 pub(super) use dispatch;
 
 impl Broker {
-    /// Creates a producer.
+    /// Creates a producer. For a broker's first idempotent producer and every thousandth, it syncs a new block of producer ids.
     ///
     /// # Errors
     ///

@@ -9,12 +9,13 @@ use super::ack::Ack;
 use super::local::memory::{BufferReservation, MemoryWait};
 use super::local::producer_core::ProducerCore;
 use super::local::sending::{NeededResource, SendAttempt, SendFailure};
+use super::local::store_limit::ensure_store_space;
 use super::local::transaction_manager::TxnNumber;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::types::Timestamp;
-use crate::wait::{DeadlineRegistration, Waiter};
+use crate::wait::{DeadlineRegistration, Offloaded, Waiter};
 
 /// The future of [`send_async`](crate::Producer::send_async). It sends its record when it is polled and buffer memory is
 /// available.
@@ -42,7 +43,15 @@ impl std::fmt::Debug for SendFuture<'_> {
 
 impl<'a> SendFuture<'a> {
     pub(super) fn new(core: &'a ProducerCore, record: ProducerRecord<'a>) -> Self {
-        let sending = LocalSend { core, record, intercepted_record: None, state: None, wait: None, is_done: false };
+        let sending = LocalSend {
+            core,
+            record,
+            intercepted_record: None,
+            state: None,
+            wait: None,
+            freeing_space: None,
+            is_done: false,
+        };
         SendFuture(SendFutureInner::Local(sending))
     }
 
@@ -71,6 +80,8 @@ struct LocalSend<'a> {
     intercepted_record: Option<OwnedRecord>,
     state: Option<SendState>,
     wait: Option<ResourceWait<'a>>,
+    /// The call that deletes records because the disk or the store is full, which syncs.
+    freeing_space: Option<Offloaded<Result<()>>>,
     /// Whether the future has already returned `Ready`.
     is_done: bool,
 }
@@ -114,6 +125,10 @@ impl LocalSend<'_> {
         };
         let mut granted = None;
         loop {
+            let Poll::Ready(freed) = Offloaded::poll_slot(&mut self.freeing_space, context) else { return None };
+            if let Some(Err(error)) = freed.map(|freed| self.core.check_open().and(freed)) {
+                return Some(Err(error));
+            }
             if let Some(wait) = &self.wait {
                 match wait.poll(self.core, state.deadline, context) {
                     Poll::Pending => return None,
@@ -127,7 +142,7 @@ impl LocalSend<'_> {
                 let borrowed = self.intercepted_record.as_ref().map(OwnedRecord::as_record);
                 let record = borrowed.as_ref().unwrap_or(&self.record);
                 let SendState { timestamp, txn, chosen_partition, .. } = state;
-                let mut attempt = SendAttempt::new(record, timestamp, txn);
+                let mut attempt = SendAttempt { is_async: true, ..SendAttempt::new(record, timestamp, txn) };
                 (attempt.chosen_partition, attempt.granted) = (chosen_partition, granted.take());
                 let placed = self.core.enqueue(&mut attempt).map(|batch| attempt.ack(batch));
                 self.core.release_unused_memory(&mut attempt);
@@ -142,10 +157,10 @@ impl LocalSend<'_> {
             let resource = match failure {
                 SendFailure::Rejected(error) => return Some(Err(error)),
                 SendFailure::Blocked(NeededResource::StoreSpace(size)) => {
-                    match self.core.wait_for_store_space(size, Some(self.core.engine.clock.instant())) {
-                        Ok(()) => continue,
-                        Err(error) => return Some(Err(error)),
-                    }
+                    let engine = Arc::clone(&self.core.engine);
+                    let free = move || ensure_store_space(&engine, Some(engine.clock.instant()), size);
+                    self.freeing_space = Some(self.core.engine.offload.run(free));
+                    continue;
                 }
                 SendFailure::Blocked(NeededResource::Memory(bytes)) => {
                     AwaitedResource::Memory(self.core.memory.enqueue(bytes), bytes)
@@ -168,6 +183,13 @@ impl LocalSend<'_> {
         let (timestamp, txn) = self.core.check_record(borrowed.as_ref().unwrap_or(&self.record))?;
         let state = SendState { timestamp, txn, chosen_partition: None, deadline: self.core.max_block_deadline() };
         self.state = Some(state);
+        if self.core.engine.topics.disk_space_reserve().is_disk_full() {
+            let groups = Arc::clone(&self.core.engine.share_groups);
+            self.freeing_space = Some(self.core.engine.offload.run(move || {
+                groups.reclaim_disk_space();
+                Ok(())
+            }));
+        }
         Ok(state)
     }
 

@@ -232,7 +232,7 @@ impl Deliveries {
         }
         pool.gate().finish_close(&waiter);
         match &self.0 {
-            Source::Local(pool) => pool.release_all(),
+            Source::Local(pool) => pool.release_all_in_task(),
             Source::Remote(pool) => CompletionFuture::new(pool.start_release()).await,
             Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
         }

@@ -139,20 +139,24 @@ impl ShareConsumer {
         yield_periodically().await;
         let clock = Arc::clone(&self.engine.clock);
         let deadline = clock.instant().checked_add(timeout);
-        if let Some(records) = self.begin_poll()? {
+        self.engine.check_open()?;
+        let offload = Arc::clone(&self.engine.offload);
+        self.member.prepare_acquisition(&offload).await;
+        if let Some(records) = offload.defer_blocking_steps(|| self.begin_poll()).0? {
             return Ok(records);
         }
         let waiter = Arc::clone(&self.waiter);
         let _ticket = deadline.map(|deadline| self.engine.deadlines.add(deadline, &waiter));
         loop {
             let _watch = self.member.watch_for_available_records(&waiter)?;
-            if let Some(records) = self.try_acquire()? {
+            if let Some(records) = offload.defer_blocking_steps(|| self.try_acquire()).0? {
                 return Ok(records);
             }
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
                 return Ok(ConsumerRecords::default());
             }
             waiter.woken().await;
+            self.member.prepare_acquisition(&offload).await;
         }
     }
 

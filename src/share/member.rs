@@ -10,7 +10,7 @@ use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::check_topic_name;
-use crate::wait::Waiter;
+use crate::wait::{Offload, Waiter};
 
 /// A member of a share group, usable from any number of threads. Dropping it leaves the group.
 #[derive(Debug)]
@@ -163,12 +163,46 @@ impl ShareMember {
     ///
     /// Returns the first partition's error, but only if no other partition has records.
     pub(crate) fn acquire(&self, request: AcquireRequest) -> Result<Option<AcquiredRecords>> {
+        self.apply_missing_settings()?;
+        let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
+        self.try_partitions_in_turn(&*self.subscription()?, acquire)
+    }
+
+    #[inline]
+    fn apply_missing_settings(&self) -> Result<()> {
         if self.is_queue_handle_without_settings.load(Ordering::Acquire) {
             self.group.apply_default_queue_settings(self.member_number)?;
             self.is_queue_handle_without_settings.store(false, Ordering::Release);
         }
-        let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
-        self.try_partitions_in_turn(&*self.subscription()?, acquire)
+        Ok(())
+    }
+
+    /// Lets `offload` do the syncs that the next acquisition needs. That acquisition reports any error.
+    pub(crate) async fn prepare_acquisition(self: &Arc<Self>, offload: &Offload) {
+        if self.acquisition_may_sync() {
+            let this = Arc::clone(self);
+            let prepare = move || {
+                this.group.context.prune_state_if_disk_full();
+                let _ = this.apply_missing_settings().and_then(|()| this.subscription());
+            };
+            offload.run(prepare).await;
+        }
+    }
+
+    /// Returns whether resolving the subscription may have to store a start offset.
+    fn has_new_partitions(&self) -> bool {
+        let levels = [Priority::High, Priority::Low].map(|level| Arc::from(&*level.topic_of(&self.group.name)));
+        let is_new = |partition: &Arc<_>| !self.group.find(partition).is_some_and(|share| share.is_initialized());
+        self.topics()
+            .iter()
+            .chain(&levels)
+            .any(|name| self.group.context.topics.get(name).is_ok_and(|topic| topic.partitions().iter().any(is_new)))
+    }
+
+    fn acquisition_may_sync(&self) -> bool {
+        self.is_queue_handle_without_settings.load(Ordering::Acquire)
+            || self.must_resolve_subscription() && self.has_new_partitions()
+            || self.group.context.topics.disk_space_reserve().is_disk_full()
     }
 
     /// Returns whether the broker's topics have changed, so that the next use of the subscription may have to sync.
@@ -179,9 +213,8 @@ impl ShareMember {
     /// Returns whether the next [`acquire`](ShareMember::acquire) may have to wait for the disk.
     pub(crate) fn acquisition_may_block(&self) -> bool {
         let subscription = Arc::clone(&self.subscription.lock());
-        self.is_queue_handle_without_settings.load(Ordering::Acquire)
+        self.acquisition_may_sync()
             || self.must_resolve_subscription()
-            || self.group.context.topics.disk_space_reserve().is_disk_full()
             || subscription.partitions_by_priority.iter().flatten().any(|share| share.next_uncached_offset().is_some())
     }
 

@@ -5,6 +5,7 @@ use super::partition::{BatchedStateWrite, SharePartition};
 use super::queue::QueueControls;
 use crate::sync::Arc;
 use crate::topic::Partition;
+use crate::wait::run_blocking_step;
 
 /// A share-partition, with the pending state log write for the record state changes that new group settings have caused
 /// in it.
@@ -79,8 +80,11 @@ impl Drop for DeferredWakeups {
         for group in &self.groups {
             group.notify_available();
         }
-        if let Some(context) = &self.context_to_prune {
-            context.prune_state_if_disk_full();
+        if let Some(context) = self.context_to_prune.take() {
+            let _ = run_blocking_step(move || {
+                context.prune_state_if_disk_full();
+                Ok(())
+            });
         }
     }
 }

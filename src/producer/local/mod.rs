@@ -31,7 +31,7 @@ pub(super) mod producer;
 pub(super) mod producer_core;
 pub(super) mod sending;
 mod split;
-mod store_limit;
+pub(super) mod store_limit;
 pub(super) mod topic_queues;
 pub(super) mod transaction_manager;
 mod unsynced_queues;

@@ -34,6 +34,12 @@ impl LocalProducer {
         engine.linger_timer.add(Arc::downgrade(&task));
         let task: Arc<dyn TimerTask> = Arc::clone(&core.expiry) as Arc<dyn TimerTask>;
         engine.timer.add(Arc::downgrade(&task));
+        if core.config.get_enable_idempotence()
+            && core.config.get_transactional_id().is_none()
+            && engine.linger_timer.has_thread()
+        {
+            let _ = core.producer_id(); // it can sync, and a task may write the first batch, which retries after an error
+        }
         LocalProducer { core }
     }
 

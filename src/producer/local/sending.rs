@@ -57,6 +57,8 @@ pub(in crate::producer) struct SendAttempt<'r, 'a> {
     pub(in crate::producer) join_rule: JoinRule,
     /// How many of the following records were added to the batch.
     pub(in crate::producer) following_added: usize,
+    /// Whether the sender is a task, which frees space on a full disk through another thread.
+    pub(in crate::producer) is_async: bool,
 }
 
 /// The conditions under which a record may join the batch of an earlier one without being sent individually.
@@ -103,6 +105,7 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
             following: &[],
             join_rule: JoinRule::default(),
             following_added: 0,
+            is_async: false,
         }
     }
 
@@ -371,6 +374,7 @@ impl ProducerCore {
         let mut copy = SendAttempt {
             chosen_partition: attempt.chosen_partition,
             granted: attempt.granted.take(),
+            is_async: attempt.is_async,
             ..SendAttempt::new(&record, attempt.timestamp, attempt.txn)
         };
         let enqueued = self.enqueue(&mut copy);
@@ -411,7 +415,7 @@ impl ProducerCore {
                 &created
             }
         };
-        if self.engine.topics.disk_space_reserve().is_disk_full() {
+        if self.engine.topics.disk_space_reserve().is_disk_full() && !attempt.is_async {
             self.engine.share_groups.reclaim_disk_space();
         }
         let usage = self.engine.topics.disk_usage();

@@ -16,7 +16,7 @@ const DISK_SPACE_RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// `StoreFull` if there is still not enough space, and `Closed` if the broker was closed in the meantime.
 #[cold]
-pub(super) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
+pub(in crate::producer) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
     let usage = engine.topics.disk_usage();
     let has_reclaimed = || {
         engine.share_groups.reclaim_disk_space();

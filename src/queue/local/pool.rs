@@ -140,7 +140,9 @@ impl WorkerPool {
 
     pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<LocalDelivery>> {
         yield_periodically().await;
-        if let Some(delivery) = self.acquire(false)? {
+        self.prepare_acquisition().await?;
+        let acquire = || self.engine.offload.defer_blocking_steps(|| self.acquire(false)).0;
+        if let Some(delivery) = acquire()? {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
@@ -148,12 +150,25 @@ impl WorkerPool {
             // An async task registers its own waiter instead of joining the queue of idle worker threads. Its future
             // may stop being polled at any time, so other workers must not depend on it to wake them.
             let _watch = self.share_member.watch_for_available_records(&waiter)?;
-            let taken = self.acquire(false)?;
+            let taken = acquire()?;
             if taken.is_some() || self.gate.is_closing() {
                 return Ok(taken);
             }
             waiter.woken().await;
+            self.prepare_acquisition().await?;
         }
+    }
+
+    async fn prepare_acquisition(&self) -> Result<()> {
+        self.engine.check_open()?;
+        if !self.gate.is_closing() {
+            self.share_member.prepare_acquisition(&self.engine.offload).await;
+        }
+        Ok(())
+    }
+
+    pub(in crate::queue) fn release_all_in_task(&self) -> Result<u64> {
+        self.engine.offload.defer_blocking_steps(|| self.release_all()).0
     }
 
     /// Waits for the next record for an async handler. Only the first of the `idle` workers waits on the log.
