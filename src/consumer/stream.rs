@@ -12,9 +12,8 @@ impl Consumer {
     /// The future works with any runtime. Dropping it cancels the wait and loses no records. The consumer stays in its group
     /// while the task waits here. Between two polls, `max.poll.interval.ms` applies as usual.
     ///
-    /// Two things can still block the thread. Records that are not in memory are read from disk by the thread that accesses them.
-    /// A rebalance syncs if it has offsets or group state to store, which is rare and takes milliseconds. The files of the
-    /// offsets topic that a store's first group needs are created on another thread.
+    /// The syncs of a rebalance run on another thread, and `timeout` does not limit the wait for them. Records that are not in memory
+    /// still block the thread that accesses them, and so does a rebalance listener that commits.
     ///
     /// The future is ready immediately if records are available. A task with a large backlog that awaits nothing else must yield
     /// occasionally, so that other tasks on its thread can run.

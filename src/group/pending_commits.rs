@@ -1,6 +1,6 @@
 //! Offset commits that have been appended but have not taken effect yet.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::event::EventTime;
 use super::machine::GroupStateMachine;
@@ -74,10 +74,18 @@ impl CommitsAwaitingDurability {
         });
     }
 
-    /// Returns a handle that waits for the last queued commit of `group`, or `None` if it has none.
-    pub(super) fn last_pending_write_of_group(&self, group: &str) -> Option<PendingWrite> {
-        let is_of_group =
-            |record: &CoordinatorRecord| record.group_and_partition_of_commit().is_some_and(|(name, _)| name == group);
+    /// Returns a handle that waits for the last queued commit of `group` for any of `partitions`, or `None` if it has none.
+    pub(super) fn last_pending_write_of_group(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+    ) -> Option<PendingWrite> {
+        let partitions: BTreeSet<_> = partitions.iter().collect();
+        let is_of_group = |record: &CoordinatorRecord| {
+            record
+                .group_and_partition_of_commit()
+                .is_some_and(|(name, partition)| name == group && partitions.contains(&partition))
+        };
         self.queue_by_offsets_partition.values().find_map(|queue| {
             let (offset, _) = queue.records.iter().rev().find(|(_, record)| is_of_group(record))?;
             Some(PendingWrite::new(Arc::clone(&queue.partition), offset.saturating_add(1)))

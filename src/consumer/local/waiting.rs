@@ -2,17 +2,20 @@
 
 mod watch;
 
-use std::task::Context;
+use std::task::{Context, Poll};
 #[cfg(feature = "simulation")]
 use std::time::{Duration, Instant};
 
 pub(super) use self::watch::PollWakeups;
 #[cfg(feature = "simulation")]
 use crate::consumer::mock_script::MockScript;
-#[cfg(feature = "simulation")]
 use crate::error::Result;
-use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::wait::Waiter;
+use crate::sync::Arc;
+use crate::wait::{Offload, Offloaded, Waiter};
+
+/// How often an async poll leaves syncs to another thread. Its timeout does not apply meanwhile, so another consumer that keeps
+/// committing the same partitions could otherwise delay it forever.
+const DEFERRALS_PER_POLL_MAX: u32 = 16;
 
 /// A consumer's waiter, and the events that its current poll is waiting for.
 #[derive(Default)]
@@ -24,9 +27,11 @@ pub(super) struct PollWaitState {
     wakeups: Option<PollWakeups>,
     /// Whether the current poll is async, and so must not block on the disk.
     is_async: bool,
-    /// `Some` while a background thread creates the offsets topic partition for this group. The thread sets the flag
-    /// when it has finished.
-    offsets_partition_created: Option<Arc<AtomicBool>>,
+    /// The syncs that another thread performs for an async poll, which may have been cancelled since.
+    deferred_steps: Option<Offloaded<Result<()>>>,
+    /// The number of deferrals since the poll began or last waited for something else.
+    deferral_count: u32,
+    has_requested_offsets_partition: bool,
     /// The hooks of a `MockConsumer`, which replace other threads and real time.
     #[cfg(feature = "simulation")]
     mock_script: Option<Arc<dyn MockScript>>,
@@ -39,7 +44,7 @@ impl PollWaitState {
 
     /// Resets the state for a new poll. The poll is treated as a blocking one until an async task drives it.
     pub(super) fn reset(&mut self) {
-        (self.is_async, self.offsets_partition_created) = (false, None);
+        (self.is_async, self.deferral_count) = (false, 0);
     }
 
     /// Drops the current wake-up registrations. Call this when the conditions to wait for change; otherwise an async
@@ -56,12 +61,12 @@ impl PollWaitState {
 
     #[cfg(feature = "async")]
     pub(super) fn is_waiting(&self) -> bool {
-        self.wakeups.is_some()
+        self.wakeups.is_some() || self.has_deferred_steps()
     }
 
     /// Stores the wake-up registrations that the current poll waits on.
     pub(super) fn set_wakeups(&mut self, wakeups: PollWakeups) {
-        self.wakeups = Some(wakeups);
+        (self.wakeups, self.deferral_count) = (Some(wakeups), 0);
     }
 
     /// Blocks the thread until the consumer's waiter is woken, or until the deadline of the registered `PollWakeups`.
@@ -82,29 +87,35 @@ impl PollWaitState {
         }
     }
 
-    /// Returns whether the poll may join the group now. Joining needs the group's partition of the offsets topic, and
-    /// an async poll must not block while it is created. So an async poll calls `prepare` to create the partition in
-    /// the background, and gets `false` until that has finished. A blocking poll always gets `true`.
-    pub(super) fn ensure_offsets_partition_ready(
-        &mut self,
-        prepare: impl FnOnce(&Arc<Waiter>) -> Option<Arc<AtomicBool>>,
-    ) -> bool {
-        if !self.is_async {
-            return true;
-        }
-        if self.offsets_partition_created.is_none() {
-            self.offsets_partition_created = prepare(&self.waiter);
-        }
-        let is_done = self.offsets_partition_created.as_ref().is_none_or(|done| done.load(Ordering::Acquire));
-        if is_done {
-            self.offsets_partition_created = None;
-        }
-        is_done
+    pub(super) fn is_async(&self) -> bool {
+        self.is_async
     }
 
-    /// Returns whether the group's partition of the offsets topic is being created in the background.
-    pub(super) fn is_creating_offsets_partition(&self) -> bool {
-        self.offsets_partition_created.is_some()
+    /// Returns true once, in the first async poll.
+    pub(super) fn must_request_offsets_partition(&mut self) -> bool {
+        self.is_async && !std::mem::replace(&mut self.has_requested_offsets_partition, true)
+    }
+
+    /// Runs `call` with the waiter. In an async poll, `offload` runs its blocking steps afterwards, and the attempt must end if there
+    /// [were any](PollWaitState::has_deferred_steps).
+    #[inline]
+    pub(super) fn defer_steps_if_async<T>(&mut self, offload: &Offload, call: impl FnOnce(&Waiter) -> T) -> T {
+        if !self.is_async || DEFERRALS_PER_POLL_MAX <= self.deferral_count {
+            return call(&self.waiter);
+        }
+        let (result, steps) = offload.defer_blocking_steps(|| call(&self.waiter));
+        if steps.is_some() {
+            (self.deferred_steps, self.deferral_count) = (steps, self.deferral_count + 1);
+        }
+        result
+    }
+
+    pub(super) fn has_deferred_steps(&self) -> bool {
+        self.is_async && self.deferred_steps.is_some()
+    }
+
+    pub(super) fn poll_deferred_steps(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        Offloaded::poll_slot(&mut self.deferred_steps, context).map(|result| result.unwrap_or(Ok(())))
     }
 }
 

@@ -16,7 +16,7 @@ type RecordsAndResponse<T> = Result<(Vec<CoordinatorRecord>, T), GroupError>;
 
 impl GroupCoordinator {
     /// Handles a KIP-848 heartbeat, by which a member joins or stays in the group. The resulting records are durable on
-    /// return.
+    /// return, unless that [step](PendingWrite::wait_then) is deferred.
     pub(in crate::group) fn consumer_heartbeat(
         &self,
         group: &str,
@@ -29,7 +29,7 @@ impl GroupCoordinator {
             machine.consumer_heartbeat(group, request, topics, now)
         };
         let (response, pending_write) = self.update_consumer_protocol_group(group, true, event)?;
-        pending_write.map_or(Ok(()), |pending_write| pending_write.wait()).map_err(GroupError::Unwritten)?;
+        pending_write.map_or(Ok(()), |write| write.wait_then(|durable| durable)).map_err(GroupError::Unwritten)?;
         Ok(response)
     }
 

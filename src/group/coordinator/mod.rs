@@ -33,7 +33,6 @@ use std::time::Instant;
 use uuid::Uuid;
 
 use self::administration::group_not_found;
-use self::partition_creation::PartitionCreationRequest;
 use self::start_offsets::is_placeholder_for_new_partition;
 use super::classic::GroupEffects;
 use super::event::{EventTime, GroupError, GroupResponse, JoinGroup, MemberIdentity, RequestId, SyncGroup};
@@ -54,7 +53,7 @@ use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Weak};
 use crate::topic::{Partition, PendingWrite, RecoveredEnds, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
-use crate::wait::{Timer, Waiter};
+use crate::wait::{Completion, Timer, Waiter, is_deferring_blocking_steps, run_blocking_step};
 
 /// The coordinator of all groups in a data directory.
 ///
@@ -73,8 +72,7 @@ pub(crate) struct GroupCoordinator {
     state: Mutex<CoordinatorState>,
     /// The group members that run in this process, and the schedule of their heartbeats.
     pub(super) in_process_members: Mutex<InProcessMembers>,
-    /// Requests for the timer thread to create partitions of `__consumer_offsets`.
-    pub(super) partition_creation_requests: Mutex<Vec<PartitionCreationRequest>>,
+    this: Weak<GroupCoordinator>,
     /// Whether a server has been bound since the directory was opened. `Server::bind` sets it before it accepts
     /// connections. An administrative call that reads a stale `false` removes members, which then rejoin.
     has_had_server: AtomicBool,
@@ -117,7 +115,7 @@ impl GroupCoordinator {
             |machine, record, timestamp| machine.apply(record, EventTime { instant, timestamp }),
         )?;
         pending_commits.transactional = transactional;
-        let coordinator = Arc::new(GroupCoordinator {
+        let coordinator = Arc::new_cyclic(|this| GroupCoordinator {
             topics: Arc::clone(topics),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
@@ -129,7 +127,7 @@ impl GroupCoordinator {
                 next_request_id: 0,
             }),
             in_process_members: Mutex::default(),
-            partition_creation_requests: Mutex::default(),
+            this: Weak::clone(this),
             has_had_server: AtomicBool::new(false),
         });
         let task: Weak<GroupCoordinator> = Arc::downgrade(&coordinator);
@@ -320,14 +318,17 @@ impl GroupCoordinator {
         if responses.is_empty() {
             return pending_write.partition().wake_waiters();
         }
-        let durable = pending_write.wait();
-        for (pending, response) in responses {
-            let response = match &durable {
-                Ok(()) => response,
-                Err(error) => response.to_error_response(GroupError::Unwritten(error.clone())),
-            };
-            self.respond(&pending, response);
-        }
+        let Some(this) = self.this.upgrade() else { return };
+        let _ = pending_write.clone().wait_then(move |durable| {
+            for (pending, response) in responses {
+                let response = match &durable {
+                    Ok(()) => response,
+                    Err(error) => response.to_error_response(GroupError::Unwritten(error.clone())),
+                };
+                this.respond(&pending, response);
+            }
+            Ok(())
+        });
     }
 
     fn respond(&self, pending: &PendingResponse, response: GroupResponse) {
@@ -413,7 +414,7 @@ impl GroupCoordinator {
         offsets.iter().map(find).collect()
     }
 
-    /// Returns a group's committed offsets, in the order of `partitions`. Waits for the group's commits that are not
+    /// Returns a group's committed offsets, in the order of `partitions`. Waits for their commits that are not
     /// durable yet.
     pub(crate) fn committed(
         &self,
@@ -432,9 +433,9 @@ impl GroupCoordinator {
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.log.existing_partition(group)?;
-        // Wait until the group's last commit has taken effect. A partition's new owner must start from that commit,
+        // Wait until the last commit of these partitions has taken effect. A partition's new owner must start from that commit,
         // even if the previous owner committed asynchronously.
-        let pending_write = self.state().pending_commits.last_pending_write_of_group(group);
+        let pending_write = self.state().pending_commits.last_pending_write_of_group(group, partitions);
         if let Some(pending_write) = pending_write {
             let _ = pending_write.wait(); // a failed commit does not take effect, and the committer gets the error
         }
@@ -446,6 +447,15 @@ impl GroupCoordinator {
         };
         let committed = |name| state.machine.committed(group, name).filter(|committed| is_of_topic(name, committed));
         Ok(partitions.iter().map(committed).collect())
+    }
+
+    /// Defers the wait of [`committed`](GroupCoordinator::committed), if it would wait and blocking steps are being deferred.
+    /// Returns whether it did.
+    pub(crate) fn defer_wait_for_commits(&self, group: &str, partitions: &[TopicPartition]) -> bool {
+        let write = is_deferring_blocking_steps()
+            .then(|| self.state().pending_commits.last_pending_write_of_group(group, partitions));
+        let Some(write) = write.flatten().filter(|write| write.try_get().is_none()) else { return false };
+        run_blocking_step(move || write.wait().or(Ok(()))).is_ok() // the committer gets the error
     }
 
     /// Calls `build_records` and appends the records that it returns, both under the coordinator's lock. Records therefore

@@ -1,56 +1,18 @@
 //! Creation of a group's offsets partition on the timer thread, for async tasks that must not block on the disk.
 
 use super::GroupCoordinator;
-use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::wait::Waiter;
-
-/// A request to create a group's offsets partition. Dropping it sets the completion flag and wakes the waiter, whether
-/// or not the creation succeeded.
-#[derive(Debug)]
-pub(in crate::group) struct PartitionCreationRequest {
-    group: String,
-    waiter: Arc<Waiter>,
-    is_done: Arc<AtomicBool>,
-}
-
-impl Drop for PartitionCreationRequest {
-    fn drop(&mut self) {
-        self.is_done.store(true, Ordering::Release);
-        self.waiter.wake_catching_panic();
-    }
-}
+use crate::sync::Arc;
+use crate::wait::{is_deferring_blocking_steps, run_blocking_step};
 
 impl GroupCoordinator {
-    /// Asks the timer thread to create the offsets partition of `group`. The returned flag becomes true when the
-    /// attempt has finished, and `waiter` is then woken. A member that joins afterwards either finds the partition or
-    /// gets the creation error.
-    ///
-    /// Returns `None` if there is nothing to wait for: the partition exists or is unavailable, or the timer has no
-    /// thread.
-    pub(crate) fn request_offsets_partition_creation(
-        &self,
-        group: &str,
-        waiter: &Arc<Waiter>,
-    ) -> Option<Arc<AtomicBool>> {
-        let is_missing = matches!(self.log.existing_partition(group), Ok(None));
-        if !is_missing || !self.timer.has_thread() {
-            return None;
-        }
-        let is_done = Arc::<AtomicBool>::default();
-        let (waiter, done_flag) = (Arc::clone(waiter), Arc::clone(&is_done));
-        self.partition_creation_requests.lock().push(PartitionCreationRequest {
-            group: group.to_owned(),
-            waiter,
-            is_done: done_flag,
-        });
-        self.schedule_timer(self.clock.instant());
-        Some(is_done)
-    }
-
-    pub(super) fn create_requested_partitions(&self) {
-        let requests = std::mem::take(&mut *self.partition_creation_requests.lock());
-        for request in requests {
-            let _ = self.log.partition(&request.group); // on failure, the joining member retries and gets the error
+    /// Defers the creation of the offsets partition of `group`, if it is missing and blocking steps are being deferred.
+    pub(crate) fn defer_offsets_partition_creation(self: &Arc<Self>, group: &str) {
+        if is_deferring_blocking_steps() && matches!(self.log.existing_partition(group), Ok(None)) {
+            let (this, group) = (Arc::clone(self), group.to_owned());
+            let _ = run_blocking_step(move || {
+                let _ = this.log.partition(&group); // on failure, the join or the commit retries and gets the error
+                Ok(())
+            });
         }
     }
 }

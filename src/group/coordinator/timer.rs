@@ -10,7 +10,6 @@ impl TimerTask for GroupCoordinator {
     /// Sends the due heartbeats of in-process members, and then handles expired group timeouts. In this order,
     /// suspending the whole process does not expire members that had no chance to send a heartbeat.
     fn run(&self, now: Instant) -> Option<Instant> {
-        self.create_requested_partitions();
         self.check_liveness_of_local_members(now);
         self.expire_members(now);
         let next = self.state().machine.next_deadline();

@@ -4,7 +4,7 @@ use super::Partition;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::types::{Durability, Offset};
-use crate::wait::{Completion, Waiter};
+use crate::wait::{Completion, Waiter, run_blocking_step};
 
 /// Records that are in a partition's log, but may not be durable or visible yet.
 #[derive(Clone, Debug)]
@@ -54,6 +54,11 @@ impl PendingWrite {
     /// Blocks until the write is complete. The calling thread performs the fsync unless another thread is already syncing.
     pub(crate) fn wait(&self) -> Result<()> {
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end_offset) }
+    }
+
+    /// Passes the result of [`wait`](PendingWrite::wait) to `then`, as a [blocking step](run_blocking_step) if it needs a sync.
+    pub(crate) fn wait_then(self, then: impl FnOnce(Result<()>) -> Result<()> + Send + 'static) -> Result<()> {
+        if self.try_get().is_some() { then(self.wait()) } else { run_blocking_step(move || then(self.wait())) }
     }
 
     /// Like [`wait`](PendingWrite::wait), but safe to call while holding a lock. Woken tasks might need that lock, so

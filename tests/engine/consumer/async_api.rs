@@ -141,7 +141,9 @@ fn cancelled_async_poll_loses_no_records() {
 #[test]
 fn pending_consumer_stream_notices_later_changes_to_the_consumer() {
     let store = TestDir::new();
-    let broker = store.open_with_topic(1, no_fsync());
+    // A rebalance completes within one poll only if it needs no sync.
+    let broker = store.open_with(thalweg::BrokerConfig::new().offsets_topic_durability(thalweg::Durability::Os));
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     broker.create_topic("u", 1, no_fsync()).unwrap();
     send_each(&broker, ["a"]);
     let mut member = consumer(&broker, "g");

@@ -105,9 +105,14 @@ impl LocalConsumer {
     }
 
     /// Makes an automatic commit before partitions are revoked. It is not retried, because the other members are
-    /// waiting.
+    /// waiting. An async poll does not wait for its sync: the next owner of a partition does, before it reads the offset.
     pub(super) fn commit_before_rebalance(&mut self) {
-        if let Err(error) = self.auto_commit_sync(Duration::ZERO) {
+        let committed = if self.poll_wait.is_async() && self.context.engine().linger_timer.has_thread() {
+            self.auto_commit_async().map(drop)
+        } else {
+            self.auto_commit_sync(Duration::ZERO)
+        };
+        if let Err(error) = committed {
             tracing::warn!("the automatic commit before a rebalance failed: {error}");
         }
     }

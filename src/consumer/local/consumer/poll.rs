@@ -1,7 +1,7 @@
 //! The poll loop of the local consumer, blocking and async.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::LocalConsumer;
@@ -76,10 +76,11 @@ impl LocalConsumer {
     /// Advances an async poll if it has been woken, and otherwise registers the task for the next wake-up.
     fn advance_poll_async(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         deadline: Option<Instant>,
     ) -> Poll<Result<ConsumerRecords>> {
         loop {
+            ready!(self.poll_wait.poll_deferred_steps(context))?;
             if self.poll_wait.must_async_poll_keep_waiting(context) {
                 return Poll::Pending;
             }
@@ -91,7 +92,7 @@ impl LocalConsumer {
     }
 
     /// Continues a poll without blocking, and returns its result. Returns `None` if the poll must wait. The consumer's
-    /// waiter is then registered to be woken when the poll can continue.
+    /// waiter is then registered to be woken when the poll can continue, or the poll has deferred steps to await.
     fn advance_poll(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
         self.poll_wait.clear_wakeups();
         let polled = loop {
@@ -100,9 +101,11 @@ impl LocalConsumer {
                 Ok(step) => step,
                 Err(error) => break Err(error),
             };
-            // Ignore the deadline while the offsets topic is being created. The first poll must join the group however
+            // Ignore the deadline while another thread syncs for this poll. The first poll must join the group however
             // short its timeout is, because joining determines the start offset for `auto.offset.reset=latest`.
-            let deadline = deadline.filter(|_| !self.poll_wait.is_creating_offsets_partition());
+            if self.poll_wait.has_deferred_steps() {
+                return None;
+            }
             if deadline.is_some_and(|deadline| deadline <= self.context.now()) {
                 break Ok(ConsumerRecords::default());
             }
@@ -131,6 +134,9 @@ impl LocalConsumer {
         self.run_completed_commit_callbacks();
         self.update_membership()?;
         self.subscription.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
+        if self.poll_wait.has_deferred_steps() {
+            return Ok(PollStep::Retry);
+        }
         self.auto_commit_if_due();
         if let Some(error) = self.fetcher.take_error_if_assigned(&self.positions) {
             return Err(error);
@@ -163,7 +169,9 @@ impl LocalConsumer {
 
     /// Resolves all unknown positions. The first failure is deferred, for a poll to return.
     fn resolve_positions(&mut self) {
-        let resolved = self.positions.resolve_all(&self.context, &self.subscription);
+        let resolved = self.poll_wait.defer_steps_if_async(&self.context.engine().offload, |_| {
+            self.positions.resolve_all(&self.context, &self.subscription)
+        });
         if resolved.any_position_changed {
             self.commits.mark_position_changed();
         }

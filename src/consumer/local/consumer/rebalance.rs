@@ -39,16 +39,18 @@ impl LocalConsumer {
         if self.refresh_topics() {
             self.subscription.refresh_topics(&self.context)?;
         }
-        if !self.subscription.is_group_managed() {
+        if self.poll_wait.must_request_offsets_partition()
+            && let Some(group) = self.context.config().get_group_id()
+        {
+            let engine = self.context.engine();
+            self.poll_wait
+                .defer_steps_if_async(&engine.offload, |_| engine.coordinator.defer_offsets_partition_creation(group));
+        }
+        if !self.subscription.is_group_managed() || self.poll_wait.has_deferred_steps() {
             return Ok(());
         }
         let (context, now) = (&self.context, self.context.now());
         if !self.membership.is_started() {
-            if !self.poll_wait.ensure_offsets_partition_ready(|waiter| {
-                context.engine().coordinator.request_offsets_partition_creation(context.group_id_or_empty(), waiter)
-            }) {
-                return Ok(()); // the waiter is woken when the group's files exist
-            }
             self.membership.start(context, self.poll_wait.waiter())?;
         }
         self.membership.record_poll(now);
@@ -59,14 +61,18 @@ impl LocalConsumer {
     fn rebalance(&mut self) -> Result<()> {
         loop {
             let LocalConsumer { context, subscription, positions, membership, poll_wait: waiting, counters, .. } = self;
-            let (waiter, counters) = (waiting.waiter(), &mut counters.group);
-            match membership.advance_rebalance(&mut RebalanceContext {
-                context,
-                subscription,
-                positions,
-                waiter,
-                counters,
-            })? {
+            let counters = &mut counters.group;
+            let action = waiting.defer_steps_if_async(&context.engine().offload, |waiter| {
+                membership.advance_rebalance(&mut RebalanceContext {
+                    context,
+                    subscription,
+                    positions,
+                    waiter,
+                    counters,
+                })
+            });
+            match action? {
+                RebalanceAction::Reconcile if waiting.has_deferred_steps() => return Ok(()), // the target is not durable yet
                 RebalanceAction::Wait => return Ok(()),
                 RebalanceAction::PrepareJoin { is_first_join: is_first, protocol } => {
                     self.prepare_join(is_first, protocol)?

@@ -70,7 +70,8 @@ impl Positions {
         let is_new = |partition: &Arc<Partition>| subscription.predates_partition(partition);
         let (names, are_new): (Vec<_>, Vec<_>) =
             unresolved.map(|partition| (partition.name().clone(), is_new(partition))).unzip();
-        if names.is_empty() {
+        let must_wait = |group| context.engine().coordinator.defer_wait_for_commits(group, &names);
+        if names.is_empty() || context.config().get_group_id().is_some_and(must_wait) {
             return ResolvedPositions::default();
         }
         let committed = match committed_offsets(context, &names) {
