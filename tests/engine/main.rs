@@ -19,6 +19,7 @@ mod check;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod connection;
 mod consumer;
+mod executor;
 mod fetch;
 mod groups;
 mod jobs;
