@@ -193,10 +193,10 @@ impl ShareMember {
     fn has_new_partitions(&self) -> bool {
         let levels = [Priority::High, Priority::Low].map(|level| Arc::from(&*level.topic_of(&self.group.name)));
         let is_new = |partition: &Arc<_>| !self.group.find(partition).is_some_and(|share| share.is_initialized());
-        self.topics()
-            .iter()
-            .chain(&levels)
-            .any(|name| self.group.context.topics.get(name).is_ok_and(|topic| topic.partitions().iter().any(is_new)))
+        self.topics().iter().chain(&levels).any(|name| match self.group.context.topics.find(name) {
+            Ok(topic) => topic.is_some_and(|topic| topic.partitions().iter().any(is_new)),
+            Err(_) => true,
+        })
     }
 
     fn acquisition_may_sync(&self) -> bool {
