@@ -105,7 +105,7 @@ impl Queue {
 
     /// Returns the end of a job, which you can `await` or wait for. If the job has already ended, it is ready at once.
     ///
-    /// Like [`status`](Queue::status), it can block once to index the queue. A job from [`job`](Queue::job) never needs that.
+    /// Unless it is awaited, it can block once to index the queue. A job from [`job`](Queue::job) never needs that.
     pub fn finished(&self, id: impl Into<JobId>) -> JobCompletion {
         let call = AwaitJob { queue: self.shared_name(), id: id.into() };
         match self.backend() {

@@ -4,6 +4,7 @@
 //! syncs under it. Lock order: a share-partition's `reader` and the recurring jobs come before that mutex, and all other locks of share
 //! groups and the schedule after it. No task is woken while it is held.
 
+mod blocking;
 mod cancel;
 mod delivery;
 #[cfg(feature = "kafka")]
