@@ -4,11 +4,10 @@ use super::local::producer::LocalProducer;
 use super::local::producer_core::ProducerCore;
 use super::partitioner::choose_partition;
 use super::producer::{Producer, dispatch};
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
-use crate::sync::Arc;
 use crate::types::Timestamp;
 
 impl Producer {
@@ -17,13 +16,12 @@ impl Producer {
     /// The record gets `at` as its timestamp. Until then it is invisible, and can be
     /// [cancelled](crate::Broker::cancel_scheduled). A time in the past is due immediately.
     ///
-    /// The scheduled record is usually written when the call returns, and durable when the acknowledgement resolves. You can
+    /// The scheduled record is written when the call returns, and durable when the acknowledgement resolves. You can
     /// [wait](ScheduleAck::wait) for the acknowledgement, `await` it, or [detach](ScheduleAck::detach) it. The
     /// [manual](crate::manual::schedule) describes what survives a crash.
     ///
-    /// The first record for an hour of the schedule creates a partition, which syncs. That write is deferred to a background
-    /// thread, so that a task is not blocked, and later records for the topic follow it in order. The acknowledgement then reports
-    /// an error of the write. Detaching or dropping it without having waited blocks until the record is written.
+    /// Writing the first record for an hour of the schedule creates a partition, so that call blocks on some syncs. An async task can
+    /// avoid that for jobs with [`JobBuilder::delay`](crate::queue::JobBuilder::delay).
     ///
     /// The key determines the partition when the record is due. A custom [partitioner](crate::ProducerConfig::partitioner)
     /// chooses it during this call instead. Interceptors see the record during this call, but are not notified of its result.
@@ -87,15 +85,8 @@ impl ProducerCore {
         if !usage.has_space(size) {
             self.wait_for_store_space(size, self.max_block_deadline())?;
         }
-        let (engine, appends) = (&self.engine, &self.engine.deferred_appends);
-        // On a full disk the append is likely to fail, which this call must report.
-        let would_sync = || engine.schedule.lacks_slot(at) && !engine.topics.disk_space_reserve().is_disk_full();
-        if appends.unfinished(record.topic).is_none() && !would_sync() {
-            return engine.jobs.schedule(record, partition, at, None);
-        }
-        engine.schedule.prepare(record, partition, at, None)?; // rejects an invalid record now
-        let (jobs, owned) = (Arc::clone(&engine.jobs), OwnedRecord::from(record));
-        ScheduleAck::defer(appends, record.topic, at, move || jobs.schedule(&owned.as_record(), partition, at, None))
+        self.engine.deferred_appends.finish(record.topic);
+        self.engine.jobs.schedule(record, partition, at, None)
     }
 }
 

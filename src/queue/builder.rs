@@ -134,7 +134,8 @@ impl<'a> JobBuilder<'a> {
     /// An append needs a sync when a feature is first used (a priority, a key, or an hour of the schedule), and to delete
     /// finished jobs when the disk or the store is full. It is then deferred to a background thread, so that a task is not
     /// blocked, and later pushes follow it in order. Detaching or dropping the acknowledgement without having waited blocks until
-    /// the job is appended. The push does not wait for further space, even if `store.full.policy` is `block`.
+    /// the job is appended. So do a plain [`Queue::push`] that follows it, and a push that finds 1024 others deferred.
+    /// The push does not wait for further space, even if `store.full.policy` is `block`.
     ///
     /// # Errors
     ///

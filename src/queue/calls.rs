@@ -90,7 +90,7 @@ calls! {
     };
     48 AtMostOnce PurgeQueue { queue: Arc<str> } -> u64 = |engine: &Engine| {
         let tracker = tracker(engine, &queue)?;
-        engine.deferred_appends.unfinished(&queue).inspect(|appends| appends.finish_calls());
+        engine.deferred_appends.finish(&queue);
         tracker.purge()
     };
     /// Does the timed work that keeps jobs from being available. The name is that of the released protocol.

@@ -418,9 +418,8 @@ impl Queue {
         if 0 < self.deferred_pushes.load(Ordering::Acquire)
             && let Backend::Local(engine) = &self.backend
             && engine.check_not_forked().is_ok()
-            && let Some(appends) = engine.deferred_appends.unfinished(&self.name)
         {
-            appends.finish_calls();
+            engine.deferred_appends.finish(&self.name);
         }
     }
 
@@ -456,7 +455,7 @@ impl Queue {
     /// Adds a job that workers receive after `delay`.
     ///
     /// Until then, the job does not count as waiting in the queue. It can be [cancelled](Broker::cancel_scheduled) with the id
-    /// that its acknowledgement returns.
+    /// that its acknowledgement returns. Like [`Producer::schedule`], the call can block, so prefer [`job`](Queue::job) in a task.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use super::id::ScheduledId;
 use crate::error::{Error, Result};
-use crate::topic::{DeferrableAppend, DeferredAppends, PendingWrite};
-use crate::types::{Offset, Timestamp};
+use crate::topic::PendingWrite;
 use crate::wait::{Completion, CompletionFuture, Reply};
 
 /// The acknowledgement of a scheduled record.
@@ -18,49 +17,20 @@ use crate::wait::{Completion, CompletionFuture, Reply};
 #[derive(Debug)]
 #[must_use = "the record may not be durable yet: call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct ScheduleAck {
-    /// For a deferred append, an id that no record has.
     id: ScheduledId,
     write: Write,
 }
 
 #[derive(Debug)]
 enum Write {
-    Local(CompletionFuture<DeferrableAppend<AppendedEntry>>),
+    Local(CompletionFuture<PendingWrite>),
     /// Another process or a cluster stores the record.
     Remote(CompletionFuture<Reply<()>>),
 }
 
-#[derive(Debug)]
-struct AppendedEntry(ScheduledId, PendingWrite);
-
-impl AsRef<PendingWrite> for AppendedEntry {
-    fn as_ref(&self) -> &PendingWrite {
-        &self.1
-    }
-}
-
 impl ScheduleAck {
     pub(crate) fn new(id: ScheduledId, write: PendingWrite) -> Self {
-        ScheduleAck {
-            id,
-            write: Write::Local(CompletionFuture::new(DeferrableAppend::Done(Ok(AppendedEntry(id, write))))),
-        }
-    }
-
-    /// Defers `schedule`, which stores a record for `topic` in this process. Fails if that ran at once and failed.
-    pub(crate) fn defer(
-        appends: &DeferredAppends,
-        topic: &str,
-        at: Timestamp,
-        schedule: impl FnOnce() -> Result<Self> + Send + 'static,
-    ) -> Result<Self> {
-        let append = appends.defer(topic, || {
-            let ack = schedule().inspect_err(|error| tracing::warn!("a record was not scheduled: {error}"))?;
-            let write = ack.pending_write().ok_or_else(|| Error::illegal_state("the record has no local write"))?;
-            Ok(AppendedEntry(ack.id, write.clone()))
-        });
-        append.try_appended().transpose()?;
-        Ok(ScheduleAck { id: ScheduledId::new(at, 0, Offset::MAX), write: Write::Local(CompletionFuture::new(append)) })
+        ScheduleAck { id, write: Write::Local(CompletionFuture::new(write)) }
     }
 
     pub(crate) fn durable(id: ScheduledId) -> Self {
@@ -72,18 +42,12 @@ impl ScheduleAck {
     }
 
     pub(crate) fn pending_write(&self) -> Option<&PendingWrite> {
-        self.local_entry().map(AsRef::as_ref)
-    }
-
-    fn local_entry(&self) -> Option<&AppendedEntry> {
-        if let Write::Local(write) = &self.write { write.completion().appended().ok() } else { None }
+        if let Write::Local(write) = &self.write { Some(write.completion()) } else { None }
     }
 
     /// Returns the id of the scheduled record. The id is not valid if [`wait`](ScheduleAck::wait) fails.
-    ///
-    /// It blocks until a [deferred](crate::Producer::schedule) record is written. In a task, `await` the id instead.
     pub fn id(&self) -> ScheduledId {
-        self.local_entry().map_or(self.id, |entry| entry.0)
+        self.id
     }
 
     /// Blocks until the record is durable. The calling thread performs the fsync unless another thread is already syncing.
@@ -94,10 +58,10 @@ impl ScheduleAck {
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn wait(self) -> Result<ScheduledId> {
         let result = match &self.write {
-            Write::Local(write) => write.completion().appended()?.1.wait(),
+            Write::Local(write) => write.completion().wait(),
             Write::Remote(reply) => reply.completion().wait(),
         };
-        result.map(|()| self.id())
+        result.map(|()| self.id)
     }
 
     /// Blocks like [`wait`](ScheduleAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -112,9 +76,7 @@ impl ScheduleAck {
             Write::Local(write) => write.completion().wait_timeout(timeout),
             Write::Remote(reply) => reply.completion().wait_timeout(timeout),
         };
-        result
-            .unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout)))
-            .map(|()| self.id())
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout))).map(|()| self.id)
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
@@ -123,11 +85,10 @@ impl ScheduleAck {
             Write::Local(write) => write.completion().try_get(),
             Write::Remote(reply) => reply.completion().try_get(),
         };
-        Some(result?.map(|()| self.id()))
+        Some(result?.map(|()| self.id))
     }
 
-    /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error. A
-    /// [deferred](crate::Producer::schedule) record is written first.
+    /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error.
     pub fn detach(self) {}
 }
 
@@ -140,6 +101,6 @@ impl Future for ScheduleAck {
             Write::Local(write) => Pin::new(write).poll(context),
             Write::Remote(reply) => Pin::new(reply).poll(context),
         };
-        polled.map_ok(|()| self.id())
+        polled.map_ok(|()| self.id)
     }
 }

@@ -13,6 +13,9 @@ use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering};
 use crate::sys::ForkGuard;
 use crate::wait::{Completion, Offload, OneShot, Timer, Waiter};
 
+/// A caller that finds this many appends queued for its topic waits for them, because they hold their records in memory.
+const QUEUED_MAX: usize = 1024;
+
 /// The deferred appends of a broker.
 pub(crate) struct DeferredAppends {
     timer: Arc<Timer>,
@@ -39,9 +42,14 @@ impl DeferredAppends {
     pub(crate) fn unfinished(&self, topic: &str) -> Option<Arc<Offload>> {
         let mut locked = self.has_any.load(Ordering::Acquire).then(|| self.by_topic.lock())?;
         let by_topic = locked.as_mut()?;
-        by_topic.retain(|_, appends| appends.is_busy());
+        by_topic.retain(|_, appends| 0 < appends.unfinished_count());
         self.has_any.store(!by_topic.is_empty(), Ordering::Release);
         by_topic.get(topic).cloned()
+    }
+
+    /// Blocks until the earlier appends for `topic` have happened.
+    pub(crate) fn finish(&self, topic: &str) {
+        self.unfinished(topic).inspect(|appends| appends.finish_calls());
     }
 
     /// Queues `append`, or runs it now if no other thread would.
@@ -50,6 +58,9 @@ impl DeferredAppends {
         topic: &str,
         append: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> DeferrableAppend<T> {
+        if self.unfinished(topic).is_some_and(|appends| QUEUED_MAX <= appends.unfinished_count()) {
+            self.finish(topic);
+        }
         let mut locked = self.by_topic.lock();
         let Some(by_topic) = &mut *locked else {
             drop(locked);

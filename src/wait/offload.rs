@@ -106,9 +106,9 @@ impl Offload {
         self.timer.wake_at(self, self.clock.instant());
     }
 
-    /// Returns whether a call is queued or running.
-    pub(crate) fn is_busy(&self) -> bool {
-        0 < self.state.lock().unfinished
+    /// Returns the number of calls that are queued or running.
+    pub(crate) fn unfinished_count(&self) -> usize {
+        self.state.lock().unfinished
     }
 
     /// Blocks until all earlier calls have returned. This thread runs those that no other thread has started.

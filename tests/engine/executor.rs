@@ -85,21 +85,6 @@ fn first_push_with_each_option_does_not_sync() {
 }
 
 #[test]
-fn scheduling_for_a_new_hour_does_not_sync() {
-    in_virtual_time(|| {
-        let h = Host::new();
-        for hours in 1..3 {
-            let id = h.run(async { h.q.push_after(hours * HOUR, "job").unwrap().await }).unwrap();
-            assert!(h.broker.cancel_scheduled(id).unwrap());
-        }
-        let ack = h.q.push_after(3 * HOUR, "job").unwrap();
-        assert_eq!(ack.id(), ack.wait().unwrap());
-        let invalid = ProducerRecord::new("q", "job").header("__schedule.topic", Some("t"));
-        h.q.producer().schedule(invalid, i64::MAX).unwrap_err();
-    });
-}
-
-#[test]
 fn later_pushes_do_not_overtake_a_deferred_one() {
     with_schedules(9, || {
         let h = Host::new();
@@ -128,7 +113,7 @@ fn detached_push_survives_a_kill_and_a_pending_one_a_close() {
     for is_killed in [false, true] {
         with_schedules(3, move || {
             let Host { q, broker, disk, dir } = Host::new();
-            let (mut pushed, scheduled) = (q.job("a").delay(HOUR).push(), q.push_after(2 * HOUR, "b").unwrap());
+            let (scheduled, mut pushed) = (q.push_after(2 * HOUR, "b").unwrap(), q.job("a").delay(HOUR).push());
             if is_killed {
                 pushed.detach();
                 scheduled.detach();
@@ -150,7 +135,7 @@ fn acknowledgement_reports_the_error_of_a_deferred_push() {
         let h = Host::new();
         h.disk.fail(Fault::of(OperationKind::CreateDir).for_ever());
         h.run(async { h.q.job("job").unique("a").push().await }).unwrap_err();
-        h.run(async { h.q.push_after(HOUR, "job")?.await }).unwrap_err();
+        h.q.push_after(HOUR, "job").unwrap_err(); // released programs rely on this call to write the job
         h.disk.heal();
         assert!(!h.q.job("job").unique("a").push().wait_timeout(HOUR).unwrap().is_duplicate);
     });

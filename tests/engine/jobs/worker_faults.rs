@@ -121,6 +121,7 @@ fn delete_two_jobs(w: &World) {
 #[test]
 fn worker_continues_after_a_panic_between_two_jobs() {
     let (w, runs) = (World::new(), Mutex::new(Vec::new()));
+    w.q.pause().and(w.q.resume()).unwrap(); // creates the store, because a new topic makes the worker leave the combiner
     w.q.push_all(["job"; 3]).unwrap().wait().unwrap();
     let handler = |job: &Delivery| {
         runs.lock().unwrap().push(job.offset());
