@@ -22,7 +22,7 @@ use crate::share::{
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
 use crate::topic::{DeletionObserver, Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
-use crate::wait::Timer;
+use crate::wait::{Offload, Timer};
 
 /// The job state of a broker.
 #[derive(Debug)]
@@ -42,6 +42,8 @@ pub(super) struct JobsContext {
     pub(super) clock: Arc<dyn Clock>,
     /// The timer for tasks that may block on disk I/O.
     pub(super) timer: Arc<Timer>,
+    /// Runs the searches for copies of expired jobs, one at a time.
+    pub(super) searches: Arc<Offload>,
     pub(super) store: JobStore,
     /// When the broker was opened.
     #[cfg(feature = "cron")]
@@ -102,6 +104,7 @@ impl Jobs {
             schedule: Arc::clone(schedule),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
+            searches: Offload::new(timer, clock),
             store,
             #[cfg(feature = "cron")]
             opened_at: clock.now(),
@@ -288,6 +291,7 @@ impl Jobs {
         #[cfg(feature = "cron")]
         self.all_trackers().iter().for_each(|tracker| _ = self.push_missed_runs_for_worker(tracker.name()));
         self.context.closed.store(true, Ordering::Release);
+        self.context.searches.close();
         for tracker in self.all_trackers() {
             tracker.close();
         }

@@ -100,21 +100,34 @@ pub(super) fn scan_records(
     Ok(count)
 }
 
-/// Returns those `offsets` whose records are stored, but belong to aborted transactions.
+/// Returns those `offsets` whose records are stored, but belong to aborted transactions or cannot be read.
 pub(super) fn aborted_records(partition: &Partition, offsets: Range<Offset>) -> Result<Vec<Range<Offset>>> {
     let options = FetchOptions::new().max_bytes(if offsets.start + 1 == offsets.end { 1 } else { 1 << 20 });
-    let (mut next, mut aborted) = (offsets.start.max(partition.log_start()?), Vec::new());
-    while next < offsets.end.min(partition.last_stable_offset()?) {
-        let fetched = partition.fetch(next, &options.clone().isolation_level(IsolationLevel::ReadCommitted))?;
-        let end = fetched.next_offset().clamp(next + 1, offsets.end);
-        if fetched.aborted_transactions().next().is_some() {
-            let committed: Vec<_> = fetched.decode(false)?.iter().map(|record| record.offset()).collect();
-            let all = partition.fetch(next, &options)?.decode(false)?;
-            let hidden =
-                all.iter().map(|record| record.offset()).filter(|at| *at < end && committed.binary_search(at).is_err());
-            aborted.extend(hidden.map(|offset| offset..offset + 1));
+    let read = |from: Offset| -> Result<(Offset, Vec<Offset>)> {
+        let fetched = partition.fetch(from, &options.clone().isolation_level(IsolationLevel::ReadCommitted))?;
+        if fetched.aborted_transactions().next().is_none() {
+            return Ok((fetched.next_offset(), Vec::new()));
         }
-        next = end;
+        let (committed, all) = (fetched.decode(false)?, partition.fetch(from, &options)?.decode(false)?);
+        let (end, committed) =
+            (committed.next_offset().min(all.next_offset()), Vec::from_iter(committed.iter().map(|it| it.offset())));
+        Ok((
+            end,
+            all.iter()
+                .map(|record| record.offset())
+                .filter(|at| *at < end && committed.binary_search(at).is_err())
+                .collect(),
+        ))
+    };
+    let (mut next, mut aborted) = (offsets.start, Vec::new());
+    while next < offsets.end.min(partition.last_stable_offset()?) {
+        let (end, found) = read(next).or_else(|error| match error.kind() {
+            ErrorKind::CorruptRecord { .. } => Ok((next + 1, vec![next])),
+            ErrorKind::OffsetOutOfRange { log_start, .. } => Ok((*log_start, Vec::new())),
+            _ => Err(error),
+        })?;
+        aborted.extend(found.into_iter().filter(|offset| *offset < offsets.end).map(|offset| offset..offset + 1));
+        next = end.max(next + 1);
     }
     Ok(aborted)
 }

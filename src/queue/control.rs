@@ -47,7 +47,7 @@ impl<T> JobInfo<T> {
 impl Broker {
     /// Deletes a queue with its jobs, results, keys, recurring entries, dead letters, settings and group. That is durable on return.
     ///
-    /// Running handlers are signalled, and the workers of open handles fail with `UnknownTopicOrPartition`. To work on a new queue with
+    /// Running handlers are signalled, and the workers of open handles fail with `GroupIdNotFound`. To work on a new queue with
     /// this name, open a new handle. A dead-letter topic that others use too, or that is not `dlq.<name>`, only loses this queue's letters.
     ///
     /// ```
@@ -64,7 +64,8 @@ impl Broker {
     /// # Errors
     ///
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if nothing is left of such a queue.
-    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the name is that of an ordinary topic or share group.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the name is that of an ordinary topic or share group. The group of a queue
+    ///   counts as one if the queue has neither its topic nor stored settings.
     /// - The errors of [`delete_topic`](Broker::delete_topic). After those or a crash, repeat the call to delete the rest.
     pub fn delete_queue(&self, name: &str) -> Result<()> {
         let engine = self.engine();
@@ -227,7 +228,8 @@ impl Queue {
     /// Removes all scheduled, waiting, retrying and running jobs of every priority, and returns their number.
     ///
     /// The purge is durable when the call returns. The jobs' status becomes [`Unknown`](JobStatus::Unknown). A running handler is
-    /// [signalled](super::Delivery::is_cancelled), and holds its key until it returns. A job that is pushed during the call may stay.
+    /// [signalled](super::Delivery::is_cancelled), and holds its key until it returns, which a job from `take` does not. A job
+    /// that is pushed during the call may stay.
     ///
     /// Settings, a pause, recurring entries, dead letters, results and the windows of keys stay. Other groups can still read the records.
     ///

@@ -309,8 +309,7 @@ impl ShareGroup {
 
     /// Fails for the remaining members of a deleted queue, which must not consume a new queue with its name.
     pub(super) fn check_not_deleted(&self) -> Result<()> {
-        let deleted =
-            || Error::new(ErrorKind::UnknownTopicOrPartition { topic: self.name.to_string(), partition: None });
+        let deleted = || Error::new(ErrorKind::GroupIdNotFound { group: self.name.to_string() });
         if self.members.lock().is_join_blocked { Err(deleted()) } else { Ok(()) }
     }
 

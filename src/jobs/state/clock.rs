@@ -44,3 +44,21 @@ impl SteadyClock {
         has_jumped
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::id::QueueTag;
+    use crate::jobs::state::QueueState;
+    use crate::jobs::store::record::QueueRecord;
+
+    #[test]
+    fn released_queue_follows_the_corrected_clock_after_a_boot_in_1970() {
+        let (mut state, stored_at) = (QueueState::new(QueueTag::of(uuid::Uuid::nil())), 1_700_000_000_000);
+        state.replay(QueueRecord::default().into_change(), 0, stored_at);
+        for (wall, expected) in [(5, stored_at), (stored_at + 60_000, stored_at + 60_000)] {
+            state.set_time(ClockReading { wall, uptime: 5, boot: 1 });
+            assert_eq!(state.record.clock.now(), expected);
+        }
+    }
+}

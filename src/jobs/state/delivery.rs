@@ -48,6 +48,9 @@ impl QueueState {
         match event {
             QueueEvent::Ended { first, last, end, handlers } => self.on_ended(first, last, end, &handlers),
             QueueEvent::Skipped { partition, ranges, handlers } => self.on_skipped(partition, &ranges, &handlers),
+            QueueEvent::HandlerReturned(location) if self.turns_from_before_reset.contains(&location) => {
+                self.request_rebuild()
+            }
             QueueEvent::HandlerReturned(location) if self.watched.contains_key(&location) => {}
             QueueEvent::HandlerReturned(location) => self.end_turn(location),
             QueueEvent::Reset => self.request_rebuild(),
@@ -118,11 +121,13 @@ impl QueueState {
     pub(in crate::jobs) fn keep_only(&mut self, running: &[JobLocation]) {
         self.watched.retain(|location, _| running.binary_search(location).is_ok());
         self.dying.clear();
+        self.turns_from_before_reset = running.iter().copied().collect();
         self.turns.retain(|location| running.binary_search(location).is_ok());
         self.effects.push(Effect::Wake(None));
     }
 
     fn end_turn(&mut self, location: JobLocation) {
+        self.turns_from_before_reset.remove(&location);
         if let Some(hash) = self.turns.remove(location) {
             self.reconsider_first(hash);
         }

@@ -86,6 +86,7 @@ impl QueueState {
         if self.forget(&records.iter().chain(origins).collect()) {
             self.record.skipped_before = self.record.skipped_before.max(newest.saturating_add(1));
         }
+        self.start_expiry(); // the marks merge the ranges
         moved
     }
 

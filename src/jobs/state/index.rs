@@ -119,10 +119,11 @@ impl QueueState {
         if !found.is_finished {
             if id.first_location() != Some(location) {
                 // A reset revives the earlier records of a redriven job too.
-                let earlier = index.moved.insert(id, Some(location)).flatten().or(id.first_location());
-                let earlier =
-                    earlier.filter(|at| is_durable && (JobLocation { offset: 0, ..location }..location).contains(at));
-                self.effects.extend(earlier.map(|earlier| Effect::Withdraw(id, earlier)));
+                let copy = index.moved.insert(id, Some(location)).flatten();
+                let copy = copy.filter(|at| (JobLocation { offset: 0, ..location }..location).contains(at));
+                self.effects.extend(copy.filter(|_| is_durable).map(|earlier| Effect::Withdraw(id, earlier)));
+                self.effects
+                    .extend(id.first_location().filter(|_| is_durable).map(|first| Effect::Withdraw(id, first)));
             }
             scan.keyed.extend(key.map(|key| (key, id, is_durable)));
             if found.is_reached {

@@ -78,6 +78,8 @@ pub(super) struct QueueState {
     index: Option<JobIndex>,
     keys: KeyTable,
     turns: KeyTurns,
+    /// The records that have kept their turns through a reset, although others may have to run before their next attempts.
+    turns_from_before_reset: BTreeSet<JobLocation>,
     /// The unfinished records whose end matters here.
     watched: BTreeMap<JobLocation, Job>,
     /// The records whose deaths are stored. Their dead letters may need many attempts, which must not store them again.
@@ -117,6 +119,7 @@ impl QueueState {
             index: None,
             keys: KeyTable::new(queue),
             turns: KeyTurns::default(),
+            turns_from_before_reset: BTreeSet::new(),
             watched: BTreeMap::new(),
             dying: BTreeSet::new(),
             reports: BTreeMap::new(),
@@ -144,6 +147,16 @@ impl QueueState {
             (StoredKey::Window(hash), Some(StoredValue::Window(window))) => self.apply_window(hash, Some(window)),
             (StoredKey::Window(hash), _) => self.apply_window(hash, None),
             (StoredKey::Recurring(_), _) => {}
+        }
+    }
+
+    /// Applies a change that was stored at the wall time `stored_at`.
+    pub(super) fn replay(&mut self, change: Change<'_>, offset: Offset, stored_at: i64) {
+        let has_value = change.1.is_some();
+        self.apply(change, offset);
+        // Release 58814e4d stores no clock. A wall clock that is behind at the first open must not become the queue's.
+        if let (true, ClockReading { uptime: 0, boot: 0, wall }) = (has_value, &mut self.record.clock.last) {
+            *wall = stored_at;
         }
     }
 

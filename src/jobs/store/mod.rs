@@ -75,7 +75,7 @@ impl Replay for Loaded {
                 stored.recurring.insert(name.to_owned(), entry.to_vec());
             }
             (StoredKey::Recurring(name), _) => _ = stored.recurring.remove(name),
-            change => stored.state.apply(change, record.offset()),
+            change => stored.state.replay(change, record.offset(), record.timestamp()),
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ pub(super) struct Backlog {
     pub(super) checked_for_aborts: BTreeMap<(uuid::Uuid, i32), Offset>,
     /// The earliest time of the next search for copies of expired jobs.
     pub(super) next_search: Option<Instant>,
+    pub(super) is_searching: bool,
 }
 
 /// A guard that performs the machine's effects when it is dropped. The wake-ups run after the unlock.

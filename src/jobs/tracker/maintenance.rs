@@ -102,16 +102,15 @@ impl Tracker {
         result =
             result.and(self.ensure_index_if(false)).and(self.complete_replacements()).and(self.sync_records_of(owed));
         result = result.and(self.lock().retry_withdrawals(None));
-        result.and(self.write_record())?;
-        self.lock().delete_ended_windows()?;
-        self.expire_outcomes()?;
-        self.context.store.free_deleted_records()?;
+        result = result.and(self.write_record());
+        result = result.and(self.lock().delete_ended_windows());
+        result.and(self.sweep()).and(self.context.store.free_deleted_records())?;
         let mut locked = self.lock();
         let retry = (!locked.backlog().withdrawals.is_empty()).then_some(RETRY_DELAY);
         Ok(retry.or(locked.next_timeout().map(|delay| Duration::from_millis(delay.clamp(1, SLEEP_MAX_MS)))))
     }
 
-    fn expire_outcomes(&self) -> Result<()> {
+    fn sweep(&self) -> Result<()> {
         let (retention, mut locked) = (self.limits().outcome_retention_ms, self.lock());
         locked.set_retention(retention);
         if !locked.is_sweep_due() {
@@ -122,15 +121,34 @@ impl Tracker {
             locked.advance_mark(self.finished_positions(&partitions)?);
             locked.commit([])?;
         }
-        let (expired, now) = (locked.sweep(), self.context.clock.instant());
-        if expired.is_empty() || locked.backlog().next_search.is_some_and(|at| now < at) {
-            return Ok(());
+        let (mut expired, now) = (locked.sweep(), self.context.clock.instant());
+        let backlog = locked.backlog();
+        if backlog.needs_rebuild || !backlog.withdrawals.is_empty() {
+            expired.retain(|(_, kind)| !kind.is_cancellation()); // the search finds only the records that are withdrawn
         }
+        let is_paused = backlog.is_searching || backlog.next_search.is_some_and(|at| now < at);
+        let Some(this) = self.this.upgrade().filter(|_| !is_paused && !expired.is_empty()) else { return Ok(()) };
+        backlog.is_searching = true;
         drop(locked);
+        // The search can read much, and must not delay recurring jobs and replacements. The next sweep repeats it after an error.
+        self.context.searches.run(move || {
+            let deleted = this.delete_outcomes(&expired, &partitions);
+            this.lock().backlog().is_searching = false;
+            deleted.and_then(|()| this.context.store.free_deleted_records())
+        });
+        Ok(())
+    }
+
+    fn delete_outcomes(
+        &self,
+        expired: &[(JobId, OutcomeKind)],
+        partitions: &[(JobLocation, Arc<Partition>)],
+    ) -> Result<()> {
+        self.topic()?;
         let mut copies = expired.iter().map(|(id, _)| (*id, Copies::default())).collect();
         let has_only_results = expired.iter().all(|(_, kind)| *kind == OutcomeKind::Done);
-        let count = self.find_copies(if has_only_results { &[] } else { &partitions }, &mut copies)?;
-        self.lock().backlog().next_search = Some(now + PAUSE_PER_RECORD * count);
+        let count = self.find_copies(if has_only_results { &[] } else { partitions }, &mut copies)?;
+        self.lock().backlog().next_search = Some(self.context.clock.instant() + PAUSE_PER_RECORD * count);
         self.context.shares.sync_delivery_state(self.name())?; // or a crash could run these jobs again
         for jobs in Vec::from_iter(copies).chunks(CHANGES_PER_BATCH) {
             let mut locked = self.lock();

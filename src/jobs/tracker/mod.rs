@@ -47,6 +47,7 @@ type RecurringEntry = ();
 
 /// The job state of one queue.
 pub(crate) struct Tracker {
+    this: Weak<Tracker>,
     context: Arc<JobsContext>,
     controls: Arc<QueueControls>,
     state: Mutex<(QueueState, Backlog)>,
@@ -71,7 +72,8 @@ impl Tracker {
         state.forget_before(context.lost.lost_before(topic.name()));
         state.on_durable(context.store.durable_end());
         controls.set_paused(state.is_paused());
-        let tracker = Arc::new(Tracker {
+        let tracker = Arc::new_cyclic(|this| Tracker {
+            this: Weak::clone(this),
             context: Arc::clone(context),
             recurring: Mutex::new(load_recurring(topic, stored.recurring)),
             controls,

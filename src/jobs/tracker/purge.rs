@@ -16,7 +16,14 @@ impl Tracker {
     /// Durably removes all unfinished jobs, and returns their number.
     pub(crate) fn purge(&self) -> Result<u64> {
         // The outcomes of scheduled jobs need space, which the other jobs may have to free first.
-        let scheduled = self.purge_scheduled();
+        let count = match self.purge_scheduled() {
+            Err(error) if *error.kind() == ErrorKind::StorageFull => self.purge_queued()? + self.purge_scheduled()?,
+            count => count?,
+        };
+        Ok(count + self.purge_queued()?)
+    }
+
+    fn purge_queued(&self) -> Result<u64> {
         let mut count = 0;
         for (_, partition) in self.partitions()? {
             let end = partition.log_end()?;
@@ -26,7 +33,7 @@ impl Tracker {
         }
         self.on_events();
         self.context.shares.reclaim_disk_space();
-        scheduled.map(|scheduled| scheduled + count)
+        Ok(count)
     }
 
     fn purge_scheduled(&self) -> Result<u64> {

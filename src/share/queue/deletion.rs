@@ -3,6 +3,7 @@
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::groups::ShareGroups;
 use crate::share::redrive_tracking_group_id;
+use crate::share::settings::queue::decode;
 use crate::topic::none_if_unknown;
 
 impl ShareGroups {
@@ -10,11 +11,12 @@ impl ShareGroups {
     /// repeated call that the queue has existed, and where its dead letters are.
     pub(crate) fn delete_queue(&self, name: &str, delete_topic: impl Fn(&str) -> Result<()>) -> Result<()> {
         let (context, has_group) = (&*self.context, self.has_share_group(name)?);
-        let is_plain_topic = context.topics.find(name)?.is_some_and(|topic| !topic.config().get_retention_share_hold());
-        let of_other_topics = self.find(name).is_some_and(|group| {
-            group.share_partitions().iter().any(|it| super::Priority::split_topic(it.name().topic()).0 != name)
-        });
-        if is_plain_topic || of_other_topics {
+        let is_queue = match context.topics.find(name)? {
+            Some(topic) => topic.config().get_retention_share_hold(),
+            None => !has_group || decode(name, &context.settings.for_group(context, name)?)?.is_some(),
+        };
+        let topics = if has_group { context.coordinator.topics_with_share_state(name)? } else { Vec::new() };
+        if !is_queue || topics.iter().any(|topic| super::Priority::split_topic(&topic.name).0 != name) {
             let reason = format!(
                 "{name} is not a queue, or its group also reads other topics: use delete_topic and delete_group"
             );
@@ -41,10 +43,19 @@ impl ShareGroups {
         if self.is_share_group(name) { Ok(()) } else { context.settings.store(context, name, &Default::default()) }
     }
 
-    /// Returns whether the dead-letter topic `letters` has unhandled records, or is that of another group than `queue`.
+    /// Returns whether the dead-letter topic `letters` has unhandled records, or another group than `queue` reads or writes it.
     fn is_used_by_others(&self, letters: &str, queue: &str) -> Result<bool> {
         let Some(topic) = self.context.topics.find(letters)? else { return Ok(false) };
-        let mut is_used = self.is_share_group(letters);
+        let (coordinator, redrives) = (&self.context.coordinator, redrive_tracking_group_id(letters));
+        coordinator.check_all_groups_loaded()?;
+        let mut is_used = coordinator
+            .describe_loaded()
+            .iter()
+            .flat_map(|group| &group.offsets)
+            .any(|it| it.partition.topic() == letters);
+        for (group, topics) in coordinator.topics_with_share_state_by_group() {
+            is_used |= group != redrives && topics.iter().any(|topic| topic.name == letters);
+        }
         for partition in topic.loaded_partitions()? {
             is_used |= self.next_unhandled_offset_finder(partition)?(partition.log_start()?) < partition.log_end()?;
         }

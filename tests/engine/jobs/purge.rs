@@ -165,7 +165,7 @@ fn handle_of_a_deleted_queue_takes_no_job_of_its_successor() {
     assert!(running.is_cancelled());
     let new = w.broker.queue("q").unwrap();
     new.job("new").push().wait().unwrap();
-    assert!(matches!(w.q.take(Duration::ZERO).unwrap_err().kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+    assert!(matches!(w.q.take(Duration::ZERO).unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
     assert_eq!(new.run_due(|_| ()).unwrap(), 1);
 }
 
@@ -199,4 +199,16 @@ fn another_process_can_purge_and_delete_a_queue() {
     assert_eq!(queue.purge().unwrap(), 1);
     connection.delete_queue("q").unwrap();
     assert!(broker.topic("q").is_err() && broker.groups().is_empty());
+}
+
+#[test]
+fn deletion_of_a_queue_spares_share_groups_and_what_they_read() {
+    let w = World::new();
+    let mut alerts = w.broker.share_consumer(ShareConsumerConfig::new().group_id("alerts")).unwrap();
+    w.broker.delete_queue("alerts").unwrap_err();
+    w.push("job");
+    w.q.run_due(|_| End::Reject("no".to_owned())).unwrap();
+    alerts.subscribe(&["dlq.q"]).unwrap();
+    w.broker.delete_queue("q").unwrap();
+    assert_eq!(alerts.poll(Duration::ZERO).unwrap().len(), 1);
 }

@@ -296,3 +296,31 @@ fn revived_job_gets_its_window_although_a_newer_one_has_the_key() {
     reject_next(&w);
     assert_eq!(push(&w), old);
 }
+
+#[test]
+fn reset_does_not_run_a_cancelled_job_that_was_redriven_to_another_partition() {
+    let w = World::new();
+    w.q.job("creates the topic").priority(Priority::High).push().wait().unwrap();
+    w.run_all();
+    let id = w.push("job");
+    reject_next(&w);
+    w.q.job("other").priority(Priority::High).push().wait().unwrap();
+    w.broker.redrive("q", |_| true, Some("__priority-high.q")).unwrap();
+    assert_eq!(w.q.cancel(id).unwrap(), JobStatus::Cancelled);
+    assert_eq!(rewind(w).run_all(), ["other"]);
+}
+
+#[test]
+fn handler_that_outlives_a_reset_gives_up_its_turn() {
+    let w = World::with(QueueConfig::new().one_at_a_time_by_key());
+    let push = |job| w.q.job(job).key("customer").unique("key").push().wait().unwrap();
+    push("old");
+    w.run_all();
+    push("new");
+    let reset = || w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Earliest);
+    w.q.run_due(|_| w.q.close(Duration::ZERO).and_then(|_| reset()).map(drop)).unwrap();
+    let mut w = w;
+    w.q = w.broker.queue("q").unwrap();
+    w.advance(SECOND);
+    assert_eq!(w.run_all(), ["old", "new"]);
+}

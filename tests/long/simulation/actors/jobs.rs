@@ -58,7 +58,12 @@ impl Actors<'_> {
     }
 
     fn delete_queue(&self) -> thalweg::Result<()> {
-        if one_in(2) { self.broker.delete_queue(QUEUE) } else { self.broker.delete_topic(QUEUE) }
+        // Without its topic, only stored settings show that a group was a queue, and a full disk can prevent those.
+        if one_in(2) && self.broker.topic(QUEUE).is_ok() {
+            self.broker.delete_queue(QUEUE)
+        } else {
+            self.broker.delete_topic(QUEUE)
+        }
     }
 
     pub(super) fn open_queue(&self) -> Option<Queue> {
