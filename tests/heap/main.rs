@@ -18,7 +18,8 @@ fn heap_after(count: usize, hours: u32, step: fn(&Broker, &Queue, usize)) -> usi
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let (clock, before) = (SimulatedDisk::new().clock().clone(), allocator::bytes_in_use());
     let config = BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1);
-    let broker = clock.open_broker(dir.path(), config.max_open_files(Some(16))).unwrap(); // so that this cache is always full
+    let config = config.max_open_files(Some(16)).max_mapped_segments(16); // so that these caches are always full
+    let broker = clock.open_broker(dir.path(), config).unwrap();
     let queue = broker.queue_with("q", QueueConfig::new().outcome_retention(HOUR)).unwrap();
     queue.job("never finishes").push().wait().unwrap();
     queue.run_due(|_| End::Postpone(1000 * HOUR)).unwrap();
