@@ -176,7 +176,14 @@ impl StoredQueueView {
                         let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
                         state.scan_record(
                             &mut scan,
-                            FoundRecord { location, job, is_finished: false, is_durable: false, is_reached: false },
+                            FoundRecord {
+                                location,
+                                job,
+                                is_finished: false,
+                                is_rejected: false,
+                                is_durable: false,
+                                is_reached: false,
+                            },
                         );
                     }
                 },

@@ -71,6 +71,12 @@ pub(super) fn read_job_record<T>(
     }
 }
 
+/// Returns whether the log continues after `offset`, but has no record there.
+pub(super) fn is_gap(partition: &Partition, offset: Offset) -> bool {
+    let read = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).and_then(|fetched| fetched.decode(true));
+    read.is_ok_and(|records| offset < records.iter().next().map_or(records.next_offset(), |record| record.offset()))
+}
+
 /// Reads the clocks. `boot` is the result of [`boot_of`].
 pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> ClockReading {
     ClockReading { wall: clock.now(), uptime: clock.uptime().as_millis() as i64, boot }

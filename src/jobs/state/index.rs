@@ -60,6 +60,8 @@ pub(in crate::jobs) struct FoundRecord {
     pub(in crate::jobs) location: JobLocation,
     pub(in crate::jobs) job: Job,
     pub(in crate::jobs) is_finished: bool,
+    /// Whether it waits for its dead letter.
+    pub(in crate::jobs) is_rejected: bool,
     pub(in crate::jobs) is_durable: bool,
     /// Whether workers have come to it, so that it may have been admitted.
     pub(in crate::jobs) is_reached: bool,
@@ -125,10 +127,11 @@ impl QueueState {
                 self.effects
                     .extend(id.first_location().filter(|_| is_durable).map(|first| Effect::Withdraw(id, first)));
             }
-            scan.keyed.extend(key.map(|key| (key, id, is_durable)));
+            let is_dead = found.is_rejected && self.latest_outcome(id) == Some(OutcomeKind::Dead);
+            scan.keyed.extend(key.filter(|_| !is_dead).map(|key| (key, id, is_durable)));
             if found.is_reached {
                 self.watch(location, found.job);
-                key.inspect(|key| self.turns.add(key.hash, location));
+                key.filter(|_| !found.is_rejected).inspect(|key| self.turns.add(key.hash, location));
             }
         }
         index.repeated.contains_key(&id)

@@ -132,7 +132,18 @@ impl QueueState {
         self.check_index_is_complete().map(|()| Claim::Granted { replaces })
     }
 
-    /// Decides about the redrive of the dead job `id`, which replaces only an older version. `held_with` is the key of the holder.
+    /// Returns the death of a holder that still waits for its dead letter. It must precede a `replace` push, or recovery would take
+    /// that job for replaced.
+    pub(in crate::jobs) fn death_of_holder<'a>(&self, key: JobKey, progress: &'a RecordProgress) -> Option<Change<'a>> {
+        let (KeyMode::Replace, RecordProgress::Archiving { attempts, reason }) = (key.mode, progress) else {
+            return None;
+        };
+        let id = self.holder(key.hash)?;
+        self.die(self.location_of(id)?, id, *attempts, reason.as_deref().unwrap_or_default())
+    }
+
+    /// Decides about the redrive of the dead job `id`, which replaces only an older version that was dead too.
+    /// `held_with` is the key of the holder.
     pub(in crate::jobs) fn claim_again(
         &self,
         id: JobId,
@@ -141,9 +152,10 @@ impl QueueState {
         held_with: Option<JobKey>,
     ) -> Result<Claim> {
         let is_newer = key.mode == KeyMode::Replace && held_with.is_some_and(|other| other.sequence < key.sequence);
+        let was_dead = |id| self.latest_outcome(id).is_some() || self.is_forgotten(id);
         match [self.window_holder(key.hash), self.live_holder(key.hash, progress)].map(|it| it.filter(|it| *it != id)) {
             [Some(by), _] => Ok(Claim::Held { by, is_window: true }),
-            [_, Some(by)] if !is_newer => Ok(Claim::Held { by, is_window: false }),
+            [_, Some(by)] if !is_newer || !was_dead(by) => Ok(Claim::Held { by, is_window: false }),
             [_, replaces] => self.check_index_is_complete().map(|()| Claim::Granted { replaces }),
         }
     }
@@ -152,8 +164,9 @@ impl QueueState {
         self.keys.len() < limit || self.keys.holders.contains_key(&hash) || self.keys.has_window(hash)
     }
 
+    /// Returns a sequence number that no job has exceeded. The time covers those in dead letters.
     pub(in crate::jobs) fn last_key_sequence(&self) -> i64 {
-        self.keys.last_sequence
+        self.keys.last_sequence.max(self.record.clock.now().saturating_mul(1000).min(i64::MAX / 2))
     }
 
     /// Gives a key to the job that was stored with it. Returns the window to delete, if the key had one.

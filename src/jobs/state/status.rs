@@ -60,6 +60,9 @@ impl QueueState {
                 is_cancel_requested: self.must_stop_handler(id),
             },
             _ if self.replacement_of(id).is_some() => JobStatus::Cancelled,
+            RecordProgress::Archiving { .. } if outcome.is_some_and(|it| it.kind == OutcomeKind::Purged) => {
+                JobStatus::Unknown
+            }
             RecordProgress::Archiving { .. } if outcome.is_some_and(|it| it.kind.is_cancellation()) => {
                 JobStatus::Cancelled
             }

@@ -7,6 +7,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::state::{QueueState, Replacement};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::Change;
+use crate::share::RecordProgress;
 use crate::topic::PendingWrite;
 
 impl Tracker {
@@ -17,7 +18,7 @@ impl Tracker {
         self.complete_replacements()?; // or a crash could revive a job that this one has replaced
         for is_synced in [false, true] {
             let mut locked = self.lock();
-            if locked.is_absent(id)? {
+            if matches!(locked.find(id)?, None | Some(RecordProgress::Finished)) {
                 break;
             }
             if let Some(location) = locked.location_of(id).filter(|_| is_synced) {

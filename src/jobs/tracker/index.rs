@@ -6,8 +6,8 @@ use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
 use crate::jobs::scheduled::ScheduledJobs;
 use crate::jobs::state::{FoundRecord, IndexScan, UnreadSources};
-use crate::jobs::view::scan_records;
-use crate::share::{JobLocation, SharePartition, has_job_headers};
+use crate::jobs::view::{is_gap, scan_records};
+use crate::share::{JobLocation, RecordProgress, SharePartition, has_job_headers};
 use crate::sync::{Arc, Ordering};
 use crate::topic::Partition;
 
@@ -67,6 +67,8 @@ impl Locked<'_> {
             |(first, log): (_, Arc<Partition>)| (first, Arc::clone(&log), tracker.share_of(&log).unwrap_or(None));
         let sources: Vec<Source> =
             tracker.opened_partitions(&mut unread.partition)?.into_iter().map(with_share).collect();
+        unread.partition =
+            unread.partition.or_else(|| sources.iter().find_map(|(_, log, _)| tracker.share_of(log).err()));
         let shares = || sources.iter().filter_map(|(first, _, share)| Some((*first, share.as_ref()?)));
         let (mut resets, mut running) = (Vec::new(), Vec::new());
         for (first, share) in shares() {
@@ -88,7 +90,9 @@ impl Locked<'_> {
             share.is_some_and(|share| share.next_unfinished_offset(at.offset) == at.offset)
         };
         for (id, location) in self.revived(is_unfinished) {
-            self.on_revived(id, location);
+            if !matches!(tracker.partition_at(location), Ok(Some(log)) if is_gap(&log, location.offset)) {
+                self.on_revived(id, location);
+            }
         }
         self.settle();
         match self.retry_withdrawals(None) {
@@ -121,6 +125,7 @@ impl Locked<'_> {
             }
         }
         for (first, partition, share) in sources {
+            let has_state = tracker.share_of(partition).is_ok(); // or finished jobs would hold keys, and be replaced
             // The sync makes all records visible. If it fails for good, the others stay invisible until the next open.
             match partition.sync_to_with_callback(partition.log_end()?, Partition::handle_sync_result_under_lock) {
                 Err(error) if error.is_retriable() => return Err(error),
@@ -132,12 +137,17 @@ impl Locked<'_> {
                 |record| {
                     let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
                     let location = JobLocation { offset, ..*first };
+                    let job = Job::of_record(tracker.topic_id(), location, record);
+                    let reached = share.as_ref().filter(|share| offset < share.end_offset());
+                    let is_finished = reached.is_some_and(|share| share.next_unfinished_offset(offset) != offset);
+                    let progress = reached.filter(|_| !is_finished).map(|share| share.progress_of(offset));
                     let found = FoundRecord {
                         location,
-                        job: Job::of_record(tracker.topic_id(), location, record),
-                        is_finished: share.as_ref().is_some_and(|share| share.next_unfinished_offset(offset) != offset),
-                        is_durable: offset < partition.durable_end_offset(),
-                        is_reached: share.as_ref().is_some_and(|share| offset < share.end_offset()),
+                        job: Job { key: job.key.filter(|_| has_state), ..job },
+                        is_finished,
+                        is_rejected: matches!(progress, Some(Ok(RecordProgress::Archiving { .. }))),
+                        is_durable: has_state && offset < partition.durable_end_offset(),
+                        is_reached: reached.is_some(),
                     };
                     if self.scan_record(&mut scan, found) && !self.has_index() {
                         self.backlog()

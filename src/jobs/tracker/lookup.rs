@@ -8,7 +8,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::state::Answer;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::read_status;
-use crate::jobs::view::{aborted_records, read_job_record};
+use crate::jobs::view::{aborted_records, is_gap, read_job_record};
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
@@ -36,11 +36,10 @@ impl Tracker {
         locked.set_retention(retention);
         locked.start_expiry();
         locked.retry_withdrawals(Some(id))?;
-        let is_absent = locked.is_absent(id)?;
-        let progress = if is_absent { RecordProgress::Finished } else { locked.progress_of(id)? };
+        let found = locked.find(id)?;
         locked.settle();
-        let may_be_lost = if is_absent { Ok(true) } else { locked.may_be_lost(id) };
-        Ok(match locked.status(id, progress, may_be_lost)? {
+        let may_be_lost = found.as_ref().map_or(Ok(true), |_| locked.may_be_lost(id));
+        Ok(match locked.status(id, found.unwrap_or(RecordProgress::Finished), may_be_lost)? {
             Answer::Unsettled(status) => (status, false),
             Answer::Settled(status) => (status, true),
             Answer::Stored(offset) => {
@@ -102,7 +101,7 @@ impl Tracker {
         let mut locked = self.lock();
         locked.backlog().waiters.entry(id).or_default().push(Arc::clone(waiter));
         if let Some(location) = locked.location_of(id)
-            && !matches!(locked.is_absent(id), Ok(true))
+            && !matches!(locked.find(id), Ok(None | Some(RecordProgress::Finished)))
         {
             let _ = locked.watch_if_unfinished(id, location); // the status has the error too
         }
@@ -230,23 +229,31 @@ impl Locked<'_> {
         })
     }
 
-    /// Returns whether the position in `id` has no job, an aborted one, or another one as after a power cut.
-    pub(super) fn is_absent(&self, id: JobId) -> Result<bool> {
+    /// Returns the state of a job, or `None` if the position in its id has no job, an aborted one, or another one as after a power cut.
+    pub(super) fn find(&self, id: JobId) -> Result<Option<RecordProgress>> {
         let Some(location) = id.first_location().filter(|_| !self.is_indexed(id)) else {
             // An unreadable slot does not matter to a job with an outcome, and the machine reports it for any other.
             let is_absent = |id| matches!(self.tracker.context.schedule.may_have_stored(id), Ok(false));
-            return Ok(!self.is_indexed(id) && id.scheduled_id().is_some_and(is_absent));
+            return (self.is_indexed(id) || !id.scheduled_id().is_some_and(is_absent))
+                .then(|| self.progress_of(id))
+                .transpose();
         };
-        let Some(partition) = self.tracker.partition_at(location)? else { return Ok(true) };
-        if partition.log_end()? <= location.offset {
-            return partition.availability().loaded().map(|_| true);
+        let (Some(partition), offset) = (self.tracker.partition_at(location)?, location.offset) else {
+            return Ok(None);
+        };
+        if partition.log_end()? <= offset {
+            return partition.availability().loaded().map(|_| None);
         }
-        if self.tracker.limits().skips_aborted_jobs
-            && !aborted_records(&partition, location.offset..location.offset + 1)?.is_empty()
-        {
-            return Ok(true);
+        if self.tracker.limits().skips_aborted_jobs && !aborted_records(&partition, offset..offset + 1)?.is_empty() {
+            return Ok(None);
         }
-        Ok(self.job_at(location)?.map_or_else(|| matches!(self.may_be_lost(id), Ok(true)), |job| job.id != id))
+        match self.job_at(location)? {
+            Some(job) if job.id != id => Ok(None),
+            None if matches!(self.may_be_lost(id), Ok(true)) => Ok(None),
+            // After a reset, the offsets of the finished jobs that were removed count as waiting until workers pass them.
+            None if is_gap(&partition, offset) => self.progress_of(id).map(|_| Some(RecordProgress::Finished)),
+            _ => self.progress_of(id).map(Some),
+        }
     }
 
     pub(super) fn may_be_lost(&self, id: JobId) -> Result<bool> {

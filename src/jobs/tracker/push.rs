@@ -82,7 +82,7 @@ impl Tracker {
         now: Timestamp,
         stamp: Option<BatchStamp>,
     ) -> Result<Option<PendingPush>> {
-        let sequence = key.map_or(0, |_| self.next_key_sequence(now));
+        let sequence = key.map_or(0, |_| self.last_key_sequence.fetch_add(1, Ordering::Relaxed) + 1);
         let header = key.map(|(key, mode)| JobKey::encode(self.tag(), key, mode, sequence));
         let key = key.map(|(key, mode)| JobKey { hash: KeyHash::new(self.topic_id(), key), mode, sequence });
         let mut record = ProducerRecord { topic: topic.name(), ..record.clone() };
@@ -237,12 +237,6 @@ impl Tracker {
         };
         self.context.shares.start_consuming(self.name(), &topic).map(|()| topic)
     }
-
-    /// Returns a number above all earlier ones, even if the clock was set back.
-    fn next_key_sequence(&self, now: Timestamp) -> i64 {
-        self.last_key_sequence.fetch_max(now.saturating_mul(1000), Ordering::Relaxed);
-        self.last_key_sequence.fetch_add(1, Ordering::Relaxed).saturating_add(1)
-    }
 }
 
 fn check_application_headers<'a>(mut headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>) -> Result<()> {
@@ -274,6 +268,9 @@ impl Locked<'_> {
     /// Decides whether a job with this key can be stored. If so, the caller must keep the lock until it has assigned the key.
     fn claim_key(&mut self, key: JobKey) -> Result<Claim> {
         let (progress, limit) = (self.progress_of_holder(key.hash)?, self.tracker.limits().max_unique_keys);
+        if let Some(death) = self.death_of_holder(key, &progress) {
+            self.commit([death])?;
+        }
         if !self.has_room_for_key(key.hash, limit) {
             let _ = self.delete_ended_windows();
         }

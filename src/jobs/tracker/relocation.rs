@@ -84,14 +84,16 @@ impl Tracker {
         let header = record.headers.iter().find(|(name, _)| name == KEY_HEADER).and_then(|(_, value)| value.as_deref());
         let key = header.and_then(|header| JobKey::decode(self.topic_id(), header));
         let mut locked = self.lock();
-        let progress = if locked.is_absent(id)? { RecordProgress::Finished } else { locked.progress_of(id)? };
+        let progress = locked.find(id)?.unwrap_or(RecordProgress::Finished);
         locked.settle();
         if locked.is_ending(id) {
             return self.context.store.pending_write().map(RedriveDecision::Obsolete);
         }
         if locked.may_run(id, &progress)
             && let Some((partition, end)) = locked.record_end(id)?
-            && (locked.is_indexed(id) || !self.share_of(&partition)?.is_some_and(|share| share.is_withdrawn(end - 1)))
+            && (locked.is_indexed(id)
+                || locked.job_at(location_in(partition.name(), end - 1))?.is_some()
+                    && !self.share_of(&partition)?.is_some_and(|share| share.is_withdrawn(end - 1)))
         {
             drop(locked);
             self.context.shares.sync_delivery_state(self.name())?; // or a crash could undo the reset

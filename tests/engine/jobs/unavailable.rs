@@ -534,3 +534,14 @@ fn successor_waits_while_the_job_that_it_replaces_may_be_unavailable() {
     dir.without("__priority-low.q-0", || dir.with_queue(MINUTE, |q| _ = q.run_due(|_| ())));
     dir.with_queue(2 * MINUTE, |q| assert_eq!(run_all(q), ["new"]));
 }
+
+#[test]
+fn finished_job_is_not_replaced_while_the_delivery_state_is_unavailable() {
+    let w = World::new();
+    let done = w.q.job("old").replace("key").push().wait().unwrap();
+    w.run_all();
+    w.q.job("new").replace("key").push().wait().unwrap();
+    let dir = Directory::of(w);
+    dir.without("__share_group_state-0", || dir.with_broker(MINUTE, |_, _| ()));
+    dir.with_queue(2 * MINUTE, |q| assert_eq!(q.status(done).unwrap(), DONE));
+}

@@ -391,3 +391,28 @@ fn job_that_is_rejected_while_it_is_being_replaced_gets_no_dead_letter() {
     assert_eq!(w.run_all(), ["new"]);
     assert_eq!((w.status(old), w.broker.dead_letters("q").unwrap().len()), (JobStatus::Cancelled, 0));
 }
+
+#[test]
+fn dead_version_from_a_clock_that_was_ahead_does_not_replace_a_newer_push() {
+    let w = World::new();
+    w.disk.clock().set_wall_clock(86_400_000);
+    replace(&w, "old");
+    w.take().reject("no").wait().unwrap();
+    w.disk.clock().set_wall_clock(-86_400_000);
+    w.advance(SECOND);
+    let w = w.restart(Restart::Kill);
+    replace(&w, "new");
+    assert_eq!(w.broker.redrive("q", |_| true, None).unwrap().conflicts, 1);
+    assert_eq!(w.run_all(), ["new"]);
+}
+
+#[test]
+fn job_that_was_rejected_before_a_replacing_push_stays_dead_after_a_kill() {
+    let w = World::new();
+    let old = replace(&w, "old");
+    w.take().reject("no").wait().unwrap();
+    replace(&w, "new");
+    let w = w.restart(Restart::Kill);
+    assert_eq!(w.run_all(), ["new"]);
+    assert_eq!((w.status(old).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}

@@ -197,7 +197,7 @@ impl Actors<'_> {
             Purge if one_in(3) => {
                 let log = self.broker.partition(&TopicPartition::new(QUEUE, 0)).ok()?;
                 let before = (log.high_watermark().ok()? - below(3) as i64).max(0);
-                process.models().jobs.purge();
+                process.models().jobs.delete_records();
                 process.call(format!("* purge the jobs before offset {before}"), || log.delete_records(before))?;
             }
             Purge if one_in(4) => {

@@ -80,6 +80,8 @@ struct Job {
     /// When the job was known to be stored, unless it may have been lost or purged since.
     stored: Option<Moment>,
     may_be_purged: bool,
+    /// Whether the operator may have deleted its record.
+    may_be_deleted: bool,
     /// When a purge had durably removed the job, unless it had ended before.
     purged: Option<Moment>,
     /// Why the job must not exist.
@@ -256,6 +258,10 @@ impl Jobs {
         self.jobs.iter_mut().for_each(|job| job.may_be_purged = true);
     }
 
+    pub(crate) fn delete_records(&mut self) {
+        self.jobs.iter_mut().for_each(|job| (job.may_be_purged, job.may_be_deleted) = (true, true));
+    }
+
     pub(crate) fn begin_purge(&mut self) {
         self.is_purging = true;
         self.purge();
@@ -312,10 +318,13 @@ impl Jobs {
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
-            // The schedule sends a job again if its record was lost, or deleted for space, even if it had run by then (D20).
-            let is_end_kept = is_end_kept && !((may_lose_jobs || may_lack_space) && job.options.due.is_some());
+            // The schedule sends a job again if its record was lost or deleted, even if it had run by then (D20).
+            let is_end_kept =
+                is_end_kept && !((may_lose_jobs || may_lack_space || job.may_be_deleted) && job.options.due.is_some());
             job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
-            job.purged = restart.keep(job.purged).filter(|_| !(may_lack_space && job.options.due.is_some()));
+            job.purged = restart
+                .keep(job.purged)
+                .filter(|_| !((may_lack_space || job.may_be_deleted) && job.options.due.is_some()));
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.disruptions += usize::from(!restart.is_after_close);
             if restart.undoes_changes_after < job.pushed && !job.is_recurring {
