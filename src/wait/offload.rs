@@ -192,6 +192,6 @@ mod tests {
             block_on(inner)
         });
         offload.finish_calls();
-        assert_eq!((block_on(outer), offload.is_busy()), (7, false));
+        assert_eq!((block_on(outer), offload.unfinished_count()), (7, 0));
     }
 }
