@@ -246,6 +246,7 @@ impl Topics {
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }
+        self.layout.open_files.forget_dropped();
         (removed, outcome)
     }
 

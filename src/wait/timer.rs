@@ -33,6 +33,8 @@ struct TimerState {
     tasks_added: u64,
     /// When this many tasks are registered, the timer removes the entries of tasks that have been dropped.
     prune_at_task_count: usize,
+    /// When it next does so although no task is added.
+    next_prune: Option<Instant>,
     has_thread: bool,
     /// The number of threads that run no task.
     idle_threads: usize,
@@ -57,6 +59,8 @@ type TaskId = usize;
 /// The lower bound for `prune_at_task_count`, the number of registered tasks at which the timer removes the entries of
 /// dropped tasks.
 const PRUNE_THRESHOLD_MIN: usize = 64;
+
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The longest time for which one task delays the others, if another thread is available.
 const SLOW_TASK: Duration = Duration::from_millis(10);
@@ -96,6 +100,10 @@ impl TimerState {
 
     /// Unschedules the earliest task if it is due at `now`. The caller must pass it to [`Timer::run_task`].
     fn take_due(&mut self, now: Instant) -> Option<Weak<dyn TimerTask>> {
+        if self.next_prune <= Some(now) {
+            self.next_prune = Some(now + PRUNE_INTERVAL);
+            self.prune_dropped_tasks();
+        }
         let id = self.schedule_order.first_entry().filter(|first| first.key().0 <= now)?.remove();
         let entry = self.tasks.get_mut(&id)?;
         entry.due = None;
@@ -132,6 +140,7 @@ impl TimerState {
             }
             is_alive
         });
+        tasks.shrink_to_fit();
         self.prune_at_task_count = PRUNE_THRESHOLD_MIN.max(2 * self.tasks.len());
     }
 }

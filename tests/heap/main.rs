@@ -18,7 +18,6 @@ fn heap_after(count: usize, hours: u32, step: fn(&Broker, &Queue, usize)) -> usi
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let (clock, before) = (SimulatedDisk::new().clock().clone(), allocator::bytes_in_use());
     let config = BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1);
-    let config = config.max_open_files(Some(16)).max_mapped_segments(16); // so that these caches are always full
     let broker = clock.open_broker(dir.path(), config).unwrap();
     let queue = broker.queue_with("q", QueueConfig::new().outcome_retention(HOUR)).unwrap();
     queue.job("never finishes").push().wait().unwrap();
@@ -53,7 +52,7 @@ fn heap_follows_the_unfinished_jobs() {
         queue.job("job").replace("key").delay(100 * HOUR).push().wait().unwrap();
     });
     check("a deleted queue", 0, 32, 5, |broker, _, number| {
-        let queue = broker.queue(&format!("tenant-{number}")).unwrap();
+        let queue = broker.queue(&format!("tenant-{number:03}")).unwrap();
         queue.job("job").unique("key").push().wait().unwrap();
         queue.run_due(|_| End::Reject("no".to_owned())).unwrap();
         broker.delete_queue(queue.name()).unwrap();

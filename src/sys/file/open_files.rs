@@ -65,6 +65,12 @@ impl EvictionQueue {
         }
     }
 
+    fn forget_dropped(&self) {
+        let mut open = self.open.lock();
+        open.retain(|resource| 0 < resource.strong_count());
+        open.shrink_to_fit();
+    }
+
     /// Returns the number of registered resources that still exist.
     pub(crate) fn len(&self) -> usize {
         self.open.lock().iter().filter(|open| open.strong_count() > 0).count()
@@ -154,6 +160,13 @@ impl OpenFiles {
     pub(crate) fn max_threads_for_syncs(&self, disk: &dyn crate::sys::Disk, file_count: usize) -> usize {
         const FILES_PER_THREAD_MIN: usize = 80;
         disk.parallelism().min(self.max_files_per_sync().min(file_count) / FILES_PER_THREAD_MIN)
+    }
+
+    /// Frees the memory that the queues still hold of dropped descriptors and maps. That can be megabytes before a limit is reached.
+    pub(crate) fn forget_dropped(&self) {
+        [&self.handles, &self.sealed_segment_maps, &self.active_segment_maps]
+            .into_iter()
+            .for_each(EvictionQueue::forget_dropped);
     }
 
     /// Forbids opening further files by path. Files that are already open stay open.
