@@ -12,7 +12,7 @@ use crate::types::resize_with_zeros;
 const PAGE_BYTES: u64 = 4096;
 
 /// Size of a sector, the unit that the device writes atomically.
-const SECTOR_BYTES: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = 512;
 
 /// The state of one file on the simulated device.
 #[derive(Debug, Default)]

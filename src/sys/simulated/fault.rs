@@ -91,7 +91,8 @@ impl Fault {
         self
     }
 
-    /// Sets how many bytes a failing write still writes. The default is half of them.
+    /// Sets how many bytes a failing write still writes. The default is half of them. A write of whole, aligned blocks
+    /// stops at the boundary of a sector, as on a real system.
     pub fn written(mut self, bytes: usize) -> Self {
         self.written = Some(bytes);
         self

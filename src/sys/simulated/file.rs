@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::change::{DiskChange, Inode, Operation};
 use super::clock::SimulatedClock;
+use super::content::SECTOR_BYTES;
 use super::disk::SimulatedDisk;
 use super::fault::OperationKind;
 use super::hold::Gate;
@@ -145,7 +146,10 @@ impl DiskFile for SimulatedFile {
         match state.check_faults(OperationKind::Write) {
             Ok(()) => self.write(&mut state, bytes, pos),
             Err(failed) => {
-                let part = bytes.get(..failed.partial_write_len(bytes.len())).unwrap_or_default();
+                let is_blocks = [pos as usize, bytes.len()].iter().all(|number| number % BLOCK_BYTES == 0);
+                let len = failed.partial_write_len(bytes.len());
+                let part =
+                    bytes.get(..if is_blocks { len - len % SECTOR_BYTES as usize } else { len }).unwrap_or_default();
                 self.write(&mut state, part, pos)?;
                 Err(failed.error)
             }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use thalweg::scheduler::{move_wall_clock, thread};
-use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
 
 use super::Actors;
 use super::operator::partition_name;
@@ -30,6 +30,7 @@ impl Actors<'_> {
         ]) {
             (0..below(12)).for_each(|_| pause());
             let (mut clock_error, first_operation) = (0, disk.operations());
+            let verifications = disk.count(SyncPoint::RecoveredSegment);
             match fault {
                 _ if self.process.phase() != Phase::Running => return,
                 Feature::IoErrors if self.has_successor => self.inject(choose_io_error()),
@@ -50,7 +51,8 @@ impl Actors<'_> {
             move_wall_clock(-clock_error);
             stop(disk, plan);
             self.process.note(format!("* {fault:?} ends"));
-            if fault == Feature::IoErrors {
+            // If the sync of what a killed process wrote fails, the log replaces that file instead of failing.
+            if fault == Feature::IoErrors && verifications == disk.count(SyncPoint::RecoveredSegment) {
                 self.probe_failed_logs(first_operation);
             }
         }
@@ -83,7 +85,7 @@ fn choose_io_error() -> Fault {
     use OperationKind::{Create, Open, SetLen, Sync, SyncDir, Write};
     let fault =
         if one_in(3) { Fault::any() } else { Fault::of(pick(&[Write, Write, Sync, SyncDir, Open, Create, SetLen])) };
-    let fault = if one_in(3) { fault.written(below(300)) } else { fault }.after(below(10));
+    let fault = if one_in(3) { fault.written(short_write()) } else { fault }.after(below(10));
     match below(4) {
         0 => fault.for_ever(),
         1 => fault,
@@ -97,7 +99,11 @@ fn choose_transient_error() -> Fault {
     let (kind, after, errno) = (pick(&[Write, Write, Write, Create, Open]), below(6), pick(TRANSIENT_ERRNOS));
     // Any other error of the open before a sync fails the partition, like one of the sync itself.
     let fault = Fault::of(kind).after(after).errno(if kind == Open { EMFILE } else { errno });
-    if one_in(2) { fault.written(below(300)) } else { fault }
+    if one_in(2) { fault.written(short_write()) } else { fault }
+}
+
+fn short_write() -> usize {
+    below(pick(&[300, 300, 3000]))
 }
 
 pub(crate) fn stop(disk: &SimulatedDisk, plan: &Plan) {
