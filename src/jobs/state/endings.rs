@@ -16,11 +16,12 @@ use crate::types::Offset;
 /// The time after which the driver looks for a durable cancellation, in case its caller has stopped waiting.
 pub(super) const UNDECIDED_CHECK_MS: u64 = 500;
 
-/// An outcome that is not durable yet.
-#[derive(Clone, Copy, Debug)]
+/// The final outcomes of a job that are not durable yet.
+#[derive(Debug)]
 pub(super) struct Undecided {
-    store_offset: Offset,
-    /// The final outcome that holds until then.
+    /// Their offsets in the store, in ascending order. Each takes effect on its own, because a caller may be waiting for it.
+    pending: Vec<(Offset, OutcomeKind)>,
+    /// The final outcome that holds until the first of them is durable.
     before: Option<OutcomeKind>,
     key: Option<JobKey>,
 }
@@ -31,6 +32,11 @@ impl QueueState {
         self.undecided
             .get(&id)
             .map_or_else(|| self.latest_outcome(id).filter(|kind| kind.is_final()), |undecided| undecided.before)
+    }
+
+    /// Returns whether all final outcomes of a job are durable.
+    pub(in crate::jobs) fn is_decided(&self, id: JobId) -> bool {
+        !self.undecided.contains_key(&id)
     }
 
     pub(in crate::jobs) fn latest_outcome(&self, id: JobId) -> Option<OutcomeKind> {
@@ -112,8 +118,10 @@ impl QueueState {
     pub(super) fn apply_outcome(&mut self, id: JobId, outcome: Outcome<'_>, offset: Offset) {
         let Outcome { kind, ended_at, detail, .. } = outcome;
         if self.durable_end <= offset && kind.is_final() {
-            self.undecided.insert(id, Undecided { store_offset: offset, before: self.final_outcome(id), key: None });
-            self.effects.extend(kind.is_cancellation().then_some(Effect::Maintain(UNDECIDED_CHECK_MS)));
+            let (before, needs_timer) = (self.final_outcome(id), kind.is_cancellation() || self.is_ending(id));
+            let undecided = self.undecided.entry(id).or_insert(Undecided { pending: Vec::new(), before, key: None });
+            undecided.pending.push((offset, kind));
+            self.effects.extend(needs_timer.then_some(Effect::Maintain(UNDECIDED_CHECK_MS)));
         }
         let detail_units = ((detail.unwrap_or_default().len() + SIZE_UNIT / 2) / SIZE_UNIT) as i64;
         self.outcomes.set(id, Some(Entry { kind, stored: Some(Stored { ended_at, offset, detail_units }) }));
@@ -125,9 +133,15 @@ impl QueueState {
         if std::mem::replace(&mut self.durable_end, end) == end {
             return;
         }
-        let decided = self.undecided.iter().filter(|(_, undecided)| undecided.store_offset < end);
-        for job @ Job { id, .. } in decided.map(|(&id, undecided)| Job { id, key: undecided.key }).collect::<Vec<_>>() {
-            self.undecided.remove(&id);
+        let mut decided = Vec::new();
+        self.undecided.retain(|&id, undecided| {
+            if let Some((_, kind)) = undecided.pending.extract_if(.., |(offset, _)| *offset < end).last() {
+                undecided.before = Some(kind);
+                decided.push(Job { id, key: undecided.key });
+            }
+            !undecided.pending.is_empty()
+        });
+        for job @ Job { id, .. } in decided {
             self.release_key(job);
             match self.location_of(id) {
                 Some(location) => self.effects.push(Effect::Withdraw(id, location)),
@@ -150,6 +164,27 @@ impl QueueState {
         match self.final_outcome(id) {
             Some(_) => self.effects.push(Effect::Withdraw(id, location)),
             None => _ = self.watched.entry(location).or_insert(Job { id, key: None }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::id::QueueTag;
+
+    #[test]
+    fn durable_cancellation_holds_while_a_later_success_is_not_durable() {
+        let queue = QueueTag::of(uuid::Uuid::nil());
+        let (mut state, id) = (QueueState::new(queue), JobId::from_parts(queue, 1, 0, 0).unwrap());
+        state.on_durable(0);
+        for (kind, offset) in [(OutcomeKind::Cancelled, 0), (OutcomeKind::Done, 1)] {
+            state.apply(state.outcome(id, kind, 0, None), offset);
+        }
+        for (end, expected) in [(0, None), (1, Some(OutcomeKind::Cancelled)), (2, Some(OutcomeKind::Done))] {
+            state.on_durable(end);
+            assert_eq!((state.final_outcome(id), state.is_decided(id)), (expected, end == 2));
+            assert_eq!(state.may_run(id, &RecordProgress::Waiting), end == 0);
         }
     }
 }
