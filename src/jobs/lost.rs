@@ -3,11 +3,13 @@
 //! Recovery lists its losses in `thalweg.losses`. Records that an operator gives up, while no broker can tell the job store, are listed
 //! in [`DROPPED_JOBS_FILE`]. It has the same format, with an offset above the dropped records as the description, and is never cleared.
 
+use std::ops::Range;
 use std::path::Path;
 
 use super::id::JobId;
+use super::state::QueueState;
 use crate::error::{Error, Result};
-use crate::log::{PossibleLoss, append_loss_line};
+use crate::log::{OffsetSpec, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
 use crate::sync::Arc;
 use crate::sys::Disk;
@@ -16,6 +18,21 @@ use crate::topic::{
     parse_partition_dir,
 };
 use crate::types::{Offset, Timestamp, TopicPartition};
+
+/// The number of offsets after each loss whose push times are stored. It limits their size to about 32 KiB per partition.
+const REUSED_OFFSETS_MAX: Offset = 16_384;
+
+/// Returns the offsets in a partition of `queue` at which a job needs its record or its push time to count as done.
+pub(super) fn reused_offsets(restores: &RestoreHistory, queue: &str, partition: JobLocation) -> Vec<Range<Offset>> {
+    let ends = restores.ends_before_losses(queue, &partition.priority.topic_of(queue), partition.partition);
+    ends.into_iter().map(|end| end..end.saturating_add(REUSED_OFFSETS_MAX)).collect()
+}
+
+/// Returns whether the job `id` may be a lost one, given that the record at its first offset is deleted.
+pub(super) fn lacks_push_time(restores: &RestoreHistory, queue: &str, state: &QueueState, id: JobId) -> bool {
+    let is_reused = |at: JobLocation| reused_offsets(restores, queue, at).iter().any(|it| it.contains(&at.offset));
+    id.first_location().is_some_and(is_reused) && !state.has_push_time(id)
+}
 
 /// Durably records in the data directory `dir` that `partition` loses records below the offset `end`.
 pub(crate) fn record_dropped_jobs(
@@ -26,6 +43,14 @@ pub(crate) fn record_dropped_jobs(
     now: Timestamp,
 ) -> Result<()> {
     append(disk, dir, &format!("{now}\t{partition}\t{end}\n"))
+}
+
+/// Like [`record_dropped_jobs`], and also covers the jobs below `end` that a wrong clock has given a time after `now`.
+pub(super) fn record_deleted_jobs(layout: &DirectoryLayout, partition: &Partition, end: Offset) -> Result<()> {
+    let (name, now) = (partition.name(), layout.clock.now());
+    let newest = partition.list_offset(OffsetSpec::MaxTimestamp)?.map_or(now, |newest| newest.timestamp);
+    let newest = if now < newest { format!(" {newest}") } else { String::new() };
+    append(&*layout.disk, &layout.dir, &format!("{now}\t{name}\t{end}{newest}\n"))
 }
 
 /// Durably copies the possible losses that an operator is about to clear, because no queue may have stored them yet.
@@ -44,6 +69,8 @@ fn append(disk: &dyn Disk, dir: &Path, lines: &str) -> Result<()> {
 #[derive(Debug)]
 pub(super) struct LostJobs {
     losses: Vec<PossibleLoss>,
+    /// The end offset and the newest timestamp of each deletion that has removed jobs from the future.
+    deletions: Vec<(TopicPartition, Offset, Timestamp)>,
     read_at: Timestamp,
 }
 
@@ -52,7 +79,12 @@ impl LostJobs {
     pub(super) fn read(layout: &DirectoryLayout, store: Option<&Arc<Partition>>) -> Result<Self> {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
-        let mut lost = LostJobs { losses, read_at: layout.clock.now() };
+        let deletion = |loss: &PossibleLoss| {
+            let ((topic, partition), (end, newest)) = (partition_of(loss)?, loss.what.split_once(' ')?);
+            Some((TopicPartition::new(topic, partition), end.parse().ok()?, newest.parse().ok()?))
+        };
+        let deletions = losses.iter().filter_map(deletion).collect();
+        let mut lost = LostJobs { losses, deletions, read_at: layout.clock.now() };
         if let Some(store) = store
             && lost.is_unrecorded_reset(store)?
         {
@@ -93,7 +125,14 @@ impl LostJobs {
         id: JobId,
         now: Timestamp,
     ) -> Result<bool> {
+        let was_deleted = |(partition, end, newest): &(TopicPartition, Offset, Timestamp)| {
+            let (name, priority) = Priority::split_topic(partition.topic());
+            let first = JobLocation { priority, partition: partition.partition(), offset: 0 };
+            let is_in_range = |at| (first..JobLocation { offset: *end, ..first }).contains(&at);
+            name == queue && id.timestamp() <= *newest && id.first_location().is_none_or(is_in_range)
+        };
         match (id.scheduled_id(), id.first_location()) {
+            _ if self.deletions.iter().any(was_deleted) => Ok(true),
             (Some(id), _) => {
                 // The time of a scheduled job says nothing about this, because it is the due time.
                 let mut of_slot =

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::lost::{LostJobs, record_dropped_jobs};
+use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
@@ -59,10 +59,14 @@ pub(super) struct JobsContext {
 }
 
 impl JobsContext {
-    /// Records that unfinished jobs of `queue` were deleted, for a store that cannot record it.
-    pub(super) fn record_deletion(&self, queue: &str) -> Result<()> {
-        let (layout, partition) = (self.topics.layout(), TopicPartition::new(queue, 0));
-        let record = || record_dropped_jobs(&*layout.disk, &layout.dir, &partition, 0, self.clock.now());
+    /// Records that unfinished jobs of `queue` were deleted, for a store that cannot record it. If it is known, `below` has their
+    /// partition and an offset above theirs.
+    pub(super) fn record_deletion(&self, queue: &str, below: Option<(&Partition, Offset)>) -> Result<()> {
+        let (layout, first) = (self.topics.layout(), TopicPartition::new(queue, 0));
+        let record = || match below {
+            Some((partition, end)) => record_deleted_jobs(layout, partition, end),
+            None => record_dropped_jobs(&*layout.disk, &layout.dir, &first, 0, self.clock.now()),
+        };
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
         layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full)
     }
@@ -228,6 +232,17 @@ impl Jobs {
         is_queue.then(|| self.check_loaded().map(|()| self.tracker_for(&topic))).transpose()
     }
 
+    /// Returns the topic of the queue whose jobs `partition` stores. The queue's group may be deleted or unavailable.
+    fn queue_of(&self, partition: &Partition) -> Result<Option<Arc<Topic>>> {
+        let (shares, (queue, _)) = (&self.context.shares, Priority::split_topic(partition.name().topic()));
+        let is_queue = |topic: &Arc<Topic>| {
+            self.existing_tracker(topic.id()).is_some()
+                || topic.config().get_retention_share_hold()
+                    && (shares.has_ever_had_queue(queue) || shares.has_share_group(queue).is_err())
+        };
+        Ok(self.context.topics.find(queue)?.filter(is_queue).filter(|_| partition.check_exists().is_ok()))
+    }
+
     /// Schedules a record for any topic, like [`Schedule::add`].
     pub(crate) fn schedule(
         &self,
@@ -332,16 +347,19 @@ impl QueueObserver for Jobs {
 
 impl DeletionObserver for Jobs {
     fn before_deletion(&self, partition: &Partition, end: Offset) -> Result<()> {
-        let (queue, _) = Priority::split_topic(partition.name().topic());
-        // A queue's group may be deleted or unavailable.
-        let is_queue = |topic: &Arc<Topic>| {
-            let shares = &self.context.shares;
-            self.existing_tracker(topic.id()).is_some()
-                || topic.config().get_retention_share_hold()
-                    && (shares.has_ever_had_queue(queue) || shares.has_share_group(queue).is_err())
-        };
-        let topic = self.context.topics.find(queue)?.filter(is_queue).filter(|_| partition.check_exists().is_ok());
-        topic.map_or(Ok(()), |topic| self.tracker_for(&topic).before_skip(partition, end))
+        self.queue_of(partition)?.map_or(Ok(()), |queue| self.tracker_for(&queue).before_skip(partition, end))
+    }
+
+    fn before_reclaim(&self, partition: &Partition) -> Result<bool> {
+        let Ok(queue) = self.queue_of(partition) else { return Ok(false) };
+        let Some(queue) = queue else { return Ok(true) };
+        if self.check_loaded().is_err() {
+            return Ok(false); // a finished record may be all that keeps the schedule from sending its job again
+        }
+        let needs_tracker = self.context.shares.job_limits(queue.name()).skips_aborted_jobs
+            || self.context.topics.restores.may_have_lost_jobs_of(queue.name());
+        let tracker = if needs_tracker { Some(self.tracker_for(&queue)) } else { self.existing_tracker(queue.id()) };
+        tracker.map_or(Ok(true), |tracker| tracker.before_reclaim(partition))
     }
 }
 

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::headers::Job;
 use super::id::{JobId, QueueTag};
-use super::lost::LostJobs;
+use super::lost::{LostJobs, lacks_push_time};
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
 use super::state::{Answer, FoundRecord, IndexScan, UnreadSources};
@@ -199,7 +199,11 @@ impl StoredQueueView {
         let Some((_, stored)) = found else { return Ok(false) };
         let found =
             read_job_record(&stored.log, location.offset, |record| JobId::of_record(self.topic_id, location, record));
-        Ok(found?.is_some_and(|found| found != id)
+        let is_unproven = || {
+            stored.state.progress_of(location.offset, self.read_at) == RecordProgress::Finished
+                && lacks_push_time(&self.restores, &self.name, &self.queue.state, id)
+        };
+        Ok(found?.map_or_else(is_unproven, |found| found != id)
             || self.skips_aborted_jobs
                 && !aborted_records(&stored.log, location.offset..location.offset + 1)?.is_empty())
     }

@@ -13,7 +13,6 @@ use uuid::Uuid;
 use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
-use super::queue::Priority;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
@@ -208,10 +207,8 @@ impl ShareGroups {
             let mut ranges = ranges.unwrap_or_else(everything);
             ranges.extend(self.retention.retained_ranges(&queue));
             let unfinished = UnfinishedJobOffsets::new(ranges, rewinds);
-            // No unfinished record is deleted, but the finished ones can include aborted jobs.
-            let may_have_aborted = self.job_limits(Priority::split_topic(queue.name().topic()).0).skips_aborted_jobs;
-            let announced = if may_have_aborted { queue.announce_deletion(0) } else { Ok(()) };
-            match announced.and_then(|()| topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency)) {
+            let reclaim = || topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency);
+            match queue.announce_reclaim().and_then(|is_allowed| if is_allowed { reclaim() } else { Ok(0) }) {
                 Ok(bytes) => freed += bytes,
                 Err(error) => outcome = outcome.and(Err(error)),
             }

@@ -101,7 +101,7 @@ impl QueueState {
         has_grown
     }
 
-    /// Drops what is known about the offsets beyond the end of each partition, which new jobs will get. Returns the outcomes to delete.
+    /// Drops what is known about the offsets beyond the end of each partition, which new jobs will get. Returns the keys to delete.
     pub(in crate::jobs) fn truncate(&mut self, end_of: impl Fn(JobLocation) -> Offset) -> Vec<StoredKey<'static>> {
         let mut ends = std::collections::BTreeMap::new();
         let mut end_of =
@@ -115,7 +115,9 @@ impl QueueState {
         }
         let lost: Vec<_> =
             self.outcomes.iter().map(|(id, _)| id).filter(|id| end_of(id.position().0) <= id.position().1).collect();
-        lost.into_iter().inspect(|id| self.outcomes.set(*id, None)).map(StoredKey::Outcome).collect()
+        let mut keys = self.push_times.remove_if(|source, offsets| Some(&end_of(source)) <= offsets.last());
+        keys.extend(lost.into_iter().inspect(|id| self.outcomes.set(*id, None)).map(StoredKey::Outcome));
+        keys
     }
 
     fn next_mark(&self) -> Timestamp {
@@ -189,7 +191,7 @@ impl QueueState {
             || self.is_indexed(id) || id.first_location().is_some_and(|at| self.watched.contains_key(&at));
         self.has_expired(outcome)
             && (outcome.kind == OutcomeKind::Done || self.is_forgotten(id))
-            && !self.undecided.contains_key(&id)
+            && self.is_decided(id)
             && !is_unfinished()
     }
 

@@ -88,6 +88,11 @@ impl QueueState {
         self.index.is_some()
     }
 
+    /// Returns whether the queue needs an index that has not been built yet.
+    pub(in crate::jobs) fn lacks_index(&self) -> bool {
+        self.is_index_declared() && !self.has_index()
+    }
+
     /// Notes that records have vanished or reappeared without their own events.
     pub(in crate::jobs) fn request_rebuild(&mut self) {
         self.effects.push(Effect::Rebuild);

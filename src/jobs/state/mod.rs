@@ -31,6 +31,7 @@
 //! | rule | place |
 //! |---|---|
 //! | Done means that a handler has succeeded. | [`status`] |
+//! | A lost job is not mistaken for the one that gets its offset. | [`push_times`] |
 //! | An ending is final, and a redrive sends each job once. | [`endings`] |
 //! | A push is dropped only for a job that will run or has its window, and the newest version wins. | [`keys`] |
 //! | One handler runs per key. | [`delivery`] |
@@ -47,6 +48,7 @@ mod index;
 mod keys;
 mod outcomes;
 mod positions;
+mod push_times;
 mod status;
 mod turns;
 
@@ -57,8 +59,9 @@ pub(super) use self::expiry::Copies;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
 pub(super) use self::keys::{Claim, Replacement};
 pub(super) use self::positions::PositionSet;
+pub(super) use self::push_times::store_push_times;
 pub(super) use self::status::Answer;
-use self::{index::JobIndex, keys::KeyTable, outcomes::OutcomeTable, turns::KeyTurns};
+use self::{index::JobIndex, keys::KeyTable, outcomes::OutcomeTable, push_times::PushTimes, turns::KeyTurns};
 use super::headers::Job;
 use super::id::{JobId, QueueTag};
 use super::store::record::{Change, QueueRecord, StoredKey, StoredValue};
@@ -71,6 +74,7 @@ pub(super) struct QueueState {
     record: QueueRecord,
     is_record_unwritten: bool,
     outcomes: OutcomeTable,
+    push_times: PushTimes,
     undecided: BTreeMap<JobId, endings::Undecided>,
     /// The records of the store below this offset are durable.
     durable_end: Offset,
@@ -114,6 +118,7 @@ impl QueueState {
             record: QueueRecord::default(),
             is_record_unwritten: false,
             outcomes: OutcomeTable::new(queue),
+            push_times: PushTimes::default(),
             undecided: BTreeMap::new(),
             durable_end: Offset::MAX,
             index: None,
@@ -146,6 +151,11 @@ impl QueueState {
             (StoredKey::Outcome(id), _) => self.outcomes.set(id, None),
             (StoredKey::Window(hash), Some(StoredValue::Window(window))) => self.apply_window(hash, Some(window)),
             (StoredKey::Window(hash), _) => self.apply_window(hash, None),
+            (StoredKey::PushTimes(first), Some(StoredValue::PushTimes(block))) => {
+                self.push_times.set(first, Some(block));
+                self.start_expiry();
+            }
+            (StoredKey::PushTimes(first), _) => self.push_times.set(first, None),
             (StoredKey::Recurring(_), _) => {}
         }
     }
@@ -192,8 +202,7 @@ impl QueueState {
 
     /// Forgets all jobs, because the queue was deleted. Returns the keys that it has in the store.
     pub(super) fn delete(&mut self) -> Vec<StoredKey<'static>> {
-        let outcomes = self.outcomes.iter().map(|(id, _)| StoredKey::Outcome(id));
-        let keys = outcomes.chain(self.keys.stored_keys()).chain([StoredKey::Queue]).collect();
+        let keys = self.stored_keys().chain([StoredKey::Queue]).collect();
         *self = QueueState::new(self.outcomes.queue());
         self.record.lost_before = i64::MAX; // a call in progress must not take a missing outcome for a success
         self.effects.push(Effect::Wake(None));
@@ -202,6 +211,11 @@ impl QueueState {
 
     /// Returns whether the store has nothing of this queue.
     pub(super) fn is_empty(&self) -> bool {
-        self.record == QueueRecord::default() && self.outcomes.iter().next().is_none() && self.keys.len() == 0
+        self.record == QueueRecord::default() && self.stored_keys().next().is_none()
+    }
+
+    fn stored_keys(&self) -> impl Iterator<Item = StoredKey<'static>> + '_ {
+        let outcomes = self.outcomes.iter().map(|(id, _)| StoredKey::Outcome(id));
+        outcomes.chain(self.keys.stored_keys()).chain(self.push_times.stored_keys())
     }
 }

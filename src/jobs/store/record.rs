@@ -9,6 +9,7 @@
 //! | 1, outcome | job id | `int8` kind, `int64` end time, `int16` attempts, nullable bytes: the result or the failure |
 //! | 2, window | 12 bytes of key hash | job id, `int64` end of the window |
 //! | 3, recurring job | the name, to the end of the key | see `recurring::entry` |
+//! | 4, push times | `int16` source, `int64` first offset | to the end, for each job: its offset and its timestamp as `varlong` differences from the last, or from the first offset and 0 |
 //!
 //! A job id is an `int64` timestamp, an `int16` source and an `int64` offset. A purged job is stored as cancelled, with -1 attempts.
 //!
@@ -19,11 +20,11 @@
 use uuid::Uuid;
 
 use crate::jobs::headers::KeyHash;
-use crate::jobs::id::{JobId, QueueTag};
+use crate::jobs::id::{JobId, QueueTag, Source};
 use crate::jobs::state::{ClockReading, PositionSet, SteadyClock};
 use crate::jobs::status::JobStatus;
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
-use crate::types::Timestamp;
+use crate::types::{Offset, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::jobs) enum StoredKey<'a> {
@@ -31,6 +32,7 @@ pub(in crate::jobs) enum StoredKey<'a> {
     Outcome(JobId),
     Window(KeyHash),
     Recurring(&'a str),
+    PushTimes((Source, Offset)),
 }
 
 /// A record of the store. A value of `None` deletes its key.
@@ -43,6 +45,7 @@ pub(in crate::jobs) enum StoredValue<'a> {
     Window(Window),
     /// An encoded entry. Only the feature `cron` decodes it.
     Recurring(&'a [u8]),
+    PushTimes(&'a [u8]),
 }
 
 /// A job that is done, and holds its key until `end` by the queue's clock.
@@ -180,6 +183,7 @@ impl<'a> StoredKey<'a> {
             StoredKey::Outcome(_) => 1,
             StoredKey::Window(_) => 2,
             StoredKey::Recurring(_) => 3,
+            StoredKey::PushTimes(_) => 4,
         });
         writer.uuid(queue);
         match self {
@@ -187,6 +191,10 @@ impl<'a> StoredKey<'a> {
             StoredKey::Outcome(id) => write_id(&mut writer, id),
             StoredKey::Window(hash) => hash.words().into_iter().for_each(|word| writer.i32(word.cast_signed())),
             StoredKey::Recurring(name) => bytes.extend_from_slice(name.as_bytes()),
+            StoredKey::PushTimes((source, first)) => {
+                writer.i16(source.cast_signed());
+                writer.i64(first);
+            }
         }
         bytes
     }
@@ -206,6 +214,7 @@ impl<'a> StoredKey<'a> {
                 let name = str::from_utf8(unread(bytes, &reader)).map_err(|_| Malformed::NotUtf8)?;
                 return Ok(Some((queue, StoredKey::Recurring(name))));
             }
+            4 => StoredKey::PushTimes((reader.i16()?.cast_unsigned(), reader.i64()?)),
             _ => return Ok(None),
         };
         reader.expect_end().map(|()| Some((queue, key)))
@@ -231,7 +240,7 @@ impl<'a> StoredValue<'a> {
                 write_id(&mut writer, window.id);
                 writer.i64(window.end);
             }
-            StoredValue::Recurring(entry) => bytes.extend_from_slice(entry),
+            StoredValue::Recurring(rest) | StoredValue::PushTimes(rest) => bytes.extend_from_slice(rest),
         }
         bytes
     }
@@ -260,6 +269,7 @@ impl<'a> StoredValue<'a> {
                 StoredValue::Window(Window { id: read_id(&mut reader, queue)?, end: reader.i64()? })
             }
             StoredKey::Recurring(_) => StoredValue::Recurring(unread(bytes, &reader)),
+            StoredKey::PushTimes(_) => StoredValue::PushTimes(unread(bytes, &reader)),
         })
     }
 }

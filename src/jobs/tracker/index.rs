@@ -90,7 +90,9 @@ impl Locked<'_> {
             share.is_some_and(|share| share.next_unfinished_offset(at.offset) == at.offset)
         };
         for (id, location) in self.revived(is_unfinished) {
-            if !matches!(tracker.partition_at(location), Ok(Some(log)) if is_gap(&log, location.offset)) {
+            // If the store was unavailable after a power cut, it has kept the outcomes of lost jobs whose offsets were reused.
+            let is_reused = matches!(self.job_at(location), Ok(Some(job)) if job.id != id);
+            if !is_reused && !matches!(tracker.partition_at(location), Ok(Some(log)) if is_gap(&log, location.offset)) {
                 self.on_revived(id, location);
             }
         }

@@ -28,6 +28,8 @@ pub(super) struct Backlog {
     pub(super) retained: BTreeMap<JobId, Arc<RetainedRecords>>,
     /// For each topic id and partition, the offset below which the aborted jobs are forgotten.
     pub(super) checked_for_aborts: BTreeMap<(uuid::Uuid, i32), Offset>,
+    /// For each topic id and partition, the offset below which the push times are durable.
+    pub(super) stored_push_times: BTreeMap<(uuid::Uuid, i32), Offset>,
     /// The earliest time of the next search for copies of expired jobs.
     pub(super) next_search: Option<Instant>,
     pub(super) is_searching: bool,

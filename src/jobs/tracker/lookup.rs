@@ -5,6 +5,7 @@ use crate::client::RecordMetadata;
 use crate::error::{Error, Result};
 use crate::jobs::headers::{Job, JobKey};
 use crate::jobs::id::JobId;
+use crate::jobs::lost::lacks_push_time;
 use crate::jobs::state::Answer;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::read_status;
@@ -22,7 +23,11 @@ type Logs = (Arc<Partition>, Option<Arc<SharePartition>>);
 impl Tracker {
     /// Returns the status of a job.
     pub(crate) fn status(&self, id: JobId) -> Result<JobStatus> {
-        self.find_status(id).map(|(status, _)| status)
+        let (status, is_settled) = self.find_status(id)?;
+        if !is_settled && matches!(status, JobStatus::Done { .. }) {
+            self.context.store.pending_write()?.wait()?;
+        }
+        Ok(status)
     }
 
     /// Returns the status of a job if it has ended, and nothing about its end remains to be stored.
@@ -43,7 +48,10 @@ impl Tracker {
             Answer::Unsettled(status) => (status, false),
             Answer::Settled(status) => (status, true),
             Answer::Stored(offset) => {
-                (read_status(self.context.store.partition()?, self.topic_id(), id, offset)?, true)
+                let status = read_status(self.context.store.partition()?, self.topic_id(), id, offset)?;
+                // A late success can override a cancellation before its result is durable.
+                let is_settled = locked.is_decided(id) || !matches!(status, JobStatus::Done { result: Some(_) });
+                (status, is_settled)
             }
         })
     }
@@ -247,13 +255,15 @@ impl Locked<'_> {
         if self.tracker.limits().skips_aborted_jobs && !aborted_records(&partition, offset..offset + 1)?.is_empty() {
             return Ok(None);
         }
-        match self.job_at(location)? {
-            Some(job) if job.id != id => Ok(None),
-            None if matches!(self.may_be_lost(id), Ok(true)) => Ok(None),
+        let progress = match self.job_at(location)? {
+            Some(job) => return (job.id == id).then(|| self.progress_of(id)).transpose(),
+            None if matches!(self.may_be_lost(id), Ok(true)) => return Ok(None),
             // After a reset, the offsets of the finished jobs that were removed count as waiting until workers pass them.
-            None if is_gap(&partition, offset) => self.progress_of(id).map(|_| Some(RecordProgress::Finished)),
-            _ => self.progress_of(id).map(Some),
-        }
+            None if is_gap(&partition, offset) => self.progress_of(id).map(|_| RecordProgress::Finished)?,
+            None => self.progress_of(id)?,
+        };
+        let is_unproven = || lacks_push_time(&self.tracker.context.topics.restores, self.tracker.name(), self, id);
+        Ok(Some(progress).filter(|progress| *progress != RecordProgress::Finished || !is_unproven()))
     }
 
     pub(super) fn may_be_lost(&self, id: JobId) -> Result<bool> {

@@ -120,6 +120,8 @@ impl Tracker {
         if locked.is_mark_due() {
             locked.advance_mark(self.finished_positions(&partitions)?);
             locked.commit([])?;
+            let forgotten = locked.expire_push_times();
+            locked.delete_stored(&forgotten)?;
         }
         let (mut expired, now) = (locked.sweep(), self.context.clock.instant());
         let backlog = locked.backlog();

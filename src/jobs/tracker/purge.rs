@@ -4,11 +4,12 @@ use std::ops::Range;
 
 use super::Tracker;
 use super::relocation::location_in;
-use crate::error::{ErrorKind, Result};
-use crate::jobs::state::QueueState;
+use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::lost::reused_offsets;
+use crate::jobs::state::{QueueState, store_push_times};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
-use crate::jobs::view::{QueueView, aborted_records};
+use crate::jobs::view::{QueueView, aborted_records, scan_records};
 use crate::topic::Partition;
 use crate::types::Offset;
 
@@ -49,7 +50,53 @@ impl Tracker {
             Ok(Some(share)) => share.unfinished_ranges(end),
             _ => Vec::from_iter(Some(partition.log_start()?..end).filter(|range| !range.is_empty())),
         };
-        self.forget_aborted_jobs(partition).and_then(|()| self.forget(partition, &ranges))
+        self.forget_aborted_jobs(partition)?;
+        self.forget(partition, &ranges)?;
+        match self.store_push_times(partition) {
+            Err(error) if !error.is_retriable() => Ok(()), // the finished jobs become unknown
+            result => result,
+        }
+    }
+
+    /// Implements [`DeletionObserver::before_reclaim`](crate::topic::DeletionObserver::before_reclaim).
+    pub(in crate::jobs) fn before_reclaim(&self, partition: &Partition) -> Result<bool> {
+        if self.lock_as_is().lacks_index() {
+            return Ok(false); // only its scan finds the records that keep the schedule from sending their jobs again
+        }
+        self.forget_aborted_jobs(partition).and_then(|()| self.store_push_times(partition)).map(|()| true)
+    }
+
+    /// Durably stores the push times at the reused offsets that workers have reached. On a full disk, freeing space comes first.
+    fn store_push_times(&self, partition: &Partition) -> Result<()> {
+        let (first, key) = (location_in(partition.name(), 0), (partition.topic_id(), partition.name().partition()));
+        let reused = reused_offsets(&self.context.topics.restores, self.name(), first);
+        let (false, Ok(Some(share))) = (reused.is_empty(), self.share_of(partition)) else { return Ok(()) };
+        let start = self.lock_as_is().backlog().stored_push_times.get(&key).copied().unwrap_or(0);
+        let next_reused = |offset: Offset| {
+            let (offset, later) = (offset.max(start), reused.iter().filter(|range| offset.max(start) < range.end));
+            later.map(|range| range.start.max(offset)).min().unwrap_or(Offset::MAX)
+        };
+        if share.end_offset() <= next_reused(0) {
+            return Ok(());
+        }
+        // Reading ahead of the workers keeps the blocks large if space is reclaimed often.
+        let (end, mut records) = (partition.high_watermark()?, Vec::new());
+        scan_records(partition, next_reused, |record| records.push((record.offset(), record.timestamp())))?;
+        let store = || {
+            if let Some(((last, _), log)) = records.last().zip(self.partition_at(first)?) {
+                log.sync_to(last + 1)?; // a job that can still be lost must not be listed
+                self.context.store.create()?;
+                let mut locked = self.lock();
+                partition.check_exists()?; // or they would outlive the deletion of the topic
+                let blocks = locked.list_push_times(first, records);
+                blocks.iter().try_for_each(|block| locked.commit([store_push_times(block)]))?;
+                drop(locked);
+                self.context.store.pending_write()?.wait()?;
+            }
+            self.lock_as_is().backlog().stored_push_times.insert(key, end);
+            Ok(())
+        };
+        store().or_else(|error: Error| if *error.kind() == ErrorKind::StorageFull { Ok(()) } else { Err(error) })
     }
 
     /// Durably forgets the aborted jobs that workers have skipped, while their records still show which they are.
@@ -78,7 +125,7 @@ impl Tracker {
         drop(locked);
         match prepared.and(deleted).and_then(|()| self.store_record()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull || self.context.store.check_loaded().is_err() => {
-                self.context.record_deletion(self.name())
+                self.context.record_deletion(self.name(), ranges.last().map(|last| (partition, last.end)))
             }
             result => result,
         }
@@ -94,7 +141,7 @@ impl Tracker {
         self.context
             .store
             .check_loaded()
-            .map_or_else(|_| self.context.record_deletion(self.name()), |()| self.store_record())
+            .map_or_else(|_| self.context.record_deletion(self.name(), None), |()| self.store_record())
     }
 
     pub(super) fn store_record(&self) -> Result<()> {

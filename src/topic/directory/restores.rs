@@ -66,8 +66,11 @@ pub(in crate::topic) type EndsByTopic = BTreeMap<String, Vec<Offset>>;
 
 impl RestoredBackup {
     fn has(&self, topic: &str, partition: i32, offset: Offset) -> bool {
-        let end = self.ends.get(topic).and_then(|ends| ends.get(usize::try_from(partition).ok()?));
-        end.is_some_and(|end| offset < *end)
+        self.end(topic, partition).is_some_and(|end| offset < end)
+    }
+
+    fn end(&self, topic: &str, partition: i32) -> Option<Offset> {
+        self.ends.get(topic)?.get(usize::try_from(partition).ok()?).copied()
     }
 
     /// Makes this crash also cover the jobs that an earlier one has lost.
@@ -172,6 +175,12 @@ impl RestoreHistory {
                 && !backup.has(topic, partition, offset)
                 && backup.first_open.is_none_or(|(restored_at, _)| at < restored_at)
         }))
+    }
+
+    /// Returns the offsets in a partition of `queue` from which a restore or a crash may have removed records.
+    pub(crate) fn ends_before_losses(&self, queue: &str, topic: &str, partition: i32) -> Vec<Offset> {
+        let of_queue = self.backups.iter().flatten().filter(|backup| backup.ends.contains_key(queue));
+        of_queue.map(|backup| backup.end(topic, partition).unwrap_or(0).max(0)).collect()
     }
 
     fn backups(&self) -> Result<&[RestoredBackup]> {

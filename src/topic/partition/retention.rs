@@ -9,10 +9,13 @@ use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, Unfini
 use crate::sync::{Arc, OnceLock, Weak};
 use crate::types::{Offset, Timestamp};
 
-/// The layer that must store something before records are deleted on request.
+/// The layer that must store something before the records of a queue are deleted.
 pub(crate) trait DeletionObserver: Send + Sync {
     /// Prepares for the loss of the records below `end`. After an error, they are kept. The caller holds no lock.
     fn before_deletion(&self, partition: &Partition, end: Offset) -> Result<()>;
+
+    /// Prepares for the deletion of the records that are finished by now. They are kept unless this returns true.
+    fn before_reclaim(&self, partition: &Partition) -> Result<bool>;
 }
 
 pub(crate) type SharedDeletionObserver = Arc<OnceLock<Weak<dyn DeletionObserver>>>;
@@ -22,6 +25,12 @@ impl Partition {
     pub(crate) fn announce_deletion(&self, end: Offset) -> Result<()> {
         let observer = self.deletion_observer.get().and_then(Weak::upgrade);
         observer.map_or(Ok(()), |observer| observer.before_deletion(self, end))
+    }
+
+    /// Asks the jobs layer whether the finished records of a queue may be deleted now.
+    pub(crate) fn announce_reclaim(&self) -> Result<bool> {
+        let observer = self.deletion_observer.get().and_then(Weak::upgrade);
+        observer.map_or(Ok(true), |observer| observer.before_reclaim(self))
     }
 
     /// Deletes the records below the offset `before`, and returns the new log start.

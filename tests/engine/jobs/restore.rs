@@ -1,9 +1,11 @@
 //! The ids of jobs in a restored backup.
 
-use thalweg::ReadOnlyBroker;
-use thalweg::queue::{JobId, JobStatus, Priority};
+use std::time::Duration;
 
-use super::world::{DONE, HOUR, Restart, SECOND, World};
+use thalweg::queue::{JobId, JobStatus, Priority, QueueConfig};
+use thalweg::{Durability, FetchOptions, ReadOnlyBroker, TopicConfig, TopicPartition};
+
+use super::world::{DONE, HOUR, MINUTE, Restart, SECOND, World};
 
 pub(super) fn back_up(w: &World) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -55,7 +57,7 @@ fn job_pushed_after_the_backup_stays_unknown_and_its_id_is_not_reused() {
     assert_eq!(w.run_all().len(), kept.len());
     w.advance(2 * HOUR);
     for topic in w.broker.topics().iter().filter(|topic| topic.name().starts_with('q')) {
-        let partition = w.broker.partition(&thalweg::TopicPartition::new(topic.name(), 0)).unwrap();
+        let partition = w.broker.partition(&TopicPartition::new(topic.name(), 0)).unwrap();
         partition.delete_records(partition.high_watermark().unwrap()).unwrap();
     }
     let w = w.restart(Restart::Close);
@@ -113,4 +115,48 @@ fn lost_job_is_not_mistaken_for_an_unsynced_one_at_its_offset() {
     let w = restore(w, backup);
     w.q.job("next").push().detach();
     assert_eq!(w.status(lost), JobStatus::Unknown);
+}
+
+fn delete_finished_jobs(w: &World, by_retention: bool) {
+    let partition = w.broker.partition(&TopicPartition::new("q", 0)).unwrap();
+    let end = partition.high_watermark().unwrap();
+    if by_retention {
+        w.advance(SECOND);
+        w.broker.enforce_retention().unwrap();
+    } else {
+        partition.delete_records(end).unwrap();
+    }
+    assert_eq!(partition.log_start().unwrap(), end);
+}
+
+/// Defends D27.
+#[test]
+fn job_that_was_lost_while_the_clock_was_ahead_stays_unknown() {
+    for (is_restore, by_retention) in [(true, true), (true, false), (false, true), (false, false)] {
+        let topic = TopicConfig::new().retention(Some(Duration::ZERO));
+        let w = World::with(QueueConfig::new().topic(topic).durability(Durability::Os).outcome_retention(HOUR));
+        let backup = back_up(&w);
+        w.disk.clock().set_wall_clock(60_000);
+        let lost = [w.push("lost"), w.push("lost")];
+        w.disk.clock().set_wall_clock(-60_000);
+        let w = if is_restore { restore(w, backup) } else { w.restart_after(Restart::PowerCut, SECOND) };
+        let kept = [w.push("kept"), w.push("kept")];
+        assert_eq!(w.run_all(), ["kept"; 2]);
+        w.advance(2 * MINUTE);
+        delete_finished_jobs(&w, by_retention);
+
+        let w = w.restart(Restart::Kill);
+        assert_eq!(lost.map(|id| w.status(id)), [JobStatus::Unknown, JobStatus::Unknown]);
+        assert_eq!(kept.map(|id| w.status(id)), [DONE, DONE]);
+        let tombstones = || {
+            let store = w.broker.partition(&TopicPartition::new("__thalweg_jobs", 0)).unwrap();
+            let records = store.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
+            records.iter().filter(|record| record.value().is_none()).count()
+        };
+        assert_eq!(tombstones(), 0);
+        let stored = ReadOnlyBroker::open(w.data()).unwrap().browse_jobs().unwrap();
+        assert_eq!([lost[0], kept[0]].map(|id| stored.job("q", id).unwrap().status), [JobStatus::Unknown, DONE]);
+        (0..3).for_each(|_| w.advance(HOUR));
+        assert_eq!((tombstones(), w.status(kept[0])), (1, JobStatus::Unknown), "the push times expire");
+    }
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use thalweg::admin::{self, RepairOptions};
-use thalweg::queue::{JobId, JobStatus, Priority, Queue};
+use thalweg::queue::{JobId, JobStatus, Priority, Queue, QueueConfig};
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
-use thalweg::{Broker, Durability, ProducerRecord, ReadOnlyBroker, TopicConfig};
+use thalweg::{Broker, Durability, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition};
 
 use super::world::{DAY, DONE, HOUR, MINUTE, Restart, SECOND, World, broker_config};
 use crate::support::{overwrite, producer, tp};
@@ -425,13 +425,14 @@ fn job_in_a_batch_that_a_repair_drops_is_not_done() {
 
 #[test]
 fn job_that_is_deleted_while_the_store_is_away_is_not_done() {
-    for time_until_close in [Duration::ZERO, HOUR] {
+    for (time_until_close, clock_error) in [(Duration::ZERO, 0), (HOUR, 0), (HOUR, 5_400_000)] {
         let w = World::new();
         w.q.pause().unwrap();
+        w.disk.clock().set_wall_clock(clock_error);
         let (deleted, dir) = (w.push("deleted"), Directory::of(w));
         dir.without(STORE, || {
             dir.with_broker(MINUTE, |broker, disk| {
-                broker.partition(&thalweg::TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+                broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
                 disk.clock().advance(time_until_close);
                 Background::of(broker).run_due();
             });
@@ -544,4 +545,41 @@ fn finished_job_is_not_replaced_while_the_delivery_state_is_unavailable() {
     let dir = Directory::of(w);
     dir.without("__share_group_state-0", || dir.with_broker(MINUTE, |_, _| ()));
     dir.with_queue(2 * MINUTE, |q| assert_eq!(q.status(done).unwrap(), DONE));
+}
+
+/// Only its record can show that the schedule has already sent a job, and the search for such records needs the store.
+#[test]
+fn finished_jobs_are_kept_while_the_store_is_unavailable() {
+    let w = World::with(QueueConfig::new().topic(TopicConfig::new().retention(Some(Duration::ZERO))));
+    w.q.job("job").delay(SECOND).push().wait().unwrap();
+    w.advance(2 * SECOND);
+    assert_eq!(w.run_all(), ["job"]);
+    let dir = Directory::of(w);
+    let assert_log_start = |expected| {
+        dir.with_broker(MINUTE, |broker, _| {
+            broker.enforce_retention().unwrap();
+            assert_eq!(broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap(), expected);
+        })
+    };
+    dir.without(STORE, || assert_log_start(0));
+    assert_log_start(1);
+}
+
+/// Defends D27.
+#[test]
+fn lost_job_does_not_inherit_the_success_of_the_job_at_its_offset() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    let lost = w.push("lost");
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    let dir = Directory(tempfile::tempdir().unwrap());
+    let cut = Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 };
+    w.disk.cut(&cut).write(w.data(), dir.data()).unwrap();
+    dir.without(STORE, || {
+        dir.with_queue(MINUTE, |q| assert_eq!(q.push("next").unwrap().wait().unwrap().offset, 0));
+    });
+    dir.with_queue(2 * MINUTE, |q| {
+        assert_eq!(run_all(q), ["next"]);
+        assert_ne!(q.status(lost).unwrap(), DONE);
+    });
 }

@@ -2,13 +2,9 @@
 //!
 //! `THALWEG_ALLOW=NAME` lets a search use one of them. Delete an entry together with its fault.
 
-use crate::plan::Feature::{self, *};
+use crate::plan::Feature;
 
 /// The name of a fault, and sets of features. The fault needs one feature of each set.
 pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
 
-pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
-    // Only its time tells a lost job from the one that gets its offset, once that job's record is deleted.
-    ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[Restores], &[ThreadedWorkers, AsyncWorkers]]),
-    ("wrong_clock_hides_lost_job", &[&[ClockJumps], &[UnsyncedQueue], &[PowerCuts, IoErrors]]),
-];
+pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[];
