@@ -99,6 +99,11 @@ impl QueueState {
         self.start_window(job).into_iter().chain(outcome).collect()
     }
 
+    /// Returns whether an earlier attempt has appended the success of a job. That may not be durable, because its sync may have failed.
+    pub(in crate::jobs) fn has_earlier_success(&self, job: Job) -> bool {
+        !self.is_decided(job.id) || job.key.is_some_and(|key| self.window_holder(key.hash) == Some(job.id))
+    }
+
     /// Returns the death of a job, unless it is stored, or the job has ended in another way and therefore gets no dead letter.
     pub(in crate::jobs) fn die<'a>(
         &self,

@@ -107,7 +107,7 @@ impl QueueState {
         self.keys.holders.get(&hash).copied()
     }
 
-    fn window_holder(&self, hash: KeyHash) -> Option<JobId> {
+    pub(super) fn window_holder(&self, hash: KeyHash) -> Option<JobId> {
         let window = self.keys.windows.get(&hash).filter(|window| self.record.clock.now() < window.end())?;
         JobId::from_parts(self.keys.queue, window.0, window.2 as Source, window.1)
     }

@@ -40,7 +40,8 @@ impl Tracker {
     /// Returns whether the success of the job at `location` must be stored even if it has no result.
     pub(crate) fn must_record_success(&self, location: JobLocation) -> bool {
         let locked = self.lock();
-        locked.watched(location, location.offset).any(|(_, job)| !locked.success_of(job, None).is_empty())
+        let must_record = |job| !locked.success_of(job, None).is_empty() || locked.has_earlier_success(job);
+        locked.watched(location, location.offset).any(|(_, job)| must_record(job))
     }
 
     /// Returns whether [`record_success`](Tracker::record_success) would have to create the store, which syncs.

@@ -114,3 +114,18 @@ fn store_full_of_scheduled_jobs_with_ids_drains_in_several_batches() {
     };
     assert_eq!((0..10).map(run_next_batch).sum::<usize>(), pushed);
 }
+
+#[test]
+fn retry_does_not_rely_on_a_window_whose_sync_has_failed() {
+    let w = World::with_broker(broker_config().journal_max_bytes(0), Default::default());
+    let id = w.q.job("job").unique_for("key", HOUR).push().wait().unwrap().id;
+    w.disk.fail_writeback(w.data().join("__thalweg_jobs-0/00000000000000000000.log")).unwrap();
+    for _ in 0..2 {
+        w.take().accept().wait().unwrap_err();
+        w.advance(MINUTE);
+    }
+    let w = w.restart(Restart::PowerCut);
+    w.advance(MINUTE);
+    assert_eq!(w.run_all(), ["job"]);
+    assert_eq!(w.q.job("again").unique_for("key", HOUR).push().wait().unwrap().id, id);
+}
