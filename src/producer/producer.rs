@@ -65,6 +65,15 @@ impl Broker {
         self.engine().check_open()?;
         Ok(Producer { backend: ProducerBackend::Local(LocalProducer::new(self.engine(), config)) })
     }
+
+    /// Creates the producer of a handle of `queue`. Its records do not wait for that queue's topic once the queue is deleted.
+    pub(crate) fn producer_for_queue(&self, queue: &str, config: ProducerConfig) -> Result<Producer> {
+        let producer = self.producer(config)?;
+        if let ProducerBackend::Local(local) = &producer.backend {
+            let _ = local.core().queue.set(queue.to_owned());
+        }
+        Ok(producer)
+    }
 }
 
 /// The error of [`try_send`](Producer::try_send), with the record that was not sent.

@@ -85,6 +85,7 @@ impl Queue {
     /// |---|---|
     /// | It exceeds the [job timeout](super::QueueConfig::job_timeout). | has failed, and is retried |
     /// | The job was [cancelled](Queue::cancel), and the [grace period](super::QueueConfig::cancel_grace) has passed. | is cancelled |
+    /// | The queue is [purged](Queue::purge) or deleted. There is no grace period. | is gone |
     /// | The grace period of a close has passed, or the workers or their runtime are dropped. | is released without using an attempt |
     ///
     /// ```

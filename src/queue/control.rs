@@ -47,8 +47,8 @@ impl<T> JobInfo<T> {
 impl Broker {
     /// Deletes a queue with its jobs, results, keys, recurring entries, dead letters, settings and group. That is durable on return.
     ///
-    /// Running handlers are signalled, and the workers of open handles fail with `GroupIdNotFound`. To work on a new queue with
-    /// this name, open a new handle. A dead-letter topic that others use too, or that is not `dlq.<name>`, only loses this queue's letters.
+    /// Running handlers are signalled, and the workers of open handles fail with `GroupIdNotFound`. Pushes fail until a queue with
+    /// this name is created again; to work on that, open a new handle. A dead-letter topic that others use too, or that is not `dlq.<name>`, only loses this queue's letters.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -77,7 +77,8 @@ impl Broker {
 impl Queue {
     /// Returns the status of a job. The time does not depend on the backlog, and the call does not wait for a sync.
     ///
-    /// The exception is the first time that a queue needs the id of a scheduled job. That call indexes its jobs.
+    /// There are two exceptions. The first time that a queue needs the id of a scheduled job, the call indexes its jobs. And it waits
+    /// for the result of a handler that has succeeded after losing its job.
     ///
     /// ```
     /// use thalweg::queue::JobStatus;

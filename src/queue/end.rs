@@ -102,7 +102,7 @@ pub(super) fn catch_job_panic<T>(call: impl FnOnce() -> T) -> Result<T, End> {
 fn job_outcome_from_panic(payload: Box<dyn Any + Send>) -> End {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    let end = End::Fail(format!("the handler panicked: {}", text.unwrap_or("it said nothing")));
+    let end = End::Fail(format!("the handler panicked: {}", text.unwrap_or("its payload is not a string")));
     contain_panic(|| drop(payload));
     end
 }

@@ -278,7 +278,8 @@ impl Broker {
     fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
         let (member, topic) = self.engine().open_queue(name, settings, topic)?;
         // A retry within the process cannot store a batch twice, and the log would keep each handle's producer id for a day.
-        let producer = self.producer(producer_config(topic.get_max_message_bytes()).enable_idempotence(false))?;
+        let config = producer_config(topic.get_max_message_bytes()).enable_idempotence(false);
+        let producer = self.producer_for_queue(name, config)?;
         Ok(Queue {
             name: name.into(),
             producer: Arc::new(producer),

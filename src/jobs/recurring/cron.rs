@@ -54,7 +54,10 @@ fn explain_error(parser: &CronParser, fields: [&str; 7], rewritten: &[String]) -
     };
     match rewritten.iter().enumerate().position(is_invalid).and_then(|index| FIELDS.iter().zip(fields).nth(index)) {
         Some((Field { unit, min, max, .. }, text)) => {
-            format!("`{}` is not a valid field of {unit} ({min} to {max}): {LAYOUT_ADVICE}", shorten(text))
+            format!(
+                "`{}` is not a valid field of {unit} ({min} to {max}): {LAYOUT_ADVICE}",
+                shorten(text).escape_debug()
+            )
         }
         None => LAYOUT_ADVICE.to_owned(),
     }

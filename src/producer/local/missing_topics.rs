@@ -19,6 +19,11 @@ type MissingTopicKey = (String, Option<i32>);
 const MISSING_TOPIC_ENTRIES_MAX: usize = 1000;
 
 impl ProducerCore {
+    /// Returns whether this producer belongs to a handle of the queue `topic`, which was deleted with its group.
+    pub(super) fn is_of_deleted_queue(&self, topic: &str) -> bool {
+        self.queue.get().is_some_and(|queue| queue == topic) && self.engine.share_groups.is_queue_deleted(topic)
+    }
+
     /// Logs a warning, once, that records are waiting for the topic or partition named in the error `missing`.
     #[cold]
     pub(in crate::producer) fn warn_missing_topic(&self, missing: &Error) {

@@ -35,6 +35,8 @@ pub(in crate::producer) struct ProducerCore {
     pub(super) unsynced: UnsyncedQueues,
     pub(in crate::producer) interceptors: Interceptors,
     pub(super) missing: MissingTopics,
+    /// The name of the queue whose handle owns this producer, if one does.
+    pub(in crate::producer) queue: OnceLock<String>,
     /// Whether the engine's clock is the system clock, whose time can be cached.
     has_system_clock: bool,
     producer_id: OnceLock<i64>,
@@ -62,6 +64,7 @@ impl ProducerCore {
             unsynced: UnsyncedQueues::default(),
             interceptors: Interceptors::new(&config),
             missing: MissingTopics::default(),
+            queue: OnceLock::new(),
             has_system_clock: engine.clock.is_system_clock(),
             producer_id: OnceLock::new(),
             transactional: config.get_transactional_id().map(TransactionManager::new),

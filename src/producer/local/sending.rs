@@ -492,6 +492,7 @@ impl ProducerCore {
     /// otherwise.
     pub(super) fn check_missing_topic_may_appear(&self, error: Error) -> Result<Error> {
         match error.kind() {
+            ErrorKind::UnknownTopicOrPartition { topic, .. } if self.is_of_deleted_queue(topic) => Err(error),
             ErrorKind::UnknownTopicOrPartition { topic, .. } => crate::topic::check_topic_name(topic).map(|()| error),
             _ => Err(error),
         }

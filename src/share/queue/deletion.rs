@@ -12,7 +12,8 @@ impl ShareGroups {
     pub(crate) fn delete_queue(&self, name: &str, delete_topic: impl Fn(&str) -> Result<()>) -> Result<()> {
         let (context, has_group) = (&*self.context, self.has_share_group(name)?);
         let is_queue = match context.topics.find(name)? {
-            Some(topic) => topic.config().get_retention_share_hold(),
+            // The topics of priorities and of dead letters have that setting too.
+            Some(topic) => topic.config().get_retention_share_hold() && self.has_ever_had_queue(name),
             None => !has_group || decode(name, &context.settings.for_group(context, name)?)?.is_some(),
         };
         let topics = if has_group { context.coordinator.topics_with_share_state(name)? } else { Vec::new() };
@@ -41,6 +42,11 @@ impl ShareGroups {
         let _altering = context.settings.alter_lock.lock();
         // Another thread may have created the queue again.
         if self.is_share_group(name) { Ok(()) } else { context.settings.store(context, name, &Default::default()) }
+    }
+
+    /// Returns whether the group of a queue that has lost its topic is deleted too, or is being deleted.
+    pub(crate) fn is_queue_deleted(&self, name: &str) -> bool {
+        self.find(name).is_none_or(|group| group.check_not_deleted().is_err())
     }
 
     /// Returns whether the dead-letter topic `letters` has unhandled records, or another group than `queue` reads or writes it.

@@ -128,6 +128,33 @@ fn job_of_an_aborted_transaction_is_unknown() {
 }
 
 #[test]
+fn corrupt_batch_does_not_keep_a_read_committed_queue_from_being_purged() {
+    let group = ShareConsumerConfig::new().share_isolation_level(IsolationLevel::ReadCommitted);
+    let w = World::with(QueueConfig::new().group(group));
+    let damaged = w.push("damaged");
+    assert_eq!(w.run_all(), ["damaged"]);
+    let segment = w.data().join("q-0/00000000000000000000.log");
+    crate::support::overwrite(&segment, 16, &[9]); // the magic byte of the first batch
+    w.push("waiting");
+    assert_eq!(w.q.purge().unwrap(), 1);
+    assert_eq!(w.status(damaged), JobStatus::Unknown, "its transaction may have been aborted");
+}
+
+#[test]
+fn push_to_a_deleted_queue_fails_at_once_and_its_other_topics_are_no_queues() {
+    let w = World::new();
+    w.q.job("job").priority(Priority::High).push().wait().unwrap();
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    for topic in ["dlq.q", "__priority-high.q"] {
+        assert!(w.broker.delete_queue(topic).unwrap_err().to_string().contains("is not a queue"), "{topic}");
+    }
+    w.broker.delete_queue("q").unwrap();
+    let error = w.q.push("job").and_then(|ack| ack.wait()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+}
+
+#[test]
 fn deleted_queue_leaves_nothing_even_if_the_call_must_be_repeated() {
     let w = World::with(QueueConfig::new().max_attempts(1));
     fill(&w);
