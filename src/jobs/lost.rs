@@ -6,10 +6,10 @@
 use std::ops::Range;
 use std::path::Path;
 
-use super::id::JobId;
+use super::id::{JobId, QueueTag};
 use super::state::QueueState;
 use crate::error::{Error, Result};
-use crate::log::{OffsetSpec, PossibleLoss, append_loss_line};
+use crate::log::{PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
 use crate::sync::Arc;
 use crate::sys::Disk;
@@ -46,10 +46,15 @@ pub(crate) fn record_dropped_jobs(
 }
 
 /// Like [`record_dropped_jobs`], and also covers the jobs below `end` that a wrong clock has given a time after `now`.
-pub(super) fn record_deleted_jobs(layout: &DirectoryLayout, partition: &Partition, end: Offset) -> Result<()> {
+pub(super) fn record_deleted_jobs(
+    layout: &DirectoryLayout,
+    queue: QueueTag,
+    partition: &Partition,
+    end: Offset,
+) -> Result<()> {
     let (name, now) = (partition.name(), layout.clock.now());
-    let newest = partition.list_offset(OffsetSpec::MaxTimestamp)?.map_or(now, |newest| newest.timestamp);
-    let newest = if now < newest { format!(" {newest}") } else { String::new() };
+    let newest = partition.log()?.timestamp_upper_bound()?;
+    let newest = if now < newest { format!(" {newest} {queue}") } else { String::new() };
     append(&*layout.disk, &layout.dir, &format!("{now}\t{name}\t{end}{newest}\n"))
 }
 
@@ -65,12 +70,38 @@ fn append(disk: &dyn Disk, dir: &Path, lines: &str) -> Result<()> {
         .map_err(|error| Error::io("write", &dir.join(DROPPED_JOBS_FILE), error))
 }
 
+/// A [recorded deletion](record_deleted_jobs) of jobs from the future.
+#[derive(Debug)]
+struct Deletion {
+    queue: QueueTag,
+    records: Range<JobLocation>,
+    newest: Timestamp,
+}
+
+impl Deletion {
+    fn parse(loss: &PossibleLoss) -> Option<Self> {
+        let ((topic, partition), mut fields) = (partition_of(loss)?, loss.what.split(' '));
+        let first = JobLocation { priority: Priority::split_topic(topic).1, partition, offset: 0 };
+        let records = first..JobLocation { offset: fields.next()?.parse().ok()?, ..first };
+        Some(Deletion {
+            records,
+            newest: fields.next()?.parse().ok()?,
+            queue: QueueTag::parse(fields.next()?.as_bytes())?,
+        })
+    }
+
+    fn may_include(&self, id: JobId) -> bool {
+        id.queue() == self.queue
+            && id.timestamp() <= self.newest
+            && id.first_location().is_none_or(|at| self.records.contains(&at))
+    }
+}
+
 /// The losses that were on record when a directory was opened.
 #[derive(Debug)]
 pub(super) struct LostJobs {
     losses: Vec<PossibleLoss>,
-    /// The end offset and the newest timestamp of each deletion that has removed jobs from the future.
-    deletions: Vec<(TopicPartition, Offset, Timestamp)>,
+    deletions: Vec<Deletion>,
     read_at: Timestamp,
 }
 
@@ -79,11 +110,7 @@ impl LostJobs {
     pub(super) fn read(layout: &DirectoryLayout, store: Option<&Arc<Partition>>) -> Result<Self> {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
-        let deletion = |loss: &PossibleLoss| {
-            let ((topic, partition), (end, newest)) = (partition_of(loss)?, loss.what.split_once(' ')?);
-            Some((TopicPartition::new(topic, partition), end.parse().ok()?, newest.parse().ok()?))
-        };
-        let deletions = losses.iter().filter_map(deletion).collect();
+        let deletions = losses.iter().filter_map(Deletion::parse).collect();
         let mut lost = LostJobs { losses, deletions, read_at: layout.clock.now() };
         if let Some(store) = store
             && lost.is_unrecorded_reset(store)?
@@ -125,14 +152,8 @@ impl LostJobs {
         id: JobId,
         now: Timestamp,
     ) -> Result<bool> {
-        let was_deleted = |(partition, end, newest): &(TopicPartition, Offset, Timestamp)| {
-            let (name, priority) = Priority::split_topic(partition.topic());
-            let first = JobLocation { priority, partition: partition.partition(), offset: 0 };
-            let is_in_range = |at| (first..JobLocation { offset: *end, ..first }).contains(&at);
-            name == queue && id.timestamp() <= *newest && id.first_location().is_none_or(is_in_range)
-        };
         match (id.scheduled_id(), id.first_location()) {
-            _ if self.deletions.iter().any(was_deleted) => Ok(true),
+            _ if self.deletions.iter().any(|deletion| deletion.may_include(id)) => Ok(true),
             (Some(id), _) => {
                 // The time of a scheduled job says nothing about this, because it is the due time.
                 let mut of_slot =

@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use super::id::QueueTag;
 use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
@@ -60,11 +61,11 @@ pub(super) struct JobsContext {
 
 impl JobsContext {
     /// Records that unfinished jobs of `queue` were deleted, for a store that cannot record it. If it is known, `below` has their
-    /// partition and an offset above theirs.
-    pub(super) fn record_deletion(&self, queue: &str, below: Option<(&Partition, Offset)>) -> Result<()> {
+    /// queue, their partition and an offset above theirs.
+    pub(super) fn record_deletion(&self, queue: &str, below: Option<(QueueTag, &Partition, Offset)>) -> Result<()> {
         let (layout, first) = (self.topics.layout(), TopicPartition::new(queue, 0));
         let record = || match below {
-            Some((partition, end)) => record_deleted_jobs(layout, partition, end),
+            Some((tag, partition, end)) => record_deleted_jobs(layout, tag, partition, end),
             None => record_dropped_jobs(&*layout.disk, &layout.dir, &first, 0, self.clock.now()),
         };
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
@@ -350,16 +351,16 @@ impl DeletionObserver for Jobs {
         self.queue_of(partition)?.map_or(Ok(()), |queue| self.tracker_for(&queue).before_skip(partition, end))
     }
 
-    fn before_reclaim(&self, partition: &Partition) -> Result<bool> {
-        let Ok(queue) = self.queue_of(partition) else { return Ok(false) };
+    fn before_reclaim(&self, partition: &Partition, is_urgent: bool) -> Result<bool> {
+        let Ok(queue) = self.queue_of(partition) else { return Ok(is_urgent) };
         let Some(queue) = queue else { return Ok(true) };
         if self.check_loaded().is_err() {
-            return Ok(false); // a finished record may be all that keeps the schedule from sending its job again
+            return Ok(is_urgent); // a finished record may be all that keeps the schedule from sending its job again
         }
         let needs_tracker = self.context.shares.job_limits(queue.name()).skips_aborted_jobs
             || self.context.topics.restores.may_have_lost_jobs_of(queue.name());
         let tracker = if needs_tracker { Some(self.tracker_for(&queue)) } else { self.existing_tracker(queue.id()) };
-        tracker.map_or(Ok(true), |tracker| tracker.before_reclaim(partition))
+        tracker.map_or(Ok(true), |tracker| tracker.before_reclaim(partition, is_urgent))
     }
 }
 

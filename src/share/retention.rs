@@ -208,7 +208,7 @@ impl ShareGroups {
             ranges.extend(self.retention.retained_ranges(&queue));
             let unfinished = UnfinishedJobOffsets::new(ranges, rewinds);
             let reclaim = || topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency);
-            match queue.announce_reclaim().and_then(|is_allowed| if is_allowed { reclaim() } else { Ok(0) }) {
+            match queue.announce_reclaim(urgency).and_then(|is_allowed| if is_allowed { reclaim() } else { Ok(0) }) {
                 Ok(bytes) => freed += bytes,
                 Err(error) => outcome = outcome.and(Err(error)),
             }

@@ -59,7 +59,7 @@ pub(super) use self::expiry::Copies;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
 pub(super) use self::keys::{Claim, Replacement};
 pub(super) use self::positions::PositionSet;
-pub(super) use self::push_times::store_push_times;
+pub(super) use self::push_times::{PUSH_TIMES_PER_BLOCK, store_push_times};
 pub(super) use self::status::Answer;
 use self::{index::JobIndex, keys::KeyTable, outcomes::OutcomeTable, push_times::PushTimes, turns::KeyTurns};
 use super::headers::Job;

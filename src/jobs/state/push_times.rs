@@ -13,7 +13,7 @@ use crate::record::{read_varlong, write_varlong};
 use crate::share::JobLocation;
 use crate::types::{Offset, Timestamp};
 
-const BLOCK_JOBS_MAX: usize = 1024;
+pub(in crate::jobs) const PUSH_TIMES_PER_BLOCK: usize = 1024;
 
 /// The position of a block's first job, and the differences between the offsets and the timestamps of its jobs as varints.
 pub(in crate::jobs) type PushTimeBlock = ((Source, Offset), Vec<u8>);
@@ -68,7 +68,10 @@ impl QueueState {
         let source = position_of(partition).0;
         let last_listed = self.push_times.block_at((source, Offset::MAX)).last().map(|(offset, _)| offset);
         records.retain(|(offset, _)| last_listed < Some(*offset) && !self.record.forgotten.contains((source, *offset)));
-        records.chunks(BLOCK_JOBS_MAX).filter_map(|jobs| Some(((source, jobs.first()?.0), encode(jobs)))).collect()
+        records
+            .chunks(PUSH_TIMES_PER_BLOCK)
+            .filter_map(|jobs| Some(((source, jobs.first()?.0), encode(jobs))))
+            .collect()
     }
 
     /// Drops the blocks whose jobs are all forgotten, and returns their keys.

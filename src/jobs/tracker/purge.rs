@@ -6,12 +6,13 @@ use super::Tracker;
 use super::relocation::location_in;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::lost::reused_offsets;
-use crate::jobs::state::{QueueState, store_push_times};
+use crate::jobs::state::{PUSH_TIMES_PER_BLOCK, QueueState, store_push_times};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, aborted_records, scan_records};
+use crate::share::JobLocation;
 use crate::topic::Partition;
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 
 impl Tracker {
     /// Durably removes all unfinished jobs, and returns their number.
@@ -51,52 +52,65 @@ impl Tracker {
             _ => Vec::from_iter(Some(partition.log_start()?..end).filter(|range| !range.is_empty())),
         };
         self.forget_aborted_jobs(partition)?;
-        self.forget(partition, &ranges)?;
-        match self.store_push_times(partition) {
-            Err(error) if !error.is_retriable() => Ok(()), // the finished jobs become unknown
-            result => result,
+        if !ranges.is_empty() {
+            // Only its successor shows that a job was replaced.
+            let prepared = self.ensure_index_if(false).and_then(|()| self.complete_replacements());
+            self.forget(partition, &ranges, prepared)?;
         }
+        self.store_push_times(partition, |error| !error.is_retriable())
     }
 
     /// Implements [`DeletionObserver::before_reclaim`](crate::topic::DeletionObserver::before_reclaim).
-    pub(in crate::jobs) fn before_reclaim(&self, partition: &Partition) -> Result<bool> {
-        if self.lock_as_is().lacks_index() {
+    pub(in crate::jobs) fn before_reclaim(&self, partition: &Partition, is_urgent: bool) -> Result<bool> {
+        if !is_urgent && self.lock_as_is().lacks_index() {
             return Ok(false); // only its scan finds the records that keep the schedule from sending their jobs again
         }
-        self.forget_aborted_jobs(partition).and_then(|()| self.store_push_times(partition)).map(|()| true)
+        self.forget_aborted_jobs(partition)?;
+        self.store_push_times(partition, |_| is_urgent).map(|()| true)
     }
 
-    /// Durably stores the push times at the reused offsets that workers have reached. On a full disk, freeing space comes first.
-    fn store_push_times(&self, partition: &Partition) -> Result<()> {
+    /// Durably stores the push times at the reused offsets that workers have reached. After a full disk, or another error that
+    /// `may_ignore` accepts, those jobs become unknown when their records are deleted.
+    fn store_push_times(&self, partition: &Partition, may_ignore: impl Fn(&Error) -> bool) -> Result<()> {
         let (first, key) = (location_in(partition.name(), 0), (partition.topic_id(), partition.name().partition()));
         let reused = reused_offsets(&self.context.topics.restores, self.name(), first);
         let (false, Ok(Some(share))) = (reused.is_empty(), self.share_of(partition)) else { return Ok(()) };
         let start = self.lock_as_is().backlog().stored_push_times.get(&key).copied().unwrap_or(0);
+        // Reading ahead of the workers keeps the blocks large if space is reclaimed often.
+        let reached = share.end_offset();
+        let end = partition.high_watermark()?.min(reached.saturating_add(PUSH_TIMES_PER_BLOCK as Offset));
         let next_reused = |offset: Offset| {
-            let (offset, later) = (offset.max(start), reused.iter().filter(|range| offset.max(start) < range.end));
-            later.map(|range| range.start.max(offset)).min().unwrap_or(Offset::MAX)
+            let rests = reused.iter().map(|range| range.start.max(offset).max(start)..range.end.min(end));
+            rests.filter(|rest| !rest.is_empty()).map(|rest| rest.start).min().unwrap_or(Offset::MAX)
         };
-        if share.end_offset() <= next_reused(0) {
+        if reached <= next_reused(0) {
             return Ok(());
         }
-        // Reading ahead of the workers keeps the blocks large if space is reclaimed often.
-        let (end, mut records) = (partition.high_watermark()?, Vec::new());
-        scan_records(partition, next_reused, |record| records.push((record.offset(), record.timestamp())))?;
-        let store = || {
-            if let Some(((last, _), log)) = records.last().zip(self.partition_at(first)?) {
-                log.sync_to(last + 1)?; // a job that can still be lost must not be listed
-                self.context.store.create()?;
-                let mut locked = self.lock();
-                partition.check_exists()?; // or they would outlive the deletion of the topic
-                let blocks = locked.list_push_times(first, records);
-                blocks.iter().try_for_each(|block| locked.commit([store_push_times(block)]))?;
-                drop(locked);
-                self.context.store.pending_write()?.wait()?;
-            }
-            self.lock_as_is().backlog().stored_push_times.insert(key, end);
-            Ok(())
+        let mut records = Vec::new();
+        match scan_records(partition, next_reused, |record| records.push((record.offset(), record.timestamp()))) {
+            Err(error) if error.is_retriable() && !may_ignore(&error) => return Err(error),
+            _ => {} // a record that cannot be read must not keep the others
+        }
+        let stored_end = match self.append_push_times(first, records) {
+            Ok(()) => end,
+            Err(error) if *error.kind() == ErrorKind::StorageFull || may_ignore(&error) => reached,
+            Err(error) => return Err(error),
         };
-        store().or_else(|error: Error| if *error.kind() == ErrorKind::StorageFull { Ok(()) } else { Err(error) })
+        self.lock_as_is().backlog().stored_push_times.insert(key, stored_end);
+        Ok(())
+    }
+
+    fn append_push_times(&self, first: JobLocation, records: Vec<(Offset, Timestamp)>) -> Result<()> {
+        let Some(((last, _), partition)) = records.last().zip(self.partition_at(first)?) else { return Ok(()) };
+        // A job that can still be lost must not be listed. A producer's callback must not run under the caller's lock.
+        partition.sync_to_with_callback(last + 1, Partition::handle_sync_result_under_lock)?;
+        self.context.store.create()?;
+        let mut locked = self.lock();
+        partition.check_exists()?; // or the times would outlive the deletion of the topic
+        let blocks = locked.list_push_times(first, records);
+        blocks.iter().try_for_each(|block| locked.commit([store_push_times(block)]))?;
+        drop(locked);
+        self.context.store.pending_write()?.wait()
     }
 
     /// Durably forgets the aborted jobs that workers have skipped, while their records still show which they are.
@@ -106,17 +120,16 @@ impl Tracker {
         };
         let (key, end) = ((partition.topic_id(), partition.name().partition()), share.end_offset());
         let start = self.lock().backlog().checked_for_aborts.get(&key).copied().unwrap_or(0);
-        self.forget(partition, &aborted_records(partition, start..end)?)?;
+        let aborted = aborted_records(partition, start..end)?;
+        if !aborted.is_empty() {
+            self.forget(partition, &aborted, Ok(()))?;
+        }
         self.lock().backlog().checked_for_aborts.insert(key, end);
         Ok(())
     }
 
-    fn forget(&self, partition: &Partition, ranges: &[Range<Offset>]) -> Result<()> {
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        // Only its successor shows that a job was replaced.
-        let prepared = self.ensure_index_if(false).and_then(|()| self.complete_replacements());
+    /// Durably forgets the jobs in some records. An error in `prepared` counts as one of the store.
+    fn forget(&self, partition: &Partition, ranges: &[Range<Offset>], prepared: Result<()>) -> Result<()> {
         let mut locked = self.lock();
         let mut redriven = locked.forget_records(location_in(partition.name(), 0), ranges);
         redriven.retain(|id| locked.latest_outcome(*id) == Some(OutcomeKind::Dead));
@@ -125,7 +138,7 @@ impl Tracker {
         drop(locked);
         match prepared.and(deleted).and_then(|()| self.store_record()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull || self.context.store.check_loaded().is_err() => {
-                self.context.record_deletion(self.name(), ranges.last().map(|last| (partition, last.end)))
+                self.context.record_deletion(self.name(), ranges.last().map(|last| (self.tag(), partition, last.end)))
             }
             result => result,
         }

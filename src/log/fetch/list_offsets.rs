@@ -109,6 +109,17 @@ impl Log {
         Ok(newest.filter(|newest| newest.offset < high_watermark))
     }
 
+    /// Returns a timestamp that no record exceeds, whether it is visible or not. It reads no records.
+    pub(crate) fn timestamp_upper_bound(&self) -> Result<Timestamp> {
+        let mut bound = Timestamp::MIN;
+        for segment in self.view.load().segments_from(self.log_start()) {
+            let largest =
+                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
+            bound = largest.map_or(bound, |(largest, _)| largest.max(bound));
+        }
+        Ok(bound)
+    }
+
     /// Returns the segment's first record from `log_start` on whose timestamp is at least `timestamp`.
     fn find_timestamp_in_segment(
         &self,

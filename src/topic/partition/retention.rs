@@ -14,8 +14,9 @@ pub(crate) trait DeletionObserver: Send + Sync {
     /// Prepares for the loss of the records below `end`. After an error, they are kept. The caller holds no lock.
     fn before_deletion(&self, partition: &Partition, end: Offset) -> Result<()>;
 
-    /// Prepares for the deletion of the records that are finished by now. They are kept unless this returns true.
-    fn before_reclaim(&self, partition: &Partition) -> Result<bool>;
+    /// Prepares for the deletion of the records that are finished by now. They are kept unless this returns true. `is_urgent` says
+    /// that the disk or the store is full. The caller holds a lock that defers wakers, and that an append may need.
+    fn before_reclaim(&self, partition: &Partition, is_urgent: bool) -> Result<bool>;
 }
 
 pub(crate) type SharedDeletionObserver = Arc<OnceLock<Weak<dyn DeletionObserver>>>;
@@ -28,9 +29,10 @@ impl Partition {
     }
 
     /// Asks the jobs layer whether the finished records of a queue may be deleted now.
-    pub(crate) fn announce_reclaim(&self) -> Result<bool> {
+    pub(crate) fn announce_reclaim(&self, urgency: SpaceReclaimUrgency) -> Result<bool> {
         let observer = self.deletion_observer.get().and_then(Weak::upgrade);
-        observer.map_or(Ok(true), |observer| observer.before_reclaim(self))
+        observer
+            .map_or(Ok(true), |observer| observer.before_reclaim(self, matches!(urgency, SpaceReclaimUrgency::Full)))
     }
 
     /// Deletes the records below the offset `before`, and returns the new log start.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thalweg::queue::{JobId, JobStatus, Priority, QueueConfig};
 use thalweg::{Durability, FetchOptions, ReadOnlyBroker, TopicConfig, TopicPartition};
 
-use super::world::{DONE, HOUR, MINUTE, Restart, SECOND, World};
+use super::world::{DONE, HOUR, MINUTE, Restart, SECOND, World, broker_config};
 
 pub(super) fn back_up(w: &World) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -158,5 +158,22 @@ fn job_that_was_lost_while_the_clock_was_ahead_stays_unknown() {
         assert_eq!([lost[0], kept[0]].map(|id| stored.job("q", id).unwrap().status), [JobStatus::Unknown, DONE]);
         (0..3).for_each(|_| w.advance(HOUR));
         assert_eq!((tombstones(), w.status(kept[0])), (1, JobStatus::Unknown), "the push times expire");
+    }
+}
+
+#[test]
+fn failed_job_store_does_not_keep_a_restored_queue_from_freeing_a_full_store() {
+    let w = World::new();
+    w.q.pause().and(w.q.resume()).unwrap(); // creates the job store
+    let backup = back_up(&w);
+    let (disk, data) = (w.stop(Restart::Kill).0, backup.path().join("data"));
+    let broker = disk.open_broker(&data, broker_config().journal_max_bytes(0).store_max_bytes(Some(1 << 20))).unwrap();
+    let queue = broker.queue("q").unwrap();
+    disk.fail_writeback(data.join("__thalweg_jobs-0/00000000000000000000.log")).unwrap();
+    queue.cancel(queue.job("job").push().wait().unwrap()).unwrap_err();
+    queue.run_due(|_| ()).unwrap();
+    for _ in 0..30 {
+        queue.push([7; 100_000]).unwrap().wait().unwrap();
+        assert_eq!(queue.run_due(|_| ()).unwrap(), 1);
     }
 }
