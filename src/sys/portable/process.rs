@@ -10,6 +10,12 @@ impl ForkGuard {
         ForkGuard
     }
 
+    /// Always returns true.
+    #[inline]
+    pub(crate) fn is_current(self) -> bool {
+        true
+    }
+
     /// Always succeeds. The Unix implementation fails in a forked child.
     #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
