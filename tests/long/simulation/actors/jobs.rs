@@ -134,6 +134,10 @@ impl Actors<'_> {
 
     fn push(&self, queue: &Queue) -> Option<()> {
         let (process, plan) = (self.process, &self.process.plan);
+        while plan.has(ClockJumps) && process.models().jobs.has_earlier_push_near(timestamp()) {
+            // If that job is lost, and this one got its offset in the same millisecond, it would get its id too (D27).
+            thalweg::scheduler::thread::sleep(Duration::from_millis(10));
+        }
         if plan.has(Recurring) && timestamp() % RECURRENCE_MS == 0 {
             // If this job were lost, a missed occurrence could get its offset with the same time, and thus its id.
             thalweg::scheduler::thread::sleep(Duration::from_millis(1));

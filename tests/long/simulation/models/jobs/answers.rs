@@ -128,11 +128,18 @@ impl Jobs {
             && job.runs.iter().all(|run| run.ending() == Some(Ending::Succeeded { has_result: true }));
         // A job that is older than its push may need a stored outcome, which a failed store cannot give it.
         let may_lack_outcome = (job.is_recurring || job.options.due.is_some()) && self.plan.has(Feature::IoErrors);
-        let may_be_forgotten = may_lack_outcome && !has_result
-            || self.plan.has(Feature::ShortRetention)
-            || !has_result && self.plan.has(Feature::ClockJumps)
- // Without the store, a purge can record only its time.
- || !has_result && self.plan.has(Feature::Purge) && self.plan.has_any(&[Feature::FullDisk, Feature::IoErrors, Feature::TransientErrors, Feature::UnavailablePartitions]);
+        let has_disk_faults = self.plan.has_any(&[Feature::FullDisk, Feature::IoErrors, Feature::TransientErrors]);
+        // Without the store, a purge can record only its time.
+        let may_be_before_purge =
+            self.plan.has(Feature::Purge) && (has_disk_faults || self.plan.has(Feature::UnavailablePartitions));
+        // A full disk is freed even if the times that tell jobs from lost ones cannot be stored.
+        let may_lack_push_time = self.first_loss < job.pushed && 100 <= job.disruptions;
+        let may_be_forgotten = self.plan.has(Feature::ShortRetention)
+            || !has_result
+                && (may_lack_outcome
+                    || may_be_before_purge
+                    || may_lack_push_time
+                    || self.plan.has(Feature::ClockJumps));
         assert!(!job.is_stored_before(start) || may_have_ended && may_be_forgotten, "D21: job#{number} is unknown");
     }
 

@@ -77,6 +77,8 @@ struct Job {
     is_recurring: bool,
     id: Option<JobId>,
     pushed: Moment,
+    /// The wall clock at its push, in milliseconds.
+    pushed_at: i64,
     /// When the job was known to be stored, unless it may have been lost or purged since.
     stored: Option<Moment>,
     may_be_purged: bool,
@@ -119,6 +121,8 @@ pub(crate) struct Jobs {
     /// The end of the last reset to the start of the queue, which makes finished jobs run again.
     rewound: Moment,
     process_start: Moment,
+    /// The first restart after which new jobs may have got the offsets of lost ones.
+    first_loss: Moment,
     is_faulty: bool,
     is_being_deleted: bool,
 }
@@ -170,6 +174,7 @@ impl Jobs {
             timeout_raised: None,
             rewound: Moment::default(),
             process_start: Moment::default(),
+            first_loss: Moment::NEVER,
             is_faulty: false,
             is_being_deleted: false,
         }
@@ -177,7 +182,7 @@ impl Jobs {
 
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
         let mut new = Job { options, pushed: now, disruptions: usize::from(self.is_faulty) * 100, ..Job::default() };
-        new.may_be_purged = self.is_purging;
+        (new.may_be_purged, new.pushed_at) = (self.is_purging, wall_clock().as_millis() as i64);
         if matches!(options.key, Some(JobKey::Replace(_))) {
             for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
                 other.may_be_cancelled = true;
@@ -195,6 +200,11 @@ impl Jobs {
 
     pub(crate) fn has_job_due_after(&self, time: i64) -> bool {
         self.jobs.iter().any(|job| Some(time) < job.options.due)
+    }
+
+    /// Returns whether an earlier process has pushed a job at about this time by the wall clock.
+    pub(crate) fn has_earlier_push_near(&self, time: i64) -> bool {
+        self.jobs.iter().any(|job| job.pushed < self.process_start && job.pushed_at.abs_diff(time) < 50)
     }
 
     pub(crate) fn number_of(&self, id: JobId) -> Option<usize> {
@@ -300,7 +310,8 @@ impl Jobs {
     pub(crate) fn confirm_deletion(&mut self) {
         let deleted = |_| Job { absence: Some("its queue was deleted"), ..Job::default() };
         let jobs = self.jobs.iter().map(deleted).collect();
-        *self = Jobs { jobs, process_start: self.process_start, is_faulty: self.is_faulty, ..Jobs::new(&self.plan) };
+        let Jobs { process_start, first_loss, is_faulty, .. } = *self;
+        *self = Jobs { jobs, process_start, first_loss, is_faulty, ..Jobs::new(&self.plan) };
     }
 
     pub(crate) fn on_fault(&mut self) {
@@ -333,6 +344,7 @@ impl Jobs {
         }
         if restart.is_restore() || may_lose_jobs {
             self.occurrences.clear();
+            self.first_loss = self.first_loss.min(restart.at);
         }
         self.is_paused.restart(restart);
         self.redriven_versions.clear();
