@@ -26,8 +26,8 @@ fn joined_batches_fail_with_unknown_topic_and_not_with_closed() {
             thread::sleep(SECOND);
             disk.set_sync_time(Duration::ZERO);
             // These faults make the deletion skip the copy of the topic file, so that it needs no further write.
-            disk.fail(Fault::of(OperationKind::Read));
-            disk.fail(Fault::of(OperationKind::List));
+            disk.fail(Fault::of(OperationKind::Read).for_ever());
+            disk.fail(Fault::of(OperationKind::List).for_ever());
 
             // Two batches queue up during the retry of another, whose callback then blocks their write.
             disk.fail(disk_full());
@@ -36,6 +36,7 @@ fn joined_batches_fail_with_unknown_topic_and_not_with_closed() {
             retried.on_complete(move |_| sender.send(same_disk.hold_writes()).unwrap());
             thread::sleep(10 * SECOND);
             broker.topic("t").unwrap_err();
+            disk.heal();
             let _ = producer.try_send(record()); // makes the producer notice the deletion
             disk.fail(disk_full());
             drop(held.try_recv().unwrap());
