@@ -384,6 +384,7 @@ impl<'v> Writer<'v> {
 
     /// Writes the tagged fields at the end of a struct. `tags` must be in ascending order. The classic encoding has no
     /// tagged fields, so they are dropped.
+    #[inline]
     pub(crate) fn end_of_struct(&mut self, tags: &[(u32, &[u8])]) -> Result<(), TooLong> {
         if self.encoding == Encoding::Classic {
             return Ok(());

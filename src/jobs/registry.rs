@@ -1,5 +1,7 @@
 //! The trackers of all queues, and the calls that reach them from share groups and from the schedule.
 
+use std::collections::BTreeMap;
+
 use uuid::Uuid;
 
 use super::id::QueueTag;
@@ -11,7 +13,6 @@ use super::tracker::Tracker;
 use super::view::boot_of;
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
-use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
 use crate::record::Record;
@@ -31,7 +32,7 @@ pub(crate) struct Jobs {
     context: Arc<JobsContext>,
     /// The trackers by the id of their queue's topic. No other lock is taken while this one is held, except to create
     /// a tracker.
-    trackers: RwLock<HashMap<Uuid, Arc<Tracker>>>,
+    trackers: RwLock<BTreeMap<Uuid, Arc<Tracker>>>,
 }
 
 /// The services that all trackers use.

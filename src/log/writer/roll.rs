@@ -78,9 +78,10 @@ impl Log {
 
     /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
     fn segment_age_max_ms(&self, writer: &mut LogWriter) -> i64 {
-        let (mut age, jitter) = (self.config().get_segment_age(), self.config().get_segment_jitter());
-        if self.config().get_cleanup_policy().compacts() {
-            age = age.min(self.config().get_max_compaction_lag()); // the active segment is never compacted
+        let config = self.config();
+        let (mut age, jitter) = (config.get_segment_age(), config.get_segment_jitter());
+        if config.get_cleanup_policy().compacts() {
+            age = age.min(config.get_max_compaction_lag()); // the active segment is never compacted
         }
         let drawn = *writer.roll_jitter.get_or_insert_with(|| random_below(jitter.min(age)));
         i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
