@@ -28,7 +28,7 @@ pub(super) fn reused_offsets(restores: &RestoreHistory, queue: &str, partition: 
     ends.into_iter().map(|end| end..end.saturating_add(REUSED_OFFSETS_MAX)).collect()
 }
 
-/// Returns whether the job `id` may be a lost one, given that the record at its first offset is deleted.
+/// Returns whether the job `id` may be a lost one, given that the record at its first offset cannot be read.
 pub(super) fn lacks_push_time(restores: &RestoreHistory, queue: &str, state: &QueueState, id: JobId) -> bool {
     let is_reused = |at: JobLocation| reused_offsets(restores, queue, at).iter().any(|it| it.contains(&at.offset));
     id.first_location().is_some_and(is_reused) && !state.has_push_time(id)

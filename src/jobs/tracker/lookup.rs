@@ -263,7 +263,9 @@ impl Locked<'_> {
             None => self.progress_of(id)?,
         };
         let is_unproven = || lacks_push_time(&self.tracker.context.topics.restores, self.tracker.name(), self, id);
-        Ok(Some(progress).filter(|progress| *progress != RecordProgress::Finished || !is_unproven()))
+        // The id of a record that is not visible yet has not been returned to any caller.
+        let is_hidden = partition.durable_end_offset() <= offset && partition.high_watermark()? <= offset;
+        Ok(Some(progress).filter(|progress| !((is_hidden || *progress == RecordProgress::Finished) && is_unproven())))
     }
 
     pub(super) fn may_be_lost(&self, id: JobId) -> Result<bool> {

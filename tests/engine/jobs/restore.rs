@@ -109,12 +109,17 @@ fn occurrence_that_was_due_before_the_restore_is_done_when_it_succeeds() {
 
 #[test]
 fn lost_job_is_not_mistaken_for_an_unsynced_one_at_its_offset() {
-    let w = World::new();
-    let backup = back_up(&w);
-    let lost = w.push("lost");
-    let w = restore(w, backup);
-    w.q.job("next").push().detach();
-    assert_eq!(w.status(lost), JobStatus::Unknown);
+    for clock_error in [0, 60_000] {
+        let w = World::new();
+        let backup = back_up(&w);
+        w.disk.clock().set_wall_clock(clock_error);
+        let lost = w.push("lost");
+        w.disk.clock().set_wall_clock(-clock_error);
+        let w = restore(w, backup);
+        w.disk.clock().advance(2 * MINUTE);
+        w.q.job("next").push().detach();
+        assert_eq!(w.status(lost), JobStatus::Unknown);
+    }
 }
 
 fn delete_finished_jobs(w: &World, by_retention: bool) {
