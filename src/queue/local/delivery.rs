@@ -28,6 +28,8 @@ pub(in crate::queue) struct LocalDelivery {
     deadline: AtomicU64,
     reports: Mutex<HandlerReports>,
     is_outcome_submitted: bool,
+    /// Whether its success was not stored because a later attempt had the job. It must then not be accepted after all.
+    is_superseded: bool,
     /// Whether dropping the delivery releases the record without using an attempt, instead of failing it.
     is_released_on_drop: bool,
 }
@@ -51,6 +53,7 @@ impl LocalDelivery {
             deadline: AtomicU64::new(lock_expiry),
             reports: Mutex::default(),
             is_outcome_submitted: false,
+            is_superseded: false,
             is_released_on_drop: false,
         }
     }
@@ -127,7 +130,8 @@ impl LocalDelivery {
         }
         let found =
             self.tracker().ok().filter(|(tracker, location)| has_result || tracker.must_record_success(*location));
-        found.filter(|_| self.share_partition.can_accept(self.range, self.delivery_count))
+        self.is_superseded = found.is_some() && !self.share_partition.can_accept(self.range, self.delivery_count);
+        found.filter(|_| !self.is_superseded)
     }
 
     fn record_success(&mut self, tracker: &Tracker, location: JobLocation) -> Result<PendingWrite> {
@@ -174,7 +178,8 @@ impl LocalDelivery {
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
         self.is_outcome_submitted = true;
-        self.share_partition.end_single_delivery(self.range, self.delivery_count, action, wakeups)
+        let delivery_count = (!self.is_superseded).then_some(self.delivery_count);
+        self.share_partition.end_single_delivery(self.range, delivery_count, action, wakeups)
     }
 
     pub(super) fn write_outcome(
@@ -196,7 +201,7 @@ impl LocalDelivery {
         self.delivery_count = acquired.delivery_count;
         self.record = JobRecord::new(acquired.records);
         *self.deadline.get_mut() = acquired.lock_expiry;
-        self.is_outcome_submitted = false;
+        (self.is_outcome_submitted, self.is_superseded) = (false, false);
     }
 
     /// Makes a drop release the record without using an attempt. The job is not at fault if its task is dropped.

@@ -52,14 +52,14 @@ impl SharePartition {
     }
 
     /// Acknowledges a single record, like `end_deliveries`. `delivery_count` is the record's delivery count in the
-    /// delivery that is being acknowledged.
+    /// delivery that is being acknowledged, or `None` to forbid the following.
     ///
     /// A job handler can still accept the record after its acquisition lock has expired, unless the record has been
     /// redelivered or archived since.
     pub(crate) fn end_single_delivery(
         &self,
         range: DeliveryRange,
-        delivery_count: i16,
+        delivery_count: Option<i16>,
         action: AckAction,
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
@@ -71,7 +71,7 @@ impl SharePartition {
             state = self.lock_state_if_open()?;
             if state.handlers_outliving_delivery.contains(range.delivery_id) {
                 self.report_handler_returned(range.first, wakeups);
-                if matches!(action, AckAction::Accept) {
+                if let (AckAction::Accept, Some(delivery_count)) = (&action, delivery_count) {
                     state.in_flight.reacquire_expired(range, delivery_count, self.now());
                 }
             }

@@ -157,7 +157,11 @@ impl SharePartition {
 
     /// Returns whether accepting a single delivery would succeed now, which means that no later attempt has started.
     pub(crate) fn can_accept(&self, range: DeliveryRange, delivery_count: i16) -> bool {
-        let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // the lock expiry may be a pending change
+        // This check comes first, so that the write below includes a lock expiry that has made it fail.
+        if self.lock_state_if_open().is_ok_and(|state| state.in_flight.is_acquired(range)) {
+            return true;
+        }
+        let _ = self.write_pending_changes(&mut DeferredWakeups::default());
         self.lock_state_if_open().is_ok_and(|state| {
             state.in_flight.is_acquired(range)
                 || state.handlers_outliving_delivery.contains(range.delivery_id)

@@ -1,5 +1,8 @@
 //! Jobs beside the broker's background threads, in virtual time.
 
+use std::time::Duration;
+
+use thalweg::queue::{Delivery, JobStatus, QueueConfig};
 use thalweg::scheduler::thread;
 use thalweg::simulation::SimulatedDisk;
 use thalweg::{Broker, CleanupPolicy, ProducerRecord, TopicConfig};
@@ -60,6 +63,29 @@ fn slow_sync_of_a_timer_task_does_not_delay_the_retry_of_another_queue() {
         disk.set_sync_time(30 * SECOND);
         let _job = other.take(20 * SECOND).unwrap().unwrap();
         crate::support::assert_elapsed(start, 2 * SECOND);
-        disk.set_sync_time(std::time::Duration::ZERO);
+        disk.set_sync_time(Duration::ZERO);
+    });
+}
+
+/// Defends D29.
+#[test]
+fn handler_that_succeeds_as_its_lock_expires_keeps_its_result() {
+    with_schedules(6, || {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = SimulatedDisk::new().open_broker_with_threads(dir.path(), broker_config()).unwrap();
+        let queue = broker.queue_with("q", QueueConfig::new().job_timeout(SECOND)).unwrap();
+        let handler = |job: &Delivery| {
+            let early = Duration::from_micros(job.offset() as u64 % 8 * 10);
+            thread::sleep(if job.delivery_count() == 1 { SECOND - early } else { Duration::ZERO });
+            job.set_result("42")
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| queue.work(1, handler).unwrap());
+            for _ in 0..200 {
+                let pushed = queue.job("job").push().wait().unwrap();
+                assert_eq!(queue.finished(pushed).wait().unwrap(), JobStatus::Done { result: Some(b"42".to_vec()) });
+            }
+            queue.close(SECOND).unwrap();
+        });
     });
 }
