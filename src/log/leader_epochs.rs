@@ -1,8 +1,8 @@
 //! The leader epochs of a partition: Kafka's file `leader-epoch-checkpoint`.
 //!
 //! Every batch carries the leader epoch in which it was appended. thalweg has a single writer, so the epoch changes
-//! only when recovery truncates records that may have been acknowledged. The new epoch lets a reader that saw those
-//! records detect that their offsets have been reused.
+//! only when recovery truncates records that may have been acknowledged, or whole segments. The new epoch lets a
+//! reader that saw those records detect that their offsets have been reused.
 
 use std::fmt::Write;
 use std::io;

@@ -561,7 +561,8 @@ impl LogRecovery<'_> {
         let never_acknowledged = location == DamageLocation::AfterRecoveryPoint
             && found == DamageKind::Torn
             && self.context.config.get_durability() == Durability::Fsync;
-        if !never_acknowledged {
+        // If a power cut brings back one of the `following` files, only its older epoch shows that it is obsolete.
+        if !never_acknowledged || !following.is_empty() {
             // Write the new leader epoch before truncating the log. In the opposite order, a crash between the two
             // steps would leave a truncated log with the old epoch, and consumers could not detect the truncation.
             self.start_leader_epoch_at(end.offset)?;

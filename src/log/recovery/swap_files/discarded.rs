@@ -38,17 +38,23 @@ pub(in crate::log) fn find_discarded_segments(
     let (epochs, _) = LeaderEpochs::load(disk, dir)?;
     let stored_epoch = |base, offset| stored_epoch_at(disk, dir, base, offset, checkpoint.offset_gaps_allowed_below);
     let below_start = DamageClassifier(Some(checkpoint)).count_segments_below_log_start(bases.iter().copied());
-    let (mut discarded, mut last_kept) = (Vec::new(), None);
+    // The last segment that is no suspect, and the kept ones after it. Those can be old files that compaction has replaced.
+    let (mut discarded, mut previous) = (Vec::new(), Vec::new());
     for &base in bases.iter().skip(below_start) {
         // Reading a segment later reports an error that occurs here.
-        if let Some(previous) = last_kept.filter(|_| suspects.contains(&base))
+        if !suspects.contains(&base) {
+            previous = vec![base];
+        } else if !previous.is_empty()
             && let Ok(epoch) = stored_epoch(base, base)
             && epoch < epochs.epoch_at(base).or(Some(0))
-            && stored_epoch(previous, base).is_ok_and(|overlapping| epoch < overlapping)
+            && previous
+                .iter()
+                .rev()
+                .any(|&other| stored_epoch(other, base).is_ok_and(|overlapping| epoch < overlapping))
         {
             discarded.push(base);
         } else {
-            last_kept = Some(base);
+            previous.push(base);
         }
     }
     Ok(discarded)
@@ -76,6 +82,7 @@ fn stored_epoch_at(
 mod tests {
     use std::fs;
 
+    use crate::record::{BatchBuilder, Compression};
     use crate::sys::{Cut, SimulatedDisk, Survival};
     use crate::{
         Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
@@ -90,17 +97,21 @@ mod tests {
 
     #[test]
     fn discarded_segment_that_reappears_hides_no_record() {
-        for is_empty in [false, true] {
+        for (is_empty, durability) in [(false, Durability::Os), (true, Durability::Os), (false, Durability::Fsync)] {
             let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
             let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
             let broker = disk.open_broker(&first, BrokerConfig::new()).unwrap();
             broker
-                .create_topic("t", 1, TopicConfig::new().durability(Durability::Os).internal_segment_bytes(1000))
+                .create_topic("t", 1, TopicConfig::new().durability(durability).internal_segment_bytes(1000))
                 .unwrap();
-            send(&broker, 3, &[1; 400]);
-            disk.cut(&Cut { at: disk.operations(), survival: Survival::Entries, seed: 0 })
-                .write(&first, &second)
-                .unwrap();
+            let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+            for _ in 0..3 {
+                let mut batch = BatchBuilder::new();
+                batch.push(0, None, Some(&[1; 400]), std::iter::empty());
+                partition.append(batch.finish(Compression::None, None).unwrap(), Durability::Os, false).unwrap();
+            }
+            let survival = if durability == Durability::Fsync { Survival::Lengths } else { Survival::Entries };
+            disk.cut(&Cut { at: disk.operations(), survival, seed: 0 }).write(&first, &second).unwrap();
 
             let reopened = Broker::open(&second).unwrap();
             send(&reopened, 20, b"new");

@@ -46,17 +46,13 @@ impl SwapRecoveryPlan {
     ) -> io::Result<Self> {
         let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect();
         bases.sort_unstable();
-        let mut superseded = find_superseded_segments(
-            disk,
-            dir,
-            &bases,
-            checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below),
-        )?;
+        // Discarded files come first, because their batches would not match those of a merged segment that covers them.
+        let find_discarded = |checkpoint| find_discarded_segments(disk, dir, names, &bases, checkpoint);
+        let mut superseded = checkpoint.map_or(Ok(Vec::new()), find_discarded)?;
         bases.retain(|base| !superseded.contains(base));
-        if let Some(checkpoint) = checkpoint {
-            superseded.extend(find_discarded_segments(disk, dir, names, &bases, checkpoint)?);
-            bases.retain(|base| !superseded.contains(base));
-        }
+        let gaps_below = checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below);
+        superseded.extend(find_superseded_segments(disk, dir, &bases, gaps_below)?);
+        bases.retain(|base| !superseded.contains(base));
         let cleaned = names.iter().filter_map(|name| parse_base_offset(name.strip_suffix(CLEANED_SUFFIX)?));
         let plan = SwapRecoveryPlan {
             superseded_base_offsets: superseded,
