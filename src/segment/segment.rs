@@ -720,6 +720,12 @@ impl SegmentWriter {
         self.active.file.capacity()
     }
 
+    /// Fails if the file was synced because its descriptor was evicted, and that sync has failed.
+    #[inline]
+    pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
+        self.active.file.check_eviction_sync()
+    }
+
     /// Performs the preallocation that was deferred when the segment was reopened, if it is still pending.
     pub(crate) fn preallocate_if_pending(&mut self) -> io::Result<()> {
         if self.needs_preallocation {

@@ -137,6 +137,9 @@ impl Log {
         if writer.closed {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
+        if let Some(Err(error)) = writer.segment_writer.as_ref().map(|file| file.check_eviction_sync()) {
+            return Err(self.mark_failed(crate::log::log::sync_failure_error(&writer.active.path(), error)));
+        }
         self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
         let base_offset = writer.active.written_end().offset;
         record::assign_offsets(batch, base_offset, self.leader_epochs.latest());

@@ -90,7 +90,10 @@ impl Log {
         else {
             return None;
         };
-        if mapped.batch_bytes_max < batch.len() || self.fatal_error.get().is_some() {
+        if mapped.batch_bytes_max < batch.len()
+            || self.fatal_error.get().is_some()
+            || segment_writer.check_eviction_sync().is_err()
+        {
             return None;
         }
         let base_offset = active.written_end().offset;

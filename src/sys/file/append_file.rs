@@ -157,6 +157,7 @@ impl AppendFile {
             used: AtomicBool::new(true),
             dirty: AtomicBool::new(false),
             sync_failed: Mutex::new(false),
+            eviction_sync_failed: AtomicBool::new(false),
             syncs_before_close: AtomicBool::new(requires_sync || mode == ReadMode::Pread),
             retired,
         });
@@ -404,6 +405,12 @@ impl AppendFile {
     /// durability guarantee.
     pub(crate) fn require_sync_before_close(&self) {
         self.handle.syncs_before_close.store(true, Ordering::Release);
+    }
+
+    /// Fails if the sync that precedes the eviction of the descriptor has failed.
+    #[inline]
+    pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
+        if self.handle.eviction_sync_failed.load(Ordering::Acquire) { Err(earlier_sync_error()) } else { Ok(()) }
     }
 
     /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if they cannot be

@@ -22,6 +22,8 @@ pub(in crate::sys) struct EvictableFile {
     /// Whether a sync has failed. Locked throughout each sync, because the kernel reports a write-back error to only
     /// one caller: a concurrent or later sync would succeed although the data is lost.
     pub(in crate::sys) sync_failed: Mutex<bool>,
+    /// Whether a sync for an eviction has failed, which no caller has seen. Appends read it without waiting for a sync in progress.
+    pub(in crate::sys) eviction_sync_failed: AtomicBool,
     /// Whether the file is synced before its descriptor is closed by eviction. Without that sync, a write-back error
     /// could be lost in two ways. First, a read-only process that syncs the same file can consume the error, and a
     /// descriptor that is opened later never sees it. Second, the kernel may forget the error while the file is neither
@@ -67,6 +69,7 @@ impl EvictableFile {
         if let Some(file) = file {
             *failed |=
                 file.sync(SyncPoint::EvictedSegment).inspect_err(|_| self.open_files.running_marker.remove()).is_err();
+            self.eviction_sync_failed.store(*failed, Ordering::Release);
         }
         Some(())
     }

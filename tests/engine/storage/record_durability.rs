@@ -60,6 +60,22 @@ fn segment_is_synced_before_closing_once_topic_switches_to_fsync() {
 }
 
 #[test]
+fn failed_sync_of_an_evicted_file_stops_appends_that_need_no_sync() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let config = BrokerConfig::new().max_open_files(Some(1)).read_mode(thalweg::ReadMode::Pread);
+    let broker = disk.open_broker(dir.path(), config).unwrap();
+    broker.create_topic("t", 4, TopicConfig::new().durability(Durability::Os)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    let send = |partition| producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait();
+    send(0).unwrap();
+    disk.fail_writeback(dir.path().join("t-0/00000000000000000000.log")).unwrap();
+    for partition in [1, 2, 3, 1, 2, 3] {
+        send(partition).unwrap();
+    }
+    assert!(send(0).unwrap_err().to_string().contains("a sync failed"));
+}
+
+#[test]
 fn failed_sync_in_group_commit_fails_only_its_partition() {
     const COUNT: i32 = 6;
     for kind in [OperationKind::Sync, OperationKind::SyncDir] {
