@@ -151,8 +151,9 @@ impl Jobs {
         assert!(lost.is_none(), "D24: job#{} is dead, but has no dead letter", lost.unwrap());
         for &(old, new, redriven) in &self.redriven_versions {
             let has_run = |job: &Job| job.runs.iter().any(|run| redriven < run.start);
-            let is_overtaken =
-                has_run(&self.jobs[old]) && !has_run(&self.jobs[new]) && !self.jobs[new].may_be_cancelled;
+            // After a reset, the newer version can have succeeded although its dead letter is still there.
+            let may_have_ended = self.jobs[new].may_be_cancelled || self.jobs[new].runs.iter().any(Run::has_succeeded);
+            let is_overtaken = has_run(&self.jobs[old]) && !has_run(&self.jobs[new]) && !may_have_ended;
             assert!(!is_overtaken, "a redrive has run job#{old} instead of its newer version job#{new}");
         }
     }
