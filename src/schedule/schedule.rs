@@ -403,6 +403,10 @@ impl Schedule {
         for (slot, end) in ends.into_iter().filter(|(_, end)| *end < Offset::MAX) {
             self.topics.partition(&slot_topic_partition(slot))?.sync_to(end)?;
         }
+        for slot in slots.iter().flat_map(|slots| slots.partitions()) {
+            // A slot that is not loaded has no recorded end.
+            slot.log().map_or(Ok(()), |log| log.sync_undone_appends()).inspect_err(|_| slot.wake_all())?;
+        }
         if !obsolete.is_empty()
             && let Err(error) = self.coordinator.delete_offsets(PROGRESS_GROUP_ID, &obsolete)
         {

@@ -541,6 +541,11 @@ impl Segment {
         active.is_some_and(|active| active.file.try_copy_for_journal(file_pos, buffer))
     }
 
+    /// See [`AppendFile::has_unsynced_truncation`].
+    pub(crate) fn has_unsynced_truncation(&self) -> bool {
+        self.files.lock().active.as_ref().is_some_and(|active| active.file.has_unsynced_truncation())
+    }
+
     /// Ensures that the segment's file is synced before its descriptor is closed, including the batches that were
     /// already appended. See [`AppendFile::require_sync_before_close`].
     pub(crate) fn require_sync_before_close(&self) {

@@ -261,6 +261,16 @@ impl Log {
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
     }
 
+    /// Ensures that no power cut brings back an append that has failed and was undone. It rarely needs a sync.
+    pub(crate) fn sync_undone_appends(&self) -> Result<()> {
+        let view = self.view.load_full();
+        let active = view.active();
+        if self.check_not_failed().is_ok() && active.has_unsynced_truncation() {
+            active.sync(crate::sys::SyncPoint::Commit).map_err(|error| self.on_sync_error(active, error))?;
+        }
+        Ok(())
+    }
+
     /// Opens the active segment for writing, if this process has not yet done so. Rolls to a new segment instead, and
     /// returns `true`, if the active segment is damaged or has data of a killed process that is not yet verified to be
     /// on disk.

@@ -407,6 +407,11 @@ impl AppendFile {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
+    /// Returns whether a power cut could bring back an append that has failed.
+    pub(crate) fn has_unsynced_truncation(&self) -> bool {
+        self.journal_tail.has_unsynced_truncation()
+    }
+
     /// Fails if the sync that precedes the eviction of the descriptor has failed.
     #[inline]
     pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thalweg::TopicPartition;
 use thalweg::admin::OffsetReset;
 use thalweg::queue::{JobStatus, Priority, QueueConfig};
-use thalweg::simulation::{Fault, OperationKind, Survival};
+use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
 
 use super::world::{DONE, HOUR, RESTARTS, Restart, SECOND, World};
 
@@ -337,4 +337,21 @@ fn reset_does_not_revive_a_dead_job_whose_record_is_removed() {
     let w = rewind(w);
     assert_eq!((w.status(dead).name(), redrive(&w)), ("dead", 1));
     assert!(w.run_all().last().unwrap().starts_with('a'));
+}
+
+#[test]
+fn scheduled_job_whose_write_was_undone_does_not_return_after_the_deletion_of_its_queue() {
+    for seed in 0..16 {
+        let w = World::new();
+        w.q.push_after(SECOND, "acknowledged").unwrap().wait().unwrap();
+        w.disk.fail(Fault::of(OperationKind::Write).errno(12).written(1000));
+        w.q.push_after(SECOND, "failed").unwrap_err();
+        w.broker.delete_topic("q").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let cut = Cut { at: w.disk.operations(), survival: Survival::Some, seed };
+        w.disk.cut(&cut).write(w.data(), dir.path().join("data")).unwrap();
+        let w = World::open(SimulatedDisk::new(), dir);
+        (0..3).for_each(|_| w.advance(HOUR));
+        assert!(w.run_all().is_empty(), "seed {seed}");
+    }
 }
