@@ -344,6 +344,11 @@ impl Jobs {
         }
         if restart.is_restore() || may_lose_jobs {
             self.occurrences.clear();
+        }
+        // After a disk error, an open cannot always tell a kill from a power cut.
+        let looks_like_loss =
+            self.is_faulty && self.plan.queue_durability != Durability::Fsync && !restart.is_after_close;
+        if restart.is_restore() || may_lose_jobs || looks_like_loss {
             self.first_loss = self.first_loss.min(restart.at);
         }
         self.is_paused.restart(restart);
