@@ -81,13 +81,18 @@ impl QueueState {
     pub(in crate::jobs) fn forget_records(&mut self, partition: JobLocation, ranges: &[Range<Offset>]) -> Vec<JobId> {
         let records: PositionSet = ranges.iter().map(|range| (position_of(partition).0, range.clone())).collect();
         let moved = self.moved_to(&records);
+        self.forget_with_origins(&records, &moved);
+        moved
+    }
+
+    /// Forgets the positions of some `records`, and those in the ids of the jobs that have `moved` there.
+    pub(super) fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
         let origins = moved.iter().map(|id| id.position()).map(|(source, offset)| (source, offset..offset + 1));
         let newest = moved.iter().map(|id| id.timestamp()).fold(self.wall_time(), Timestamp::max);
         if self.forget(&records.iter().chain(origins).collect()) {
             self.record.skipped_before = self.record.skipped_before.max(newest.saturating_add(1));
         }
         self.start_expiry(); // the marks merge the ranges
-        moved
     }
 
     /// Returns whether any of `positions` was not forgotten yet.

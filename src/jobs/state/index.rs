@@ -122,6 +122,9 @@ impl QueueState {
         if index.moved.get(&id) == Some(&None) {
             index.moved.remove(&id);
             index.repeated.insert(id, Some(location));
+            if found.is_finished && self.record.forgotten.contains(position_of(location)) {
+                self.forget_with_origins(&PositionSet::default(), &[id]); // a reset has overtaken the schedule's report
+            }
         }
         if !found.is_finished {
             if id.first_location() != Some(location) {
@@ -261,6 +264,44 @@ impl QueueState {
         if let Some(index) = &mut self.index {
             index.moved.entry(id).and_modify(|at| *at = at.or(Some(location)));
             index.repeated.entry(id).and_modify(|at| *at = Some(location));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::id::QueueTag;
+    use crate::jobs::state::{Answer, ClockReading};
+    use crate::jobs::status::JobStatus;
+    use crate::schedule::ScheduledId;
+    use crate::share::{Priority, RecordProgress};
+
+    #[test]
+    fn scheduled_job_that_a_reset_skips_before_its_arrival_is_reported_is_not_done() {
+        for (is_skipped, expected) in [(true, JobStatus::Unknown), (false, JobStatus::Done { result: None })] {
+            let queue = QueueTag::of(uuid::Uuid::nil());
+            let mut state = QueueState::new(queue);
+            state.apply(state.declare_index(), 0);
+            state.set_time(ClockReading { wall: 100, uptime: 100, boot: 0 });
+            let job = Job { id: JobId::scheduled(queue, ScheduledId::new(50, 0, 0)), key: None };
+            let location = JobLocation { priority: Priority::Normal, partition: 0, offset: 0 };
+            state.forget_records(location, std::slice::from_ref(&(0..is_skipped.into())));
+
+            let mut scan = IndexScan::default();
+            state.scan_scheduled(&mut scan, job);
+            let found = FoundRecord {
+                location,
+                job,
+                is_finished: true,
+                is_rejected: false,
+                is_durable: true,
+                is_reached: true,
+            };
+            state.scan_record(&mut scan, found);
+            state.finish_scan(scan);
+            state.on_sent(job.id, location);
+            assert_eq!(state.status(job.id, RecordProgress::Finished, Ok(false)).unwrap(), Answer::Settled(expected));
         }
     }
 }
