@@ -19,6 +19,9 @@ impl QueueState {
         if self.final_outcome(job.id).is_some() {
             return Admission::Withdraw;
         }
+        if self.overrunning.iter().any(|(at, id)| *id == job.id && *at != location) {
+            return Admission::Defer;
+        }
         let Some(key) = job.key else { return Admission::Deliver };
         self.turns.add(key.hash, location);
         // A source that was not read may have an older version that is not cancelled yet, or a newer one.
@@ -41,10 +44,14 @@ impl QueueState {
     }
 
     pub(in crate::jobs) fn is_watching(&self) -> bool {
-        !self.watched.is_empty()
+        !self.watched.is_empty() || !self.overrunning.is_empty()
     }
 
     pub(in crate::jobs) fn on_event(&mut self, event: QueueEvent) {
+        if let QueueEvent::HandlerReturned(location) = event {
+            let waiting = self.overrunning.remove(&location).and_then(|id| self.location_of(id));
+            self.effects.extend(waiting.map(Effect::Reconsider));
+        }
         match event {
             QueueEvent::Ended { first, last, end, handlers } => self.on_ended(first, last, end, &handlers),
             QueueEvent::Skipped { partition, ranges, handlers } => self.on_skipped(partition, &ranges, &handlers),
@@ -59,7 +66,9 @@ impl QueueState {
 
     fn on_ended(&mut self, first: JobLocation, last: Offset, end: RecordEnd, handlers: &[Offset]) {
         for (location, job) in self.watched(first, last).collect::<Vec<_>>() {
-            if !handlers.contains(&location.offset) {
+            if handlers.contains(&location.offset) {
+                self.overrunning.insert(location, job.id);
+            } else {
                 self.end_turn(location);
             }
             if end == RecordEnd::Accepted {
@@ -120,6 +129,7 @@ impl QueueState {
     /// Starts over after a reset, which can put other records first. Only the records that are running keep their turns.
     pub(in crate::jobs) fn keep_only(&mut self, running: &[JobLocation]) {
         self.watched.retain(|location, _| running.binary_search(location).is_ok());
+        self.overrunning.retain(|location, _| running.binary_search(location).is_ok());
         self.dying.clear();
         self.turns_from_before_reset = running.iter().copied().collect();
         self.turns.retain(|location| running.binary_search(location).is_ok());

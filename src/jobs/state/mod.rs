@@ -34,7 +34,7 @@
 //! | A lost job is not mistaken for the one that gets its offset. | [`push_times`] |
 //! | An ending is final, and a redrive sends each job once. | [`endings`] |
 //! | A push is dropped only for a job that will run or has its window, and the newest version wins. | [`keys`] |
-//! | One handler runs per key. | [`delivery`] |
+//! | One handler runs per job and per key. | [`delivery`] |
 //! | A wrong clock neither ends nor extends windows and results. | [`clock`] |
 //! | Memory follows the unfinished jobs. | [`expiry`], [`outcomes`] |
 //! | Recovery completes replacements, and the schedule sends no job twice. | [`index`] |
@@ -86,6 +86,8 @@ pub(super) struct QueueState {
     turns_from_before_reset: BTreeSet<JobLocation>,
     /// The unfinished records whose end matters here.
     watched: BTreeMap<JobLocation, Job>,
+    /// The watched records that have ended while their handlers still run. A redrive can give such a job another record.
+    overrunning: BTreeMap<JobLocation, JobId>,
     /// The records whose deaths are stored. Their dead letters may need many attempts, which must not store them again.
     dying: BTreeSet<JobLocation>,
     /// The latest progress report of each running job, with the id of its delivery.
@@ -126,6 +128,7 @@ impl QueueState {
             turns: KeyTurns::default(),
             turns_from_before_reset: BTreeSet::new(),
             watched: BTreeMap::new(),
+            overrunning: BTreeMap::new(),
             dying: BTreeSet::new(),
             reports: BTreeMap::new(),
             expiry: expiry::Timing::default(),

@@ -196,7 +196,9 @@ impl SharePartition {
 
     /// The caller must hold the `state` lock until it has forgotten the handler.
     pub(super) fn report_handler_returned(&self, offset: Offset, wakeups: &mut DeferredWakeups) {
-        if let Some(queue) = self.queue.as_ref().filter(|queue| queue.controls.inspects_jobs()) {
+        if let Some(queue) =
+            self.queue.as_ref().filter(|it| it.controls.inspects_jobs() || it.controls.reports_finished())
+        {
             queue.controls.push_event(QueueEvent::HandlerReturned(queue.location(offset)));
             wakeups.dispatch_queue_events(&queue.controls);
         }

@@ -74,6 +74,23 @@ fn result_does_not_expire_before_its_acceptance_is_durable() {
 }
 
 #[test]
+fn redriven_job_waits_for_the_handler_of_its_purged_record() {
+    let w = World::new();
+    w.push("job");
+    reject_next(&w);
+    let (w, mut runs) = (rewind(w), 0);
+    let handler = |_: &thalweg::queue::Delivery| {
+        runs += 1;
+        if runs == 1 {
+            assert_eq!((w.q.purge().unwrap(), redrive(&w)), (1, 1));
+            assert_eq!(w.run_all(), [""; 0]);
+        }
+    };
+    w.q.run_due(handler).unwrap();
+    assert_eq!(runs, 2);
+}
+
+#[test]
 fn reset_runs_a_redriven_job_once() {
     for restart in [None, Some(Restart::Kill)] {
         let w = World::new();
