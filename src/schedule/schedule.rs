@@ -431,7 +431,7 @@ impl Schedule {
     /// Makes the next open visit `slot`, before a due entry is copied there. After a crash, it would otherwise stay for an hour.
     ///
     /// If the log of the progress has failed too, the wheel therefore stops here, as it would after 1000 more records.
-    pub(super) fn prepare_deferral(&self, slot: i32) -> Result<()> {
+    fn prepare_deferral(&self, slot: i32) -> Result<()> {
         let Some(commit) = self.left_slots.lock().commit_for_deferral(slot) else { return Ok(()) };
         // The commit must not replace the progress of a wheel that is a whole revolution behind.
         let is_own_slot = slot == wheel_slot_of_hour(self.overdue.lock().wheel_progress().hour);
@@ -446,20 +446,23 @@ impl Schedule {
     /// Returns the partition that was written and its end offset.
     ///
     /// If the partition for `hour` has failed, the partitions for the next two hours are tried, and the timing wheel
-    /// later moves the records again. Records for deleted topics are dropped.
+    /// later moves the records again. Records for deleted topics are dropped. The next open visits the target if the records
+    /// may be due before its hour, as they are if `is_deferral` is set.
     pub(super) fn move_entries_to_hour(
         &self,
         slot: &Partition,
         hour: Hour,
         entries: &Records,
         count: usize,
-        prepare_target: impl Fn(i32) -> Result<()>,
+        is_deferral: bool,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let (now, number) = (self.current_wheel_hour(), slot.name().partition());
-        let append = |hour| {
-            let target_slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))?;
+        let append = |target_hour| {
+            let target_slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(target_hour))?;
             target_slot.log()?.check_not_failed()?;
-            prepare_target(target_slot.name().partition())?;
+            if is_deferral || hour < target_hour {
+                self.prepare_deferral(target_slot.name().partition())?;
+            }
             let topic_deletions = self.topic_deletions.read();
             let mut batch = BatchBuilder::new();
             for entry in entries.iter().take(count) {

@@ -313,10 +313,7 @@ impl DueEntriesSender {
             FailureAction::Defer => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let Some((partition, end)) =
-                        schedule.move_entries_to_hour(slot, next_hour, &entries, 1, |target| {
-                            schedule.prepare_deferral(target)
-                        })?
+                    let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1, true)?
                     else {
                         continue;
                     };

@@ -514,13 +514,7 @@ impl TimingWheel {
             let count = rest().take(batch_records).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {
-                self.unsynced_move_targets.extend(schedule.move_entries_to_hour(
-                    slot,
-                    hour,
-                    &run,
-                    count,
-                    |_| Ok(()),
-                )?);
+                self.unsynced_move_targets.extend(schedule.move_entries_to_hour(slot, hour, &run, count, false)?);
                 moved += count;
             }
             self.progress.sent_or_moved_below_offset = run.next_offset();

@@ -102,6 +102,39 @@ fn record_that_was_deferred_while_the_clock_was_ahead_is_on_time_after_a_restart
 }
 
 #[test]
+fn record_that_passes_an_unreadable_slot_after_a_clock_error_is_on_time_after_a_restart() {
+    let mut has_passed = false;
+    for good_writes in 0..4 {
+        let mut world = ScheduleFixture::new(1, no_fsync());
+        schedule(world.broker(), "starts the wheel", now(&world.disk));
+        schedule(world.broker(), "next hour", now(&world.disk) + HOUR_MS);
+        let next_slot = (now(&world.disk) / HOUR_MS + 1) % 256;
+        world.advance(Duration::from_secs(2));
+        world.disk.clock().set_wall_clock(72 * HOUR_MS);
+        world.disk.fail(Fault::any().after(good_writes).for_ever());
+        world.advance(Duration::from_secs(1));
+        world.stop(true);
+        world.disk.heal();
+        world.disk.clock().set_wall_clock(-72 * HOUR_MS);
+
+        let slot = |number: i64| format!("__schedule-{number}");
+        world.disk.make_unreadable(world.store.dir.path().join(slot(next_slot))).unwrap();
+        world.broker = Some(world.disk.open_broker(world.store.dir.path(), config()).unwrap());
+        let scheduled = producer(world.broker()).schedule(ProducerRecord::new("t", "last"), now(&world.disk) + 5000);
+        let is_accepted = scheduled.and_then(|ack| ack.wait()).is_ok();
+        world.advance(Duration::from_secs(1));
+        has_passed |= is_accepted && world.store.dir.path().join(slot(next_slot + 1)).exists();
+        world.stop(true);
+        let killed = std::mem::replace(&mut world.disk, SimulatedDisk::new());
+        world.disk.clock().set_wall_clock(now(&killed) - now(&world.disk));
+        world.open();
+        world.advance(Duration::from_secs(5));
+        assert_eq!(values(world.broker()).contains(&"last".to_owned()), is_accepted, "{good_writes}");
+    }
+    assert!(has_passed);
+}
+
+#[test]
 fn cancellation_follows_its_record_while_the_wheel_catches_up_with_an_earlier_clock_error() {
     let mut world = ScheduleFixture::new(1, no_fsync());
     schedule(world.broker(), "first", now(&world.disk));
