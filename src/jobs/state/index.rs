@@ -151,6 +151,8 @@ impl QueueState {
         keyed.retain(|(_, id, _)| {
             (id.scheduled_id().is_none() || index.moved.contains_key(id)) && self.final_outcome(*id).is_none()
         });
+        // The schedule forgets its last sends in a crash, so an unread partition may show that such a job has run.
+        let is_queue_read = index.unread.partition.is_none();
         self.index = Some(index);
         // Ordered insertion would leave the nodes of the B-tree half empty, so sort by bits that its order ignores at first.
         keyed.sort_unstable_by_key(|(key, id, _)| (key.hash.words()[2], key.hash, key.sequence, *id));
@@ -158,6 +160,7 @@ impl QueueState {
         for jobs in keyed.chunk_by(|a, b| a.0.hash == b.0.hash) {
             let Some(&(key, newest, is_durable)) = jobs.last() else { continue };
             let older = jobs.iter().map(|(_, id, _)| *id).filter(|id| *id != newest);
+            let older = older.filter(|id| is_queue_read || id.scheduled_id().is_none());
             self.assign_key(newest, key, older.filter(|_| key.mode == KeyMode::Replace && is_durable));
         }
         self.effects.push(Effect::Wake(None));
@@ -271,11 +274,28 @@ impl QueueState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::headers::KeyHash;
     use crate::jobs::id::QueueTag;
     use crate::jobs::state::{Answer, ClockReading};
     use crate::jobs::status::JobStatus;
     use crate::schedule::ScheduledId;
     use crate::share::{Priority, RecordProgress};
+
+    #[test]
+    fn scheduled_job_is_not_replaced_while_a_partition_that_may_have_run_it_is_unread() {
+        for partition in [None, Some(Error::storage("unreadable"))] {
+            let (queue, is_read) = (QueueTag::of(uuid::Uuid::nil()), partition.is_none());
+            let mut state = QueueState::new(queue);
+            let mut scan = IndexScan::new(UnreadSources { partition, ..UnreadSources::default() });
+            for sequence in 0..2 {
+                let key = JobKey { hash: KeyHash::new(uuid::Uuid::nil(), b"k"), mode: KeyMode::Replace, sequence };
+                let id = JobId::scheduled(queue, ScheduledId::new(50, 0, sequence));
+                state.scan_scheduled(&mut scan, Job { id, key: Some(key) });
+            }
+            state.finish_scan(scan);
+            assert_eq!(state.replacements().count(), is_read.into());
+        }
+    }
 
     #[test]
     fn scheduled_job_that_a_reset_skips_before_its_arrival_is_reported_is_not_done() {
