@@ -89,7 +89,10 @@ impl Tracker {
         let mut records = Vec::new();
         match scan_records(partition, next_reused, |record| records.push((record.offset(), record.timestamp()))) {
             Err(error) if error.is_retriable() && !may_ignore(&error) => return Err(error),
-            _ => {} // a record that cannot be read must not keep the others
+            Err(error) => {
+                tracing::warn!("finished jobs of {} that cannot be read become unknown: {error}", partition.name())
+            }
+            Ok(_) => {}
         }
         let stored_end = match self.append_push_times(first, records) {
             Ok(()) => end,
