@@ -345,9 +345,8 @@ impl Jobs {
         if restart.is_restore() || may_lose_jobs {
             self.occurrences.clear();
         }
-        // After a disk error, an open cannot always tell a kill from a power cut.
-        let looks_like_loss =
-            self.is_faulty && self.plan.queue_durability != Durability::Fsync && !restart.is_after_close;
+        // A disk error can keep a process from leaving the files that tell its end from a power cut.
+        let looks_like_loss = self.is_faulty && self.plan.queue_durability != Durability::Fsync;
         if restart.is_restore() || may_lose_jobs || looks_like_loss {
             self.first_loss = self.first_loss.min(restart.at);
         }

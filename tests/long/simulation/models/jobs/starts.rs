@@ -78,14 +78,19 @@ impl Jobs {
 
     fn check_job_may_start(&self, number: usize, now: Moment) {
         let job = &self.jobs[number];
-        assert!(job.ended.is_none(), "D23, D28: job#{number} starts although it is {}", job.ended.unwrap().1);
+        // A purge takes a job from the worker that has acquired it, so it can be cancelled before its handler has started.
+        let ended = job.ended.filter(|(at, status)| {
+            *status != "cancelled" || !job.may_be_purged || self.is_before_acquisition(*at, now)
+        });
+        assert!(ended.is_none(), "D23, D28: job#{number} starts although it is {}", ended.unwrap().1);
         let is_cancelled = job.cancelled.is_some_and(|cancelled| self.is_before_acquisition(cancelled, now));
         assert!(!is_cancelled, "D28: job#{number} starts after its cancellation");
         assert!(
             !job.purged.is_some_and(|at| self.is_before_acquisition(at, now)),
             "job#{number} starts after its purge"
         );
-        assert!(job.running().is_none(), "D22: job#{number} runs twice at the same time");
+        let is_running = if job.redriven.is_some() { self.has_handler(job) } else { job.running().is_some() };
+        assert!(!is_running, "D22: job#{number} runs twice at the same time");
         let is_due = job.options.due <= Some(wall_clock().as_millis() as i64);
         assert!(is_due || self.plan.has(Feature::ClockJumps), "D20: job#{number} starts before it is due");
 
@@ -103,11 +108,14 @@ impl Jobs {
         assert!(attempts.count() < self.plan.max_attempts, "job#{number} starts although it has used all attempts");
     }
 
+    /// A job from `take` has no handler that the queue could wait for after a purge. No worker uses `take` beside overruns.
+    fn has_handler(&self, job: &Job) -> bool {
+        job.running().is_some() && (!job.may_be_purged || self.plan.has(Feature::Overruns))
+    }
+
     fn check_keys_are_free(&self, number: usize, now: Moment) {
         let JobOptions { key, record_key, priority, .. } = self.jobs[number].options;
-        // A job from `take` has no handler that would keep its key after a purge. No worker uses `take` beside overruns.
-        let is_running =
-            |job: &Job| job.running().is_some() && (!job.may_be_purged || self.plan.has(Feature::Overruns));
+        let is_running = |job: &Job| self.has_handler(job);
         let holder = self.find(|job| key.is_some() && job.options.key == key && is_running(job));
         assert!(holder.is_none(), "D30: job#{number} starts while job#{} runs with its key", holder.unwrap());
         if record_key.is_none() || !self.plan.has(Feature::KeyLimit) {
