@@ -7,9 +7,12 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 /// Size and alignment of a block in bytes, both in memory and in a file.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-#[derive(Clone, FromBytes, IntoBytes, Immutable)]
+/// A block must never be on the stack. For such an alignment, Rust 1.95 can generate a function that returns to a wrong address.
+#[derive(Clone, Copy, FromBytes, IntoBytes, Immutable)]
 #[repr(C, align(4096))]
 struct Block([u8; BLOCK_BYTES]);
+
+static ZERO_BLOCK: [Block; 1] = [Block([0; BLOCK_BYTES])];
 
 /// A growable byte buffer that consists of whole, aligned blocks.
 #[derive(Default)]
@@ -26,9 +29,9 @@ impl BlockBuffer {
     /// Appends blocks of zeros until the buffer has at least `len` bytes.
     #[inline]
     pub(crate) fn grow_to(&mut self, len: usize) {
-        if self.bytes().len() < len {
-            self.0.resize(len.div_ceil(BLOCK_BYTES), Block([0; BLOCK_BYTES]));
-        }
+        let missing = len.div_ceil(BLOCK_BYTES).saturating_sub(self.0.len());
+        self.0.reserve(missing);
+        (0..missing).for_each(|_| self.0.extend_from_slice(&ZERO_BLOCK));
     }
 
     #[inline]
