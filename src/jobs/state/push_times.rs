@@ -103,3 +103,34 @@ fn decode(mut offset: Offset, mut bytes: &[u8]) -> impl Iterator<Item = (Offset,
         Some((offset, timestamp))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::id::QueueTag;
+    use crate::share::Priority;
+
+    #[test]
+    fn block_has_zigzag_varints_of_the_differences() {
+        assert_eq!(encode(&[(5, 100), (7, 99)]), [0, 200, 1, 4, 1]);
+    }
+
+    #[test]
+    fn times_span_blocks_are_listed_once_and_go_with_a_truncation() {
+        let (queue, count) = (QueueTag::of(uuid::Uuid::nil()), PUSH_TIMES_PER_BLOCK as Offset + 10);
+        let (mut state, first) =
+            (QueueState::new(queue), JobLocation { priority: Priority::Normal, partition: 0, offset: 0 });
+        let records = Vec::from_iter((0..count).map(|offset| (offset, 1000 + offset % 7)));
+        let blocks = state.list_push_times(first, records.clone());
+        assert_eq!(blocks.len(), 2);
+        blocks.iter().for_each(|block| state.apply(store_push_times(block), 0));
+        assert_eq!(state.list_push_times(first, records.clone()), []);
+        let has = |state: &QueueState, offset, time| {
+            state.has_push_time(JobId::at(queue, JobLocation { offset, ..first }, time))
+        };
+        assert!(records.iter().all(|&(offset, time)| has(&state, offset, time) && !has(&state, offset, time + 1)));
+
+        assert_eq!(state.truncate(|_| count - 1), [StoredKey::PushTimes(blocks[1].0)]);
+        assert_eq!([0, records.len() - 1].map(|at| has(&state, records[at].0, records[at].1)), [true, false]);
+    }
+}

@@ -345,6 +345,7 @@ mod tests {
                 "0002 00000001 00000002 00000003",
                 "0000000000000001 0002 0000000000000003 0000000000000007",
             ),
+            (StoredKey::PushTimes((1, 2)), StoredValue::PushTimes(&[]), "0004 0001 0000000000000002", ""),
         ] {
             let (key, value) = (key.encode(queue), value.encode());
             assert_eq!(hex(&key[..2]) + &hex(&key[18..]), key_fields.replace(' ', ""));
