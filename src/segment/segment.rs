@@ -546,6 +546,12 @@ impl Segment {
         self.files.lock().active.as_ref().is_some_and(|active| active.file.has_unsynced_truncation())
     }
 
+    /// See [`AppendFile::may_have_tail`]. A sealed segment has none.
+    pub(crate) fn may_have_tail(&self) -> bool {
+        let active = self.files.lock().active.clone();
+        active.is_some_and(|active| active.file.may_have_tail())
+    }
+
     /// Ensures that the segment's file is synced before its descriptor is closed, including the batches that were
     /// already appended. See [`AppendFile::require_sync_before_close`].
     pub(crate) fn require_sync_before_close(&self) {
@@ -745,9 +751,9 @@ impl SegmentWriter {
         self.active.file.supports_write_maps()
     }
 
-    /// Continues with the size of writable maps that the writer of the previous segment has reached.
-    pub(crate) fn inherit_write_map_size(&self, previous: &SegmentWriter) {
-        self.active.file.inherit_write_map_size(&previous.active.file);
+    /// See [`AppendFile::continue_after`].
+    pub(crate) fn continue_after(&self, previous: &SegmentWriter) {
+        self.active.file.continue_after(&previous.active.file);
     }
 
     /// Unmaps the writable memory map. `Segment::append_mapped` fails until a new map is opened.

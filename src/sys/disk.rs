@@ -163,6 +163,12 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// guarantee, and does nothing on systems without such a call.
     fn start_writeback(&self, _range: Range<u64>) {}
 
+    /// Like [`start_writeback`](DiskFile::start_writeback), but waits. Treat an error like that of a failed sync, because no
+    /// later sync reports it again.
+    fn write_back(&self, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 

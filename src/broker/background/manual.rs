@@ -37,7 +37,7 @@ impl Engine {
 }
 
 impl Broker {
-    /// Does the work of the threads `thalweg-flush`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
+    /// Does the work of the threads `thalweg-flush`, `thalweg-seal`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
     /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
     /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_manually(&self) {

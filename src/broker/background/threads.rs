@@ -1,6 +1,7 @@
 //! The broker's background threads.
 //!
-//! - `thalweg-flush` syncs appends that no caller waits for, and seals rolled segments.
+//! - `thalweg-flush` syncs appends that no caller waits for.
+//! - `thalweg-seal` syncs rolled segments, and writes their indexes and checkpoints.
 //! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
 //! - `thalweg-journal` grows the journal, syncs the segments that it covers, and removes it when it is idle.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
@@ -101,8 +102,11 @@ impl Threads {
         let flusher = Arc::clone(&threads.flusher);
         if background == BackgroundMode::Threads {
             flusher.sync_thread.start();
+            flusher.seal_thread.start();
         }
         threads.spawn("thalweg-commit", move || flusher.sync_thread.run(&*disk))?;
+        let flusher = Arc::clone(&threads.flusher);
+        threads.spawn("thalweg-seal", move || flusher.run_seal_thread())?;
         let flusher = Arc::clone(&threads.flusher);
         threads.spawn("thalweg-journal", move || {
             while flusher.journal.wait_for_maintenance() {

@@ -5,6 +5,7 @@ use std::io;
 use super::sync_groups::{GroupLeader, SyncGroups, SyncTurn};
 use crate::error::{Error, Result};
 use crate::log::log::Log;
+use crate::log::view::SegmentList;
 use crate::segment::{Segment, SegmentEnd};
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
 use crate::sys::SyncPoint;
@@ -144,12 +145,24 @@ impl GroupCommit {
         is_needed.then(|| Arc::clone(active))
     }
 
+    /// Returns the segments with batches that a journal can make durable, oldest first. It may be that only a direct sync can.
+    ///
+    /// Rolled segments need not be sealed, because a replay completes them. But it removes nothing after their last batches,
+    /// and recovery would take that for the end of the log.
+    pub(in crate::log) fn segments_for_journal<'a>(&self, log: &Log, view: &'a SegmentList) -> &'a [Arc<Segment>] {
+        let durable = self.durable_offset();
+        let unsealed = view.segments_from(durable.min(log.checkpointer.recovery_point()));
+        let has_tail = unsealed.iter().rev().skip(1).any(|rolled| rolled.may_have_tail());
+        let is_usable = !has_tail && !log.has_unverified_tail() && log.check_not_failed().is_ok();
+        if is_usable && !self.is_all_durable(log) { view.segments_from(durable) } else { &[] }
+    }
+
     /// Syncs everything written so far, oldest segment first, and advances the durable offset and the high watermark.
     /// Only the sync leader calls this.
     ///
-    /// Before any record in a new segment is declared durable, the earlier segments are sealed and checkpointed.
-    /// Recovery relies on this: if a segment after the recovery point is torn, no record in a later segment was ever
-    /// acknowledged as durable.
+    /// Before this declares any record in a new segment durable, the earlier segments are sealed and checkpointed.
+    /// Recovery relies on their order: if a segment after the recovery point is torn although the journal was replayed, no
+    /// record in a later segment was ever acknowledged as durable.
     ///
     /// There is one exception. If the checkpoint cannot be written for lack of disk space or file descriptors, the sync
     /// continues without it. That is safe because the earlier segments have been synced, so recovery will find them

@@ -47,7 +47,7 @@ const FORMAT_VERSION: &str = "2";
 const CACHED_FILL_BYTES: usize = 16 << 10;
 
 /// The size of those pieces if they bypass the page cache. Larger writes would delay the frames that queue behind them.
-const DIRECT_FILL_BYTES: usize = 512 << 10;
+const DIRECT_FILL_BYTES: usize = 256 << 10;
 
 /// The result of listing a journal's subdirectory.
 #[derive(Debug)]

@@ -19,6 +19,7 @@
 //! # Invariants
 //!
 //! - An entry starts where its segment is already durable, or where an earlier entry ends. It never leaves a hole.
+//! - A segment has an entry only if the earlier segments are durable or have entries up to their ends.
 //! - A frame is written only after the previous frame is durable, and the inventory lists its file and topics.
 //! - A file is reused only after a durable frame has recorded that all its frames are retired.
 //! - After a failed write or sync, no further frame is written.

@@ -88,6 +88,8 @@ struct Demand {
     /// Number of direct fsyncs since the last tick that a journal would have saved.
     saved_syncs: AtomicUsize,
     ticks_since_commit: AtomicUsize,
+    /// Whether a retirement has started since the last tick, so that the next one is in a hurry.
+    has_retired: AtomicBool,
     /// Number of ticks for which no journal is created, because the last one has failed.
     backoff_ticks: AtomicUsize,
     /// Whether growing or retiring has failed since the last tick. Commits then request no maintenance.
@@ -231,6 +233,7 @@ impl<O: LogOwner> SharedJournal<O> {
         let demand = &self.demand;
         demand.saved_syncs.store(0, Ordering::Relaxed);
         demand.is_stalled.store(false, Ordering::Relaxed);
+        demand.has_retired.store(false, Ordering::Relaxed);
         let _ = demand.backoff_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |ticks| ticks.checked_sub(1));
         if self.writer.load().is_some() {
             demand.ticks_since_commit.fetch_add(1, Ordering::Relaxed);
@@ -284,7 +287,7 @@ impl<O: LogOwner> SharedJournal<O> {
         if !self.is_retirement_due(usage) && (has_grown || !usage.has_full_file) {
             return has_grown;
         }
-        let is_retired = writer.retire(synced);
+        let is_retired = writer.retire(!self.demand.has_retired.swap(true, Ordering::Relaxed), synced);
         if is_retired {
             writer.record_retirement();
         }
@@ -297,7 +300,7 @@ impl<O: LogOwner> SharedJournal<O> {
         let path = self.context.directory.path();
         if let Some(writer) = self.writer.load_full() {
             writer.close();
-            if !writer.retire(synced) {
+            if !writer.retire(false, synced) {
                 let reason = "a partition could not be synced, so the journal was kept; the next open restores the \
                      partition's acknowledged records from it";
                 return Err(Error::storage(reason).at_file(path));

@@ -24,6 +24,9 @@ use crate::types::FilePos;
 /// A log with more unsynced bytes is synced directly, because writing them twice costs more than its own fsync.
 const ENTRY_BYTES_MAX: FilePos = 1 << 20;
 
+/// A retirement of more segments syncs them concurrently, so that it ends before the journal is full.
+const SEGMENTS_ONE_BY_ONE_MAX: usize = 32;
+
 /// The owner of a log that the journal can cover.
 pub(crate) trait LogOwner: fmt::Debug {
     /// Returns the log, unless it failed to open.
@@ -184,7 +187,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let mut commit = PendingCommit { writer: self, staged: Vec::with_capacity(owners.len()) };
         let mut state = self.state.lock();
         if !state.is_closed && self.failure.get().is_none() {
-            commit.staged.extend(owners.iter().filter_map(|owner| state.stage(owner)));
+            owners.iter().for_each(|owner| state.stage_log(owner, &mut commit.staged));
         }
         if !commit.staged.is_empty() {
             state.pacer.on_commit_staged();
@@ -253,6 +256,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let synced = file.sync(SyncPoint::Journal);
         let time = watch.elapsed(); // includes the write, because a direct write does a part of the sync's work
         self.open_files.sync_times.record(time);
+        self.open_files.commits.increment();
         if let Err(error) = synced {
             let _ = self.failure.set(JournalFailure::Sync(sync_failure_error(self.directory.path(), error)));
             return;
@@ -267,7 +271,9 @@ impl<O: LogOwner> JournalWriter<O> {
 
     /// Syncs the segments that the journal covers, so that their frames are no longer needed. Returns whether that has
     /// succeeded for all of them, and adds the owners of the segments to `synced`. A failed sync fails its log.
-    pub(super) fn retire(&self, synced: &mut Vec<Arc<O>>) -> bool {
+    ///
+    /// If `has_time` is set and the segments are few, they are synced one by one, which delays no commit for long.
+    pub(super) fn retire(&self, has_time: bool, synced: &mut Vec<Arc<O>>) -> bool {
         let mut state = self.state.lock();
         state.is_last_frame_open = false;
         state.unretired_bytes = 0;
@@ -276,11 +282,15 @@ impl<O: LogOwner> JournalWriter<O> {
         drop(state);
         retirement.pending.sort_by_cached_key(|(_, covered)| (covered.segment.path(), covered.sequence)); // simulations are repeatable
         let mut is_released = Vec::with_capacity(retirement.pending.len());
+        let is_one_by_one = has_time && retirement.pending.len() <= SEGMENTS_ONE_BY_ONE_MAX;
         for chunk in retirement.pending.chunks(self.open_files.max_files_per_sync()) {
-            let segments: Vec<_> = chunk.iter().map(|(_, covered)| Arc::clone(&covered.segment)).collect();
-            let results = Segment::sync_concurrently(self.directory.disk(), &segments, SyncPoint::JournaledSegment);
-            for ((_, covered), result) in chunk.iter().zip(results) {
-                let result = result.unwrap_or_else(|| covered.segment.sync(SyncPoint::JournaledSegment));
+            let together = chunk.iter().filter(|_| !is_one_by_one);
+            let segments: Vec<_> = together.map(|(_, covered)| Arc::clone(&covered.segment)).collect();
+            let mut results =
+                Segment::sync_concurrently(self.directory.disk(), &segments, SyncPoint::JournaledSegment).into_iter();
+            for (_, covered) in chunk {
+                let result =
+                    results.next().flatten().unwrap_or_else(|| covered.segment.sync(SyncPoint::JournaledSegment));
                 let owner = covered.owner.upgrade();
                 is_released.push(is_segment_durable(&covered.segment, owner.as_deref(), result));
                 synced.extend(owner);
@@ -341,11 +351,28 @@ impl<O: LogOwner> WriterState<O> {
         }
     }
 
-    /// Copies the batches of a log that are neither durable nor journaled into a frame. Returns `None` if the log is
-    /// durable already, or if it must be synced directly.
-    fn stage<'a>(&mut self, owner: &'a Arc<O>) -> Option<StagedBatches<'a>> {
-        let log = owner.owned_log()?;
-        let segment = log.group_commit.sole_unsynced_segment(log)?;
+    /// Copies the batches of a log that are neither durable nor journaled into frames, as far as they need no direct sync.
+    fn stage_log<'a>(&mut self, owner: &'a Arc<O>, staged: &mut Vec<StagedBatches<'a>>) {
+        let Some(log) = owner.owned_log() else { return };
+        let view = log.view.load();
+        for segment in log.group_commit.segments_for_journal(log, &view) {
+            // Sealing has synced a segment, but has not advanced the durable offset.
+            let if_sealed = || {
+                let sequence = staged.last().map_or(-1, |earlier| earlier.sequence);
+                let is_sealed = segment.base() < view.active().base() && segment.is_sealed();
+                is_sealed.then(|| StagedBatches {
+                    log,
+                    segment: Arc::clone(segment),
+                    end: segment.written_end(),
+                    sequence,
+                })
+            };
+            let Some(batches) = self.stage(owner, log, Arc::clone(segment)).or_else(if_sealed) else { return };
+            staged.push(batches);
+        }
+    }
+
+    fn stage<'a>(&mut self, owner: &Arc<O>, log: &'a Log, segment: Arc<Segment>) -> Option<StagedBatches<'a>> {
         let (key, end) = (Arc::as_ptr(&segment).addr(), segment.written_end());
         let mut start = log.group_commit.durable_end_in(&segment);
         if let Some(covered) = self.covered.get(&key).filter(|covered| start.file_pos < covered.end.file_pos) {

@@ -121,7 +121,7 @@ impl Log {
         })?;
         if let Some(previous) = &writer.segment_writer {
             previous.add_final_time_index_entry();
-            segment_writer.inherit_write_map_size(previous);
+            segment_writer.continue_after(previous);
         }
         self.view.replace(writer, self.view.load().with_new_active_segment(Arc::clone(&active)));
         self.context.disk_usage.replace_rolled_segments(0, 1);

@@ -7,6 +7,7 @@ use super::file_bytes::{FileBytes, PreadFile};
 use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
+use super::writeback::write_back_in_pieces;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
@@ -41,6 +42,8 @@ pub(crate) struct AppendFile {
     len_at_last_sync: AtomicU32,
     /// Number of bytes that the last sync covered. It predicts the size of the next one, for the same decision.
     bytes_in_last_sync: AtomicU32,
+    /// The broker's [number of commits](super::writeback::CommitCounter) when the file was opened or last synced.
+    commits_at_last_sync: AtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -54,6 +57,8 @@ struct PreallocatedTail {
     /// the file was opened holds zeros, never old data. Space that the file already had when it was opened has unknown
     /// content.
     file_end: u64,
+    /// The greatest length that the file may have had without appends. A power cut can undo a truncation.
+    longest_len: u64,
     /// The file position up to which zeros were explicitly written after the appended bytes. Space beyond it is at most
     /// allocated.
     zeroed_end: u64,
@@ -81,7 +86,7 @@ impl PreallocatedTail {
     fn write_zeros(&mut self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
         let file_end = self.file_end;
         self.zeroed_end = self.zeroed_end.max(from);
-        self.file_end = file_end.max(to);
+        (self.file_end, self.longest_len) = (file_end.max(to), self.longest_len.max(to));
         if self.zeroed_end < to
             && let Err(error) = file.write_zeros(self.zeroed_end..to)
         {
@@ -172,6 +177,7 @@ impl AppendFile {
         let published = Arc::new(AtomicU32::new(len));
         let writing = Mutex::new(PreallocatedTail {
             file_end: file_len,
+            longest_len: file_len,
             zeroed_end: u64::from(len),
             appended_bytes: 0,
             is_explicitly_preallocated: false,
@@ -184,6 +190,7 @@ impl AppendFile {
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
+            commits_at_last_sync: AtomicU32::new(open_files.commits.get()),
             writes_zeros_ahead: requires_sync,
             journal_tail: JournalTail::default(),
         })
@@ -204,6 +211,7 @@ impl AppendFile {
             tail.on_truncated(end);
         }
         let capacity = u64::from(self.capacity());
+        tail.longest_len = tail.longest_len.max(capacity);
         let reserved = file.reserve(capacity);
         if matches!(reserved, Ok(true)) || reserved.is_err() && file.set_len(end).is_err() {
             (tail.file_end, tail.is_explicitly_preallocated) = (capacity, true);
@@ -225,7 +233,9 @@ impl AppendFile {
 
     /// Continues with the size of writable maps that `previous` has reached, which is the file that this one follows.
     /// A busy log with small segments would otherwise never use large maps. The size is at most an eighth of `previous`.
-    pub(crate) fn inherit_write_map_size(&self, previous: &AppendFile) {
+    /// If the journal has copied the appends to `previous`, it is expected to copy these too.
+    pub(crate) fn continue_after(&self, previous: &AppendFile) {
+        self.journal_tail.continue_after(&previous.journal_tail);
         let limit = (previous.published_len() / 8).checked_ilog2().map_or(0, |bits| 1 << bits);
         let len = previous.append_lock.lock().write_map_len.min(limit);
         self.append_lock.lock().write_map_len = len;
@@ -412,6 +422,12 @@ impl AppendFile {
         self.journal_tail.has_unsynced_truncation()
     }
 
+    /// Returns whether a power cut could leave anything after the appended bytes. In doubt, it does not wait but returns true.
+    pub(crate) fn may_have_tail(&self) -> bool {
+        let is_exact = |tail: MutexGuard<'_, PreallocatedTail>| tail.longest_len <= u64::from(self.published_len());
+        self.has_unsynced_truncation() || !self.append_lock.try_lock().is_some_and(is_exact)
+    }
+
     /// Fails if the sync that precedes the eviction of the descriptor has failed.
     #[inline]
     pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
@@ -442,8 +458,16 @@ impl AppendFile {
             return Err(earlier_sync_error());
         }
         let file = self.handle.get()?; // failing to reopen does not count as a failed sync
-        let started = self.on_sync_started(point);
-        let synced = self.handle.open_files.sync_times.measure(|| file.sync(point));
+        let unsynced = u64::from(self.len_at_last_sync.load(Ordering::Relaxed))..u64::from(self.published_len());
+        let (open_files, started) = (&self.handle.open_files, self.on_sync_started(point));
+        let commits = open_files.commits.get();
+        let is_beside_commits = self.commits_at_last_sync.swap(commits, Ordering::Relaxed) != commits;
+        let written = if is_beside_commits && point != SyncPoint::Commit {
+            write_back_in_pieces(&*file, unsynced)
+        } else {
+            Ok(())
+        };
+        let synced = written.and_then(|()| open_files.sync_times.measure(|| file.sync(point)));
         self.on_sync_finished(synced, started, &mut failed)
     }
 
@@ -494,6 +518,9 @@ impl AppendFile {
     }
 
     fn on_sync_started(&self, point: SyncPoint) -> StartedSync {
+        if point == SyncPoint::Commit {
+            self.handle.open_files.commits.increment();
+        }
         self.handle.dirty.store(false, Ordering::Release);
         let len = self.published_len();
         let synced_before = self.len_at_last_sync.swap(len, Ordering::Relaxed);

@@ -47,6 +47,10 @@ impl JournalTail {
         self.is_journaled.load(Ordering::Relaxed)
     }
 
+    pub(super) fn continue_after(&self, previous: &JournalTail) {
+        self.is_journaled.store(previous.is_journaled(), Ordering::Relaxed);
+    }
+
     /// Keeps a copy of `parts`, which were appended at `position`, if the journal is expected to need it.
     #[inline]
     pub(super) fn on_appended(&self, position: FilePos, parts: &[IoSlice<'_>]) {

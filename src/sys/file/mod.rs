@@ -4,6 +4,7 @@
 //! - `file_bytes` gives readers the published prefix of either, through a memory map or `pread`.
 //! - `open_files` limits the open descriptors and maps. A `handle` reopens its file after an eviction.
 //! - `journal_tail` keeps the newest appends to a file until the journal has copied them.
+//! - `writeback` keeps a large background sync from delaying commits.
 //! - `replace` replaces a small file so that a power loss leaves either the old or the new content.
 //! - `block_buffer` is aligned memory for direct I/O.
 //! - `deferred_drop` postpones slow drops, and `full_io` retries short reads and writes.
@@ -20,3 +21,4 @@ pub(super) mod open_files;
 #[cfg(test)]
 pub(super) mod positional_io;
 pub(super) mod replace;
+mod writeback;

@@ -43,13 +43,20 @@ pub(crate) struct Mapping {
     _permit: MmapPermit,
 }
 
-/// Starts write-back of a range of `file` without waiting for it.
+/// Starts write-back of a range of `file`, and waits for it if `waits` is set. A call that waits consumes the file's write-back
+/// error. Succeeds without doing anything where the call is not available.
 #[cfg(target_os = "linux")]
-pub(crate) fn start_writeback(file: &File, range: Range<u64>) {
-    let (Ok(from), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.end - range.start)) else { return };
-    // SAFETY: the call takes only integers and accesses no memory of this process. Its result can be ignored, because
-    // the real sync reports any error.
-    let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
+pub(crate) fn write_back(file: &File, range: Range<u64>, waits: bool) -> io::Result<()> {
+    let (Ok(from), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.end - range.start)) else {
+        return Ok(());
+    };
+    let flags = libc::SYNC_FILE_RANGE_WRITE | if waits { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
+    // SAFETY: the call takes only integers and accesses no memory of this process.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
 }
 
 impl Mapping {

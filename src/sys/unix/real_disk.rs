@@ -24,7 +24,7 @@ use super::file_system_sync::FileSystemSync;
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{WriteMap, overwrites_in_place};
 #[cfg(target_os = "linux")]
-use super::{mapping::start_writeback, page_cache};
+use super::{mapping::write_back, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
@@ -394,7 +394,12 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn start_writeback(&self, range: Range<u64>) {
-        start_writeback(&self.file, range);
+        let _ = write_back(&self.file, range, false); // the sync reports any error
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_back(&self, range: Range<u64>) -> io::Result<()> {
+        write_back(&self.file, range, true)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

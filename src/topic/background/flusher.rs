@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::cleaner_signal::CleanerSignal;
+use super::seal_thread::SealThread;
 use super::sync_thread::SyncThread;
 use crate::log::{JournalContext, SharedJournal};
 use crate::sync::{Arc, Condvar, Mutex};
@@ -15,6 +16,7 @@ pub(crate) struct Flusher {
     state: Mutex<FlusherState>,
     changed: Condvar,
     pub(crate) sync_thread: SyncThread,
+    pub(crate) seal_thread: SealThread,
     /// Makes several partitions durable with one fsync.
     pub(crate) journal: SharedJournal<Partition>,
     /// Wakes the cleaner thread when a flush seals a segment of a compacted log.
@@ -52,6 +54,7 @@ impl Flusher {
             changed: Condvar::new(),
             journal: SharedJournal::new(journal),
             sync_thread: SyncThread::new(max_open_files),
+            seal_thread: SealThread::default(),
             cleaner_signal: CleanerSignal::default(),
         }
     }
@@ -116,8 +119,8 @@ impl Flusher {
         due
     }
 
-    /// Syncs the partitions in `due` together. Then calls `end_flush` on each, which seals rolled segments and wakes
-    /// waiters.
+    /// Syncs the partitions in `due` together. Then calls `end_flush` on each, which has rolled segments sealed and
+    /// wakes waiters.
     pub(crate) fn flush(&self, due: &[FlushRequest]) {
         let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.urgency)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
@@ -132,6 +135,16 @@ impl Flusher {
         }
     }
 
+    /// Seals rolled segments until [`stop`](Flusher::stop) is called.
+    pub(crate) fn run_seal_thread(&self) {
+        while let Some(partition) = self.seal_thread.wait_for_request() {
+            if self.sync_thread.panics.catch("the sealing of a segment", || partition.seal_rolled_segments()).is_none()
+            {
+                partition.fail("sealing a segment panicked, so the partition rejects appends; reopen the broker");
+            }
+        }
+    }
+
     /// Does the journal's background work: growing it, syncing the segments that it covers, and removing it when idle.
     pub(crate) fn maintain_journal(&self) {
         self.sync_thread.panics.catch("journal maintenance", || {
@@ -142,7 +155,7 @@ impl Flusher {
     }
 
     /// Discards all requests, makes [`wait_for_due_requests`](Flusher::wait_for_due_requests) return `None`, and stops the threads
-    /// for syncs and for the journal.
+    /// for syncs, for sealing and for the journal.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
@@ -150,6 +163,7 @@ impl Flusher {
         drop(state);
         self.changed.notify_all();
         self.sync_thread.stop();
+        self.seal_thread.stop();
         self.journal.stop();
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`flusher`], [`sync_thread`] | syncs that no caller waits for, sealing, and group commits under load |
+//! | [`flusher`], [`sync_thread`] | syncs that no caller waits for, and group commits under load |
+//! | [`seal_thread`] | sealing rolled segments |
 //! | [`compaction`], [`cleaner_signal`] | choosing the next log to compact, and waking the cleaner |
 //! | [`eviction`] | freeing space at the size limit or on a full disk |
 //! | [`clock_jump`], [`clock_file`] | preventing early expiry when the wall clock jumps |
@@ -23,4 +24,5 @@ pub(super) mod clock_jump;
 pub(super) mod compaction;
 mod eviction;
 pub(super) mod flusher;
+mod seal_thread;
 mod sync_thread;

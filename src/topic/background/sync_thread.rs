@@ -115,6 +115,9 @@ impl SyncThread {
                 |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable_offset() < target);
             let unsynced = targets.iter().filter(|(partition, target)| needs_sync(partition, *target));
             let unsynced: Vec<_> = unsynced.map(|(partition, _)| Arc::clone(partition)).collect();
+            if unsynced.len() < 2 {
+                continue; // the loop below offers a single partition to the journal
+            }
             self.sync_partitions_together(&unsynced, Log::try_become_sync_leader, |partition, synced| {
                 _ = after(partition, synced)
             }); // the loop below reports errors from the logs

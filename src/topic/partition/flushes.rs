@@ -66,19 +66,12 @@ impl Partition {
         })
     }
 
-    /// Completes a background flush: seals rolled segments, schedules retries and wakes waiters. A permanent error is
+    /// Completes a background flush: has rolled segments sealed, schedules retries and wakes waiters. A permanent error is
     /// reported by the partition's next append or acknowledgement.
     pub(in crate::topic) fn end_flush(self: &Arc<Self>, synced: Result<()>) {
         let Ok(log) = &self.log else { return };
-        let has_rolled = self.flush_state.take_seal_request();
-        let sealed = if has_rolled { log.seal_rolled_segments() } else { Ok(()) };
-        if sealed.is_err() {
-            self.flush_state.request_segment_seal();
-        } else if has_rolled && log.config().get_cleanup_policy().compacts() {
-            self.flusher.cleaner_signal.notify_segment_sealed();
-        }
-        if sealed.is_err() && synced.is_ok() && log.check_not_failed().is_ok() {
-            self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
+        if self.flush_state.take_seal_request() && !self.flusher.seal_thread.request(self) {
+            self.seal_rolled_segments();
         }
         if log.check_not_failed().is_ok() {
             if self.requires_fsync(Durability::Os).is_ok_and(|is_required| is_required)
@@ -94,6 +87,20 @@ impl Partition {
             self.wake_waiters();
         } else {
             self.wake_all();
+        }
+    }
+
+    /// Seals the rolled segments. After an error, the flush thread retries that or wakes the waiters.
+    pub(in crate::topic) fn seal_rolled_segments(self: &Arc<Self>) {
+        let Ok(log) = &self.log else { return };
+        if log.seal_rolled_segments().is_err() {
+            let can_retry = log.check_not_failed().is_ok();
+            if can_retry {
+                self.flush_state.request_segment_seal();
+            }
+            self.request_flush(FlushUrgency::Now, if can_retry { FLUSH_RETRY_DELAY } else { Duration::ZERO });
+        } else if log.config().get_cleanup_policy().compacts() {
+            self.flusher.cleaner_signal.notify_segment_sealed();
         }
     }
 

@@ -1,6 +1,7 @@
 //! Storage: durability, retention, compaction and the data directory.
 
 mod clock_jumps;
+mod commit_latency;
 mod compaction;
 mod disk_reserve;
 mod durability;

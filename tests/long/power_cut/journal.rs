@@ -29,14 +29,18 @@ pub(crate) fn try_send(broker: &Broker, topic: &str, partition: i32, value: &str
 }
 
 pub(crate) fn values(broker: &Broker, topic: &str, partition: i32) -> Vec<String> {
-    let partition = broker.partition(&TopicPartition::new(topic, partition)).unwrap();
-    let (mut next, mut values) = (partition.log_start().unwrap(), Vec::new());
-    while next < partition.high_watermark().unwrap() {
-        let records = partition.fetch(next, &FetchOptions::new()).unwrap().decode(true).unwrap();
+    try_values(broker, topic, partition).unwrap()
+}
+
+fn try_values(broker: &Broker, topic: &str, partition: i32) -> thalweg::Result<Vec<String>> {
+    let partition = broker.partition(&TopicPartition::new(topic, partition))?;
+    let (mut next, mut values) = (partition.log_start()?, Vec::new());
+    while next < partition.high_watermark()? {
+        let records = partition.fetch(next, &FetchOptions::new())?.decode(true)?;
         values.extend(records.iter().map(|record| String::from_utf8(record.value().unwrap().to_vec()).unwrap()));
         next = records.next_offset();
     }
-    values
+    Ok(values)
 }
 
 /// Cuts the power now, losing everything that is not synced, and continues on a new disk.
@@ -71,7 +75,7 @@ impl Acknowledged {
             return Err("an older release would open the directory and miss the journal's records".to_owned());
         }
         for (partition, sent) in self.0.iter().enumerate() {
-            let found = values(&broker, "t", partition as i32);
+            let found = try_values(&broker, "t", partition as i32).map_err(|error| error.to_string())?;
             let required = sent.iter().filter(|(acknowledged, _)| *acknowledged <= at).count();
             if found.len() < required || !found.iter().eq(sent.iter().map(|(_, value)| value).take(found.len())) {
                 return Err(format!("partition {partition} has {} records, of {required} acknowledged", found.len()));
@@ -118,6 +122,71 @@ pub(crate) fn journal_life(skipped_sync: Option<SyncPoint>) -> Result<(), String
         }
         acknowledged.check(crashed, crashed.at)
     })
+}
+
+/// Opens a broker in which three records of `THIRD` bytes fill a segment, and overwrite the zeros that the first one adds.
+fn open_for_rolls(scenario: &mut Scenario) -> Broker {
+    create_topic(scenario, TopicConfig::new().internal_segment_bytes(10_000));
+    open_with_journal(scenario, BrokerConfig::new().journal_max_bytes(1 << 20))
+}
+
+const THIRD: usize = 3200;
+
+/// Segments roll and stay unsealed, leave the journal, and are sealed at last.
+fn commits_across_rolls(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(skipped_sync), Acknowledged::default());
+    let broker = open_for_rolls(&mut scenario);
+    (0..7).for_each(|_| acknowledged.send(&scenario, &broker, 0, THIRD));
+    // These records stay unsynced, so that the next commit covers the end of one segment and the start of another.
+    let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
+    for value in ["7", "8"].map(|number| format!("{number:.<THIRD$}")) {
+        producer.send(ProducerRecord::new("t", &value).key("key").partition(0)).unwrap().detach();
+        Background::of(&broker).run_timers();
+        acknowledged.0[0].push((usize::MAX, value));
+    }
+    acknowledged.send(&scenario, &broker, 0, THIRD);
+    acknowledged.0[0].iter_mut().for_each(|(at, _)| *at = scenario.now().min(*at));
+    assert_eq!([SyncPoint::Commit, SyncPoint::SealedSegment].map(|point| scenario.disk.count(point)), [0, 0]);
+    assert!(scenario.data.join("t-0/00000000000000000009.log").exists());
+
+    (0..10).for_each(|_| Background::of(&broker).tick());
+    Background::of(&broker).start_journal();
+    (0..3).for_each(|_| acknowledged.send(&scenario, &broker, 0, THIRD));
+    Background::of(&broker).flush();
+    acknowledged.send(&scenario, &broker, 0, THIRD);
+    scenario.check_every_cut(0, |crashed| acknowledged.check(crashed, crashed.at))
+}
+
+#[test]
+fn commit_after_a_roll_needs_only_the_journal() {
+    commits_across_rolls(None).unwrap();
+}
+
+#[test]
+fn negative_control_commit_after_a_roll_needs_each_kind_of_sync() {
+    for point in [SyncPoint::Journal, SyncPoint::JournaledSegment, SyncPoint::SealedSegment] {
+        commits_across_rolls(Some(point)).expect_err(&format!("{point:?}"));
+    }
+}
+
+/// What a power cut leaves after the last batch of a rolled segment would end the log there.
+#[test]
+fn commit_after_a_roll_seals_a_segment_that_has_zeros_or_a_failed_append() {
+    for has_failed_append in [false, true] {
+        let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+        let broker = open_for_rolls(&mut scenario);
+        acknowledged.send(&scenario, &broker, 0, THIRD);
+        if has_failed_append {
+            (0..2).for_each(|_| acknowledged.send(&scenario, &broker, 0, THIRD));
+            scenario.disk.fail(Fault::of(OperationKind::Write).errno(28).written(50).for_ever());
+            try_send(&broker, "t", 0, "fails").unwrap_err();
+            scenario.disk.heal();
+        }
+        let before_roll = scenario.now();
+        acknowledged.send(&scenario, &broker, 0, 3 * THIRD);
+        assert_eq!(scenario.disk.count(SyncPoint::SealedSegment), 1);
+        scenario.check_every_cut(before_roll, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
+    }
 }
 
 /// A replay extends one segment and recreates another, whose name was never synced.
