@@ -19,11 +19,11 @@ impl QueueState {
         if self.final_outcome(job.id).is_some() {
             return Admission::Withdraw;
         }
+        job.key.inspect(|key| self.turns.add(key.hash, location));
         if self.overrunning.iter().any(|(at, id)| *id == job.id && *at != location) {
             return Admission::Defer;
         }
         let Some(key) = job.key else { return Admission::Deliver };
-        self.turns.add(key.hash, location);
         // A source that was not read may have an older version that is not cancelled yet, or a newer one.
         let is_undecided = self.keys.has_pending_replacement(key.hash)
             || key.mode == KeyMode::Replace && self.check_index_is_complete().is_err();
