@@ -129,6 +129,16 @@ impl Log {
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
+    /// Returns whether the rolled segment at `base` is missing or ends before `end`, although no checkpoint has passed it.
+    pub(crate) fn is_rolled_segment_short(&self, base: Offset, end: SegmentEnd) -> Result<bool> {
+        let view = self.view.load_full();
+        let finished_below = read_checkpoint(&self.context)?.map_or(0, |it| it.active_segment_base_offset);
+        let is_whole =
+            |segment: &Arc<Segment>| segment.base() == base && end.file_pos <= segment.written_end().file_pos;
+        let is_needed = (finished_below..view.active().base()).contains(&base) && self.log_start() < end.offset;
+        Ok(is_needed && !view.segments_from(base).first().is_some_and(is_whole))
+    }
+
     /// Picks up the appends and other changes that the writing process has made since the last call. Does nothing if
     /// this process is the one that writes the log.
     ///

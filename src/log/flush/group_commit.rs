@@ -139,7 +139,7 @@ impl GroupCommit {
     pub(in crate::log) fn sole_unsynced_segment(&self, log: &Log) -> Option<Arc<Segment>> {
         let view = log.view.load();
         let active = view.active();
-        let is_only = active.base() <= self.durable_offset() && active.base() <= log.checkpointer.recovery_point();
+        let is_only = active.base() <= self.durable_offset() && log.checkpointer.are_rolled_segments_sealed(&view);
         let is_only = is_only && !log.has_unverified_tail();
         let is_needed = is_only && log.check_not_failed().is_ok() && !self.is_all_durable(log);
         is_needed.then(|| Arc::clone(active))
@@ -150,11 +150,17 @@ impl GroupCommit {
     /// Rolled segments need not be sealed, because a replay completes them. But it removes nothing after their last batches,
     /// and recovery would take that for the end of the log.
     pub(in crate::log) fn segments_for_journal<'a>(&self, log: &Log, view: &'a SegmentList) -> &'a [Arc<Segment>] {
-        let durable = self.durable_offset();
-        let unsealed = view.segments_from(durable.min(log.checkpointer.recovery_point()));
-        let has_tail = unsealed.iter().rev().skip(1).any(|rolled| rolled.may_have_tail());
-        let is_usable = !has_tail && !log.has_unverified_tail() && log.check_not_failed().is_ok();
-        if is_usable && !self.is_all_durable(log) { view.segments_from(durable) } else { &[] }
+        let has_tail = self.segments_to_sync(log, view).iter().rev().skip(1).any(|rolled| rolled.may_have_tail());
+        // The verification reports damage before it ends, so the order of these two checks matters.
+        let needs_checkpoint = log.has_unverified_tail()
+            || log.unverified_tail.is_damaged() && log.checkpointer.recovery_point() < view.active().base();
+        let is_usable = !has_tail && !needs_checkpoint && log.check_not_failed().is_ok();
+        if is_usable && !self.is_all_durable(log) { view.segments_from(self.durable_offset()) } else { &[] }
+    }
+
+    /// Returns the segments whose files may have unsynced changes. One that ends at the recovery point can have a failed append.
+    fn segments_to_sync<'a>(&self, log: &Log, view: &'a SegmentList) -> &'a [Arc<Segment>] {
+        view.segments_from(self.durable_offset().min(log.checkpointer.recovery_point() - 1))
     }
 
     /// Syncs everything written so far, oldest segment first, and advances the durable offset and the high watermark.
@@ -171,14 +177,14 @@ impl GroupCommit {
     fn sync_written_segments(&self, log: &Log) -> Result<()> {
         log.unverified_tail.verify_on_disk(log)?;
         let view = log.view.load_full();
-        if log.checkpointer.recovery_point() < view.active().base() {
+        if !log.checkpointer.are_rolled_segments_sealed(&view) {
             let sealed = log.seal_rolled_segments();
             log.check_not_failed()?;
             if log.unverified_tail.is_damaged() {
                 sealed?;
             }
         }
-        for segment in view.segments_from(self.durable_offset()) {
+        for segment in self.segments_to_sync(log, &view) {
             self.on_synced(log, segment, segment.sync(SyncPoint::Commit))?;
         }
         Ok(())

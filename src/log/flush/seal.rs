@@ -105,7 +105,7 @@ impl Checkpointer {
     /// It is not enough to check that the recovery point has reached the active segment. After a clean close, the
     /// recovery point equals the log end offset. If the first append after reopening rolls the segment, the new segment
     /// starts exactly at the recovery point, although the previous segment is not sealed yet.
-    fn are_rolled_segments_sealed(&self, view: &SegmentList) -> bool {
+    pub(super) fn are_rolled_segments_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
     }

@@ -11,6 +11,7 @@ use super::format::{
     Entry, FRAME_HEADER_LEN, Frame, Sequence, find_frames, has_corrupt_header, parse_entries, starts_with_frame,
 };
 use crate::error::Result;
+use crate::segment::SegmentEnd;
 use crate::types::{Offset, TopicPartition};
 
 /// The frames of a journal that are not retired.
@@ -48,9 +49,11 @@ impl JournaledLog<'_> {
         (self.topic_id, self.partition.partition())
     }
 
-    /// Returns the offset after the last journaled record.
-    pub(crate) fn end_offset(&self) -> Offset {
-        self.entries.iter().map(|entry| entry.end.offset).max().unwrap_or(0)
+    /// Returns the end of the journaled batches in each segment, by its base offset.
+    pub(crate) fn segment_ends(&self) -> BTreeMap<Offset, SegmentEnd> {
+        let mut ends = BTreeMap::new();
+        ends.extend(self.entries.iter().map(|entry| (entry.location.segment_base, entry.end))); // the newest one wins
+        ends
     }
 }
 

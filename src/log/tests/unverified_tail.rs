@@ -157,6 +157,20 @@ fn corruption_before_process_kill_does_not_lose_later_records() {
     }
 }
 
+#[test]
+fn journal_takes_no_record_behind_damage_until_the_checkpoint_has_passed_that() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&open(dir.path(), LastShutdown::Crash).0, 20);
+    damage(dir.path(), 5);
+    let (log, _) = open(dir.path(), LastShutdown::Kill);
+    log.sync_to(log.log_end()).unwrap();
+    fill(&log, 1);
+    let journaled = || log.group_commit.segments_for_journal(&log, &log.view.load()).len();
+    assert_eq!((log.has_unverified_tail(), log.has_unsealed_rolled_segments(), journaled()), (false, true, 0));
+    log.seal_rolled_segments().unwrap();
+    assert_eq!(journaled(), 1);
+}
+
 /// A kill can interrupt the last write, which no reader has seen.
 #[test]
 fn torn_last_batch_is_truncated_after_kill() {

@@ -1,5 +1,6 @@
 //! The check by which a read-only broker, which cannot replay a journal, refuses the partitions that need a replay.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -9,6 +10,7 @@ use super::journal_replay::LOST_JOURNAL_MESSAGE;
 use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
+use crate::segment::SegmentEnd;
 use crate::sync::Arc;
 use crate::sys::{Disk, RunningMarker};
 use crate::types::Offset;
@@ -16,8 +18,8 @@ use crate::types::Offset;
 /// The offsets up to which the logs of a directory must reach according to its journals.
 #[derive(Debug, Default)]
 pub(crate) struct JournaledEnds {
-    /// For each log, its journaled end offset, and the journal with its id.
-    ends: HashMap<LogId, (Offset, JournalDirectory, u64)>,
+    /// For each log, the journaled end of each segment, and the journal with its id.
+    ends: HashMap<LogId, (BTreeMap<Offset, SegmentEnd>, JournalDirectory, u64)>,
     /// The journals that cannot be read completely, so that the ends of their logs are unknown.
     incomplete: Vec<IncompleteJournal>,
     /// The location of a journal that was deleted before its replay. Any log may lack records then.
@@ -45,7 +47,9 @@ impl JournaledEnds {
         for journal in JournalDirectory::find_all(disk, dir)? {
             let Some(content) = JournalContent::read(&journal)? else { continue };
             if let Some(id) = content.id() {
-                found.ends.extend(content.logs().iter().map(|log| (log.id(), (log.end_offset(), journal.clone(), id))));
+                found
+                    .ends
+                    .extend(content.logs().iter().map(|log| (log.id(), (log.segment_ends(), journal.clone(), id))));
             }
             // A journal that its owner is writing or removing can seem damaged, but not twice in the same state.
             if let Some(problem) = content.damage()
@@ -58,7 +62,7 @@ impl JournaledEnds {
         Ok(found)
     }
 
-    /// Fails if a journal has or may have records beyond the end of `log`, and no broker has dealt with that since.
+    /// Fails if a journal has or may have records that `log` lacks, and no broker has dealt with that since.
     pub(super) fn check_log_is_complete(&self, log: &Log, topic_id: Uuid) -> Result<()> {
         let log_id = (topic_id, log.partition().partition());
         let refuse = |journal: &JournalDirectory, reason: String| {
@@ -80,16 +84,18 @@ impl JournaledEnds {
                 );
             }
         }
-        match self.ends.get(&log_id) {
-            Some((end, journal, id)) if log.log_end() < *end && journal.contains(*id) => {
-                let offsets = format!("from offset {} to {}", log.log_end(), end - 1);
-                refuse(
-                    journal,
-                    format!("after a crash, the records {offsets} are only in the journal; to restore them"),
-                )
+        let Some((ends, journal, id)) = self.ends.get(&log_id) else { return Ok(()) };
+        let last = ends.values().next_back().map_or(0, |end| end.offset);
+        let mut missing =
+            (log.log_end() < last).then(|| format!("the records from offset {} to {}", log.log_end(), last - 1));
+        for (base, end) in ends {
+            if missing.is_none() && log.is_rolled_segment_short(*base, *end)? {
+                missing = Some(format!("some records before offset {}", end.offset));
             }
-            _ => Ok(()),
         }
+        missing.filter(|_| journal.contains(*id)).map_or(Ok(()), |records| {
+            refuse(journal, format!("after a crash, {records} are only in the journal; to restore them"))
+        })
     }
 }
 

@@ -109,7 +109,7 @@ impl Partition {
     pub(crate) fn run_maintenance(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
         let rolled = log.roll_if_due_by_wall_clock(self.clock.now());
-        if let Ok(true) = rolled {
+        if log.has_unsealed_rolled_segments() {
             self.flush_state.request_segment_seal();
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, Survival, SyncPoint};
-use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+use thalweg::{
+    Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
+};
 
-use crate::scenario::{CrashedDirectory, Scenario};
+use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, Scenario};
 
 pub(crate) const JOURNAL: &str = "thalweg.journal";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -189,6 +191,40 @@ fn commit_after_a_roll_seals_a_segment_that_has_zeros_or_a_failed_append() {
     }
 }
 
+#[test]
+fn commit_after_a_roll_seals_a_segment_whose_failed_append_lies_at_the_recovery_point() {
+    for has_journal in [false, true] {
+        let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+        let broker = open_for_rolls(&mut scenario);
+        acknowledged.send(&scenario, &broker, 0, THIRD);
+        broker.close().unwrap();
+        let broker = if has_journal { open_with_journal(&scenario, BrokerConfig::new()) } else { scenario.open() };
+        acknowledged.send(&scenario, &broker, 1, 100); // reserves producer ids
+        scenario.disk.fail(Fault::of(OperationKind::Write).errno(28).written(500).for_ever());
+        try_send(&broker, "t", 0, &"x".repeat(THIRD)).unwrap_err();
+        scenario.disk.heal();
+        let (before_roll, seals) = (scenario.now(), scenario.disk.count(SyncPoint::SealedSegment));
+        acknowledged.send(&scenario, &broker, 0, 3 * THIRD);
+        assert_eq!(scenario.disk.count(SyncPoint::SealedSegment), seals + 1);
+        scenario.check_every_cut(before_roll, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
+    }
+}
+
+#[test]
+fn reader_refuses_a_partition_whose_rolled_segment_is_complete_only_in_the_journal() {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    let broker = open_for_rolls(&mut scenario);
+    (0..4).for_each(|_| acknowledged.send(&scenario, &broker, 0, THIRD));
+    let names = [FIRST_SEGMENT, "00000000000000000003.log"].map(|name| Path::new("t-0").join(name));
+    let written = names.each_ref().map(|name| std::fs::read(scenario.data.join(name)).unwrap());
+    let scenario = cut_power(scenario, broker, None);
+    let end = || ReadOnlyBroker::open(&scenario.data)?.partition(&TopicPartition::new("t", 0))?.high_watermark();
+    std::fs::write(scenario.data.join(&names[1]), &written[1]).unwrap();
+    assert!(end().unwrap_err().to_string().contains("before offset 3 are only in the journal"));
+    std::fs::write(scenario.data.join(&names[0]), &written[0]).unwrap();
+    assert_eq!(end().unwrap(), 4);
+}
+
 /// A replay extends one segment and recreates another, whose name was never synced.
 pub(crate) fn journal_replay(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
@@ -281,7 +317,7 @@ fn deleted_or_emptied_journal_is_reported() {
         }
         let found = thalweg::verify(&scenario.data).unwrap();
         assert_eq!(found.worst(), Some(thalweg::Severity::Error), "{found}");
-        let (reader, name) = (thalweg::ReadOnlyBroker::open(&scenario.data).unwrap(), TopicPartition::new("t", 0));
+        let (reader, name) = (ReadOnlyBroker::open(&scenario.data).unwrap(), TopicPartition::new("t", 0));
         let error = reader.partition(&name).unwrap_err();
         assert!(error.to_string().contains("deleted before the journal was replayed"), "{error}");
         let broker = Broker::open(&scenario.data).unwrap();
