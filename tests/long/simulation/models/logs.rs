@@ -304,7 +304,10 @@ impl Logs {
 
     pub(super) fn restart(&mut self, restart: &Restart) {
         for record in &mut self.records {
-            let is_flushed = self.plan.topic_durability[record.sent.place.0] == Durability::Interval
+            // A process that cannot open a partition does not sync what a killed one has left there.
+            let has_had_log = !restart.was_faulty || Some(self.process_start) < record.stored;
+            let is_flushed = has_had_log
+                && self.plan.topic_durability[record.sent.place.0] == Durability::Interval
                 && self.plan.is_punctual()
                 && record.stored.is_some_and(|stored| stored.time + 2 * FLUSH_INTERVAL < restart.stopped.time);
             record.stored = record.stored.or(record.written.take().filter(|_| !restart.is_restore()));
