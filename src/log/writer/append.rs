@@ -311,7 +311,9 @@ impl Log {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
             WriteFailure::RolledBack(error) => {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
-                *must_roll = !error.is_retriable();
+                // A power cut could mix a later batch at this position with the failed one, which looks like corruption. A full
+                // disk may have no room for another segment, however.
+                *must_roll = !error.is_retriable() || 0 < file_pos && *error.kind() != ErrorKind::StorageFull;
                 if *must_roll && file_pos == 0 {
                     // After this kind of write error, the log must roll to a new segment. That is impossible if the
                     // segment is empty, because the new one would have the same file name, so mark the log as failed.
