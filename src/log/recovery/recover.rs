@@ -207,6 +207,10 @@ impl Log {
             ..
         } = log_recovery;
         let is_damaged = !start.damaged_ranges.is_empty();
+        // A power cut can empty the segment that the checkpoint names. Without its file, the next open would report it as missing.
+        let named = checkpoint.filter(|_| is_checkpoint_stale).map(|it| it.active_segment_base_offset);
+        let named = named.map(|base| context.segment_context(base).path(SegmentFile::Log));
+        let named_stray = strays.extract_if(.., |stray| Some(&*stray) == named.as_ref()).last();
         if !is_damaged {
             if own.is_some() {
                 // Repair the redundant copy of the checkpoint, which is not always synced and may have been torn by a
@@ -244,6 +248,7 @@ impl Log {
             // part of the imported data.
             log.checkpointer.seal_and_checkpoint(&log, SegmentSealScope::All)?;
             drop(log);
+            named_stray.inspect(|stray| _ = context.disk.remove_file(stray));
             return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
         }
         log.context.disk_usage.add(log.size());

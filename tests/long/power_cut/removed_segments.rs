@@ -1,11 +1,13 @@
 //! Deleted segments that reappear after a power cut.
 
-use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{
-    Broker, BrokerConfig, Finding, ProducerConfig, ProducerRecord, RepairOptions, Severity, TopicConfig,
+    Broker, BrokerConfig, Durability, Finding, ProducerConfig, ProducerRecord, RepairOptions, Severity, TopicConfig,
     TopicPartition, repair, verify,
 };
 
+use crate::journal::{try_send, values};
+use crate::scenario::{CrashedDirectory, Scenario};
 use crate::search_size::search_size;
 
 /// After `delete_records` and a power cut, `verify` must find no gap, and a truncating repair must remove no record.
@@ -16,6 +18,25 @@ fn reappearing_deleted_segments_are_not_treated_as_corruption() {
     let (failure, reappeared) = first_failure(Some(SyncPoint::RemovedSegment));
     assert_eq!(failure, None);
     assert!(reappeared > 0, "omitting the directory sync should make segments reappear");
+}
+
+#[test]
+fn recovery_that_removes_the_emptied_segment_of_the_checkpoint_can_be_interrupted() {
+    let (before, after) = (Scenario::begin(None), Scenario::begin(None));
+    let broker = before.open();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300)).unwrap();
+    for number in 0..3 {
+        try_send(&broker, "t", 0, &"x".repeat(200)).unwrap();
+        if number == 1 {
+            Background::of(&broker).flush();
+        }
+    }
+    let cut = Cut { at: before.now(), survival: Survival::Entries, seed: 0 };
+    before.disk.cut(&cut).write(&before.data, &after.data).unwrap();
+    let _recovered = after.open();
+    assert!(!after.data.join("t-0/00000000000000000001.log").exists());
+    let check = |crashed: &CrashedDirectory| crashed.open().map(|broker| assert_eq!(values(&broker, "t", 0).len(), 1));
+    after.check_every_cut(0, check).unwrap();
 }
 
 /// Checks power cuts with the sync `skipped_sync` disabled. Returns the first failure, if any, and the number of
