@@ -293,7 +293,7 @@ mod tests {
                 state.scan_scheduled(&mut scan, Job { id, key: Some(key) });
             }
             state.finish_scan(scan);
-            assert_eq!(state.replacements().count(), is_read.into());
+            assert_eq!(state.replacements().count(), usize::from(is_read));
         }
     }
 
