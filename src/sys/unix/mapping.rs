@@ -50,13 +50,14 @@ pub(crate) fn write_back(file: &File, range: Range<u64>, waits: bool) -> io::Res
     let (Ok(from), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.end - range.start)) else {
         return Ok(());
     };
-    let flags = libc::SYNC_FILE_RANGE_WRITE | if waits { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
     // SAFETY: the call takes only integers and accesses no memory of this process.
-    if unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, flags) } == 0 {
+    let succeeds = |flags| unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, flags) } == 0;
+    if succeeds(libc::SYNC_FILE_RANGE_WRITE | if waits { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 }) {
         return Ok(());
     }
     let error = io::Error::last_os_error();
-    if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
+    // A write-back error can have any number. Without flags the call does nothing, so it fails only if it is not available.
+    if succeeds(0) { Err(error) } else { Ok(()) }
 }
 
 impl Mapping {
