@@ -1,4 +1,4 @@
-//! What a commit waits for, besides its own sync.
+//! Commit latency while segments are sealed and flushed in the background.
 
 use std::time::Duration;
 

@@ -171,7 +171,7 @@ fn negative_control_commit_after_a_roll_needs_each_kind_of_sync() {
     }
 }
 
-/// What a power cut leaves after the last batch of a rolled segment would end the log there.
+/// Recovery would truncate the log at a torn tail of a rolled segment.
 #[test]
 fn commit_after_a_roll_seals_a_segment_that_has_zeros_or_a_failed_append() {
     for has_failed_append in [false, true] {
