@@ -169,12 +169,14 @@ impl Log {
             }
             self.roll(&mut writer)?;
         }
+        let rolled = self.separate_from_failed_write(&mut writer, &batch)? || rolled;
         let FollowingBatches { bytes: following, error: following_error } = following;
         let following = self.prepare_following(&mut writer, batch, following, stamped, now);
         let LogWriter {
             active,
             segment_writer: Some(segment_writer),
             must_roll,
+            failed_batch_crc,
             first_append_time: first_append,
             producers,
             ..
@@ -184,9 +186,14 @@ impl Log {
         };
         segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
         let mut write = || {
-            active
-                .append(segment_writer, &batch, &following)
-                .map_err(|failure| self.handle_write_failure(active, must_roll, failure))
+            let written = active.append(segment_writer, &batch, &following);
+            *failed_batch_crc = None;
+            written.map_err(|failure| {
+                let end = active.written_end().offset;
+                let failed = std::iter::once(&batch).chain(&following).find(|batch| batch.base_offset() == end);
+                *failed_batch_crc = failed.map(|batch| batch.crc());
+                self.handle_write_failure(active, must_roll, failure)
+            })
         };
         let written = if batch.is_transactional() {
             self.open_transactions.write_transactional(self, active, &batch, write)
@@ -261,6 +268,21 @@ impl Log {
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
     }
 
+    /// Ensures that no power cut mixes the sectors of `batch` with those of another batch whose write has failed at the same
+    /// position, which would look like corruption. Returns whether it rolled to a new segment for that.
+    ///
+    /// A roll is preferred to a sync, because the caller may be an async task. On a full disk it would use reserved space.
+    fn separate_from_failed_write(&self, writer: &mut LogWriter, batch: &Batch<'_>) -> Result<bool> {
+        if writer.failed_batch_crc.is_none_or(|crc| crc == batch.crc()) || !writer.active.has_unsynced_truncation() {
+            return Ok(false);
+        }
+        if 0 < writer.end().file_pos && !self.context.disk_space_reserve.is_disk_full() && self.roll(writer).is_ok() {
+            return Ok(true);
+        }
+        self.sync_undone_appends()?;
+        self.check_not_failed().map(|()| false)
+    }
+
     /// Ensures that no power cut brings back an append that has failed and was undone. It rarely needs a sync.
     pub(crate) fn sync_undone_appends(&self) -> Result<()> {
         let view = self.view.load_full();
@@ -311,9 +333,7 @@ impl Log {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
             WriteFailure::RolledBack(error) => {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
-                // A power cut could mix a later batch at this position with the failed one, which looks like corruption. A full
-                // disk may have no room for another segment, however.
-                *must_roll = !error.is_retriable() || 0 < file_pos && *error.kind() != ErrorKind::StorageFull;
+                *must_roll = !error.is_retriable();
                 if *must_roll && file_pos == 0 {
                     // After this kind of write error, the log must roll to a new segment. That is impossible if the
                     // segment is empty, because the new one would have the same file name, so mark the log as failed.

@@ -148,6 +148,7 @@ impl Log {
         // intact or can be refilled first.
         let may_map = config.get_durability() == Durability::Os
             && !writer.must_roll
+            && writer.failed_batch_crc.is_none()
             && self.context.disk_space_reserve.restore_if_depleted().is_ok();
         let timestamp_max = self.max_timestamp_before_roll(writer);
         let LogWriter { active, segment_writer, mapped_append_state: mapped, .. } = writer;

@@ -44,6 +44,8 @@ pub(super) struct LogWriter {
     /// of space. Retrying at the same file position is unsafe, because some file systems then report success but read
     /// back zeros.
     must_roll: bool,
+    /// The checksum of the batch whose write has failed at the end of the active segment. Parts of it may be on the device.
+    failed_batch_crc: Option<u32>,
     /// The state of the idempotent producers.
     producers: ProducerStateManager,
     /// The state for appending small batches through a writable memory map, without a system call.
@@ -62,6 +64,7 @@ impl LogWriter {
             first_append_time: None,
             roll_jitter: None,
             must_roll: false,
+            failed_batch_crc: None,
             producers,
             mapped_append_state: MappedAppendState::default(),
             closed: false,

@@ -211,21 +211,26 @@ fn commit_after_a_roll_seals_a_segment_whose_failed_append_lies_at_the_recovery_
 }
 
 #[test]
-fn power_cut_after_a_transient_write_error_is_not_taken_for_corruption() {
-    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
-    let broker = open_for_rolls(&mut scenario);
-    acknowledged.send(&scenario, &broker, 0, 100);
-    scenario.disk.fail(Fault::of(OperationKind::Write).errno(12).written(THIRD - 100).for_ever());
-    try_send(&broker, "t", 0, &"x".repeat(THIRD)).unwrap_err();
-    scenario.disk.heal();
-    let failed = scenario.now();
-    acknowledged.send(&scenario, &broker, 0, THIRD);
-    assert!(scenario.data.join("t-0/00000000000000000001.log").exists());
-    let check = |crashed: &CrashedDirectory| {
-        acknowledged.check(crashed, crashed.at)?;
-        crashed.open()?.recovery().possible_losses.first().map_or(Ok(()), |loss| Err(loss.to_string()))
-    };
-    scenario.check_every_cut(failed, check).unwrap();
+fn power_cut_after_a_failed_write_is_not_taken_for_corruption() {
+    const ENOMEM: i32 = 12;
+    const ENOSPC: i32 = 28;
+    for (errno, is_at_start) in [(ENOMEM, false), (ENOMEM, true), (ENOSPC, false), (ENOSPC, true)] {
+        let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+        let broker = open_for_rolls(&mut scenario);
+        acknowledged.send(&scenario, &broker, usize::from(is_at_start), 100);
+        let fault = Fault::of(OperationKind::Write).errno(errno);
+        scenario.disk.fail(fault.written(THIRD - 100).for_ever());
+        try_send(&broker, "t", 0, &"x".repeat(THIRD)).unwrap_err();
+        scenario.disk.heal();
+        let failed = scenario.now();
+        acknowledged.send(&scenario, &broker, 0, THIRD);
+        assert_eq!(scenario.data.join("t-0/00000000000000000001.log").exists(), !is_at_start);
+        let check = |crashed: &CrashedDirectory| {
+            acknowledged.check(crashed, crashed.at)?;
+            crashed.open()?.recovery().possible_losses.first().map_or(Ok(()), |loss| Err(loss.to_string()))
+        };
+        assert_eq!(scenario.check_every_cut(failed, check), Ok(()), "errno {errno}, at the start: {is_at_start}");
+    }
 }
 
 #[test]
