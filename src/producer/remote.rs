@@ -38,6 +38,11 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     /// Requests a topic's partition count. The result arrives asynchronously.
     fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>>;
 
+    /// Returns whether this producer belongs to a handle of the queue `topic`, which was deleted with its group.
+    fn is_own_queue_deleted(&self, _topic: &str) -> Reply<bool> {
+        Reply::ready(Ok(false))
+    }
+
     /// Returns a number that changes when the partition counts must be requested again. The default never changes.
     fn metadata_generation(&self) -> u64 {
         0
@@ -424,7 +429,14 @@ impl RemoteProducer {
                     }
                     crate::topic::unknown_partition_error(name, partition.unwrap_or(0), partitions)
                 }
-                Ok(None) => Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }),
+                Ok(None) => {
+                    let missing =
+                        Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
+                    if matches!(CompletionFuture::new(self.transport.is_own_queue_deleted(name)).await, Ok(true)) {
+                        return Err(missing);
+                    }
+                    missing
+                }
                 Err(error) if matches!(error.kind(), ErrorKind::NotRunning { .. }) => return Err(error), // it has waited
                 Err(error) if error.is_retriable() => error,
                 Err(error) => return Err(error),

@@ -342,8 +342,9 @@ impl Queue {
         let settings = settings.map(|settings| to_owned_properties(settings.group_id(&*name).to_properties()));
         let topic = to_owned_properties(topic.to_stored_properties());
         let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
+        let producer = Producer::for_client(client, producer_config(max_message_bytes), Some(Arc::clone(&name)))?;
         Ok(Queue {
-            producer: Arc::new(Producer::for_client(client, producer_config(max_message_bytes))?),
+            producer: Arc::new(producer),
             deferred_pushes: Arc::default(),
             deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name))),
             backend: Backend::Remote(Arc::clone(client)),

@@ -111,7 +111,7 @@ impl Connection {
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         match &self.0 {
             Owner::ThisProcess(broker) => broker.producer(config),
-            Owner::OtherProcess(client) => Producer::for_client(client, config),
+            Owner::OtherProcess(client) => Producer::for_client(client, config, None),
         }
     }
 

@@ -111,6 +111,7 @@ requests! { |call, session, engine|
     InitTransactions => blocking(call),
     EndTransaction => blocking(call),
     AbandonTransaction => respond(call.run(engine)),
+    IsQueueDeleted => respond(call.run(engine)),
     FindSchema => blocking(call),
     AddSchema => blocking(call),
     WatchPartitions => task(call.serve(Arc::clone(engine))),

@@ -54,6 +54,7 @@ calls! {
         engine.transactions.schedule_abort_for_dropped_producer(&id, producer);
         Ok(())
     };
+    17 Idempotent IsQueueDeleted { queue: Arc<str> } -> bool = |engine: &Engine| Ok(engine.share_groups.is_queue_deleted(&queue));
 }
 
 /// Where a batch was stored, and how durable it is.

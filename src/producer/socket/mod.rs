@@ -16,10 +16,10 @@ use crate::ipc::Client;
 use crate::sync::Arc;
 
 impl Producer {
-    /// Creates a producer that sends through the local socket.
-    pub(crate) fn for_client(client: &Arc<Client>, config: ProducerConfig) -> Result<Self> {
+    /// Creates a producer that sends through the local socket, for the application or for a handle of `queue`.
+    pub(crate) fn for_client(client: &Arc<Client>, config: ProducerConfig, queue: Option<Arc<str>>) -> Result<Self> {
         config.check()?;
         client.check_open()?;
-        Ok(Producer::for_remote_broker(config.clone(), Box::new(SocketTransport::new(client, config))))
+        Ok(Producer::for_remote_broker(config.clone(), Box::new(SocketTransport::new(client, config, queue))))
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::calls::{AbandonTransaction, DescribeTopic, Produce, Produced, ScheduleRecord, WatchTopics};
+use super::calls::{AbandonTransaction, DescribeTopic, IsQueueDeleted, Produce, Produced, ScheduleRecord, WatchTopics};
 use super::partition_queue::{PartitionQueue, QueuedRecord, WaitingBatch};
 use super::transactions::Transaction;
 use crate::broker::ClientSchemas;
@@ -26,7 +26,7 @@ use crate::serialization::Schemas;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crate::topic::TopicDescription;
 use crate::types::{Compression, Durability, Timestamp, TopicPartition};
-use crate::wait::{Deadlines, OneShot, check_may_wait_for_replies};
+use crate::wait::{Deadlines, OneShot, Reply, check_may_wait_for_replies};
 
 /// The bytes of a request that are reserved for what accompanies a batch: names, and the growth of incompressible data.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
@@ -42,6 +42,8 @@ pub(super) struct SocketTransport(Arc<Sender>);
 struct Sender {
     client: Arc<Client>,
     config: ProducerConfig,
+    /// The queue whose handle owns this producer, if one does.
+    queue: Option<Arc<str>>,
     /// Requests are submitted under this lock, which keeps the batches of a partition in order. No application code runs
     /// under it.
     state: Mutex<SenderState>,
@@ -100,11 +102,12 @@ impl SocketTransport {
         self.0.state.lock().transaction.as_mut().map(change).ok_or_else(not_transactional_error)
     }
 
-    pub(super) fn new(client: &Arc<Client>, config: ProducerConfig) -> Self {
+    pub(super) fn new(client: &Arc<Client>, config: ProducerConfig, queue: Option<Arc<str>>) -> Self {
         let transaction = config.get_transactional_id().map(|_| Transaction::new());
         SocketTransport(Arc::new(Sender {
             client: Arc::clone(client),
             config,
+            queue,
             state: Mutex::new(SenderState { transaction, ..SenderState::default() }),
             batch_finished: Condvar::new(),
             transaction_call: Mutex::default(),
@@ -285,6 +288,13 @@ impl ProducerTransport for SocketTransport {
             count.complete(Err(error));
         }
         count
+    }
+
+    fn is_own_queue_deleted(&self, topic: &str) -> Reply<bool> {
+        match self.0.queue.clone().filter(|queue| **queue == *topic) {
+            Some(queue) => self.0.client.start(&IsQueueDeleted { queue }),
+            None => Reply::ready(Ok(false)),
+        }
     }
 
     fn metadata_generation(&self) -> u64 {

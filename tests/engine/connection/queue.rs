@@ -244,3 +244,15 @@ fn latest_progress_arrives() {
     let is_latest = |status| matches!(status, JobStatus::Running { progress: Some(text), .. } if text == "1000");
     eventually("the progress is shown", || is_latest(queue.status(id).unwrap()));
 }
+
+#[test]
+fn push_to_a_deleted_queue_fails_without_waiting_for_its_topic() {
+    let pair = Pair::new();
+    let queue = pair.connection.queue("q").unwrap();
+    pair.broker.delete_queue("q").unwrap();
+    let error = queue.push("job").and_then(|ack| ack.wait()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+    let local = pair.broker.queue("q").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    assert_eq!(local.len().unwrap(), 1);
+}
