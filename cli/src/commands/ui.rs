@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -11,6 +12,7 @@ use crate::failure::{Result, failed};
 use crate::output::notice;
 use crate::stop::StopSignal;
 use crate::ui::Dashboard;
+use crate::units::parse_duration;
 
 const DEFAULT_PORT: u16 = 7780;
 
@@ -26,6 +28,9 @@ pub(crate) struct Ui {
     /// Remove all actions that change the directory
     #[arg(long)]
     read_only: bool,
+    /// How long a page waits for a changed directory to be read again, before it shows a notice and reloads itself
+    #[arg(long, value_parser = parse_duration, value_name = "TIME", default_value = "3s")]
+    max_wait: Duration,
 }
 
 fn parse_loopback_address(text: &str) -> Result<SocketAddr, String> {
@@ -45,7 +50,7 @@ impl Ui {
         common.open_read_only()?;
         let listener = self.bind()?;
         notice(format!("reading {}", common.dir.display()));
-        let dashboard = Dashboard::open(&common.dir, self.read_only)?;
+        let dashboard = Dashboard::open(&common.dir, self.read_only, self.max_wait)?;
         let (url, stop) = (dashboard.url(listener.local_addr()?), StopSignal::on_signals()?);
         let mut out = common.output();
         out.report(&json!({"url": url}), &url)?;

@@ -51,9 +51,9 @@ pub(crate) struct Dashboard {
 
 impl Dashboard {
     /// Reads the directory for the first time.
-    pub(crate) fn open(path: &Path, is_read_only: bool) -> Result<Self> {
+    pub(crate) fn open(path: &Path, is_read_only: bool, max_wait: Duration) -> Result<Self> {
         Ok(Dashboard {
-            directory: Arc::new(Directory::open(path)?),
+            directory: Arc::new(Directory::open(path, max_wait)?),
             token: AccessToken::generate()?,
             is_read_only,
             reports: Recent::new(64),

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) struct Response {
     pub(crate) status: u16,
@@ -61,7 +61,12 @@ pub(crate) struct Ui {
 impl Ui {
     pub(crate) fn start(directory: &Path, options: &[&str]) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
-        command.arg("-d").arg(directory).args(["ui", "--listen", "0"]).args(options).env("TZ", "UTC");
+        command
+            .arg("-d")
+            .arg(directory)
+            .args(["ui", "--listen", "0", "--max-wait", "2m"])
+            .args(options)
+            .env("TZ", "UTC");
         let (mut process, mut url) =
             (Process(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()), String::new());
         BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut url).unwrap();
@@ -74,25 +79,14 @@ impl Ui {
     }
 
     pub(crate) fn get(&self, path: &str) -> Response {
-        let response = self.request(&format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "");
+        let response =
+            request(&self.address, &format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "");
         if let Some(path) = response.header("location") { self.get(path) } else { response }
     }
 
     pub(crate) fn post(&self, path: &str, form: &str) -> Response {
         let headers = [format!("Host: {}", self.address), format!("Origin: http://{}", self.address), self.cookie()];
-        self.request(&format!("POST {path}"), &headers, form)
-    }
-
-    /// Repeats the request for as long as the server is reading the directory again, which takes time on a busy machine.
-    fn request(&self, line: &str, headers: &[String], body: &str) -> Response {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let response = request(&self.address, line, headers, body);
-            if response.status != 503 || !response.text().contains("is being read again") || deadline < Instant::now() {
-                return response;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        request(&self.address, &format!("POST {path}"), &headers, form)
     }
 
     /// Returns the HTML of a page that must exist.

@@ -63,8 +63,7 @@ fn closed_directory_is_shown_unchanged_and_the_application_can_start_and_stop() 
     let broker = Broker::open(dir.path()).unwrap();
     check_pages("class=\"state done\"");
     broker.close().unwrap();
-    let first = ui.get("/queues/mails").text();
-    assert!(first.contains(">Not running<") || first.contains("being read again"), "{first}");
+    assert!(ui.page("/queues/mails").contains(">Not running<"));
     check_pages(">Not running<");
 }
 

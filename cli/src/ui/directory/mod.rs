@@ -30,9 +30,6 @@ const SAMPLING_DUTY_DIVISOR: u32 = 20;
 /// How long the application may take for a snapshot before pages stop waiting for it.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a request waits for a new snapshot. Reading a closed directory takes about a millisecond per partition.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// How many partitions are kept open between requests, and for how long. An open partition can pin deleted segments.
 const OPEN_PARTITIONS_MAX: usize = 128;
 const OPEN_PARTITION_LIFETIME: Duration = Duration::from_secs(30);
@@ -42,6 +39,8 @@ type PartitionKey = ([u8; 16], i32);
 
 pub(super) struct Directory {
     path: PathBuf,
+    /// How long a request waits for a new snapshot. Reading a closed directory takes about a millisecond per partition.
+    max_wait: Duration,
     snapshot: Mutex<Arc<Snapshot>>,
     /// Held while a snapshot is read, so that an older one never replaces a newer one.
     refreshing: Mutex<()>,
@@ -57,9 +56,10 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(path: &Path) -> std::io::Result<Self> {
+    pub(super) fn open(path: &Path, max_wait: Duration) -> std::io::Result<Self> {
         let directory = Directory {
             path: std::path::absolute(path)?,
+            max_wait,
             snapshot: Mutex::new(Arc::new(Snapshot::empty())),
             refreshing: Mutex::default(),
             slow_refresh: Mutex::default(),
@@ -124,7 +124,7 @@ impl Directory {
         };
         // If no thread can start, the sampler reads the snapshot.
         let thread = std::thread::Builder::new().spawn(refresh).ok();
-        if finished.recv_timeout(REFRESH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+        if finished.recv_timeout(self.max_wait) == Err(RecvTimeoutError::Timeout) {
             *self.slow_refresh.lock() = thread;
         }
     }
