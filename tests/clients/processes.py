@@ -7,8 +7,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import PIPE
@@ -77,6 +77,7 @@ class Client:
     protocols: tuple[str, ...] = ("classic",)
     administers: bool = True
     aborts: bool = True
+    outlasts_outages: bool = True
     _process: subprocess.Popen[str] | None = None
 
     def connect(self, server: Server, mechanism: str = "") -> None:
@@ -102,6 +103,15 @@ class Client:
         line = self._process.stdout.readline()
         assert line, f"{self.name} has exited"
         return json.loads(line)
+
+    @contextmanager
+    def outage(self) -> Iterator[None]:
+        """Suspends a client that gives up after a few attempts, so that the duration of the outage does not matter."""
+        assert self._process
+        if not self.outlasts_outages:
+            self._process.send_signal(signal.SIGSTOP)
+        yield
+        self._process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         if self._process:
@@ -138,5 +148,5 @@ CLIENTS = [
     JAVA,
     Client("kcat", [sys.executable, f"{HERE}/programs/kcat.py"], administers=False, aborts=False),
     Client("franz-go", [f"{CACHE}/franz-go"], protocols=BOTH),
-    Client("kafkajs", ["node", f"{HERE}/programs/kafkajs.js"], codecs=("none", "gzip")),
+    Client("kafkajs", ["node", f"{HERE}/programs/kafkajs.js"], codecs=("none", "gzip"), outlasts_outages=False),
 ]

@@ -69,7 +69,8 @@ def kills_while_producing(client: Client, server: Server, topic: str) -> None:
     client.send("produce", topic=topic, values=values, **DEFAULT_PRODUCE | {"singly": True})
     for value in values[10:200:80]:
         until(partial(lambda wanted: wanted in server.stored(topic), value.encode()), pause=0.002)
-        server.restart(SIGKILL)
+        with client.outage():
+            server.restart(SIGKILL)
     assert_equal(client.receive(), 0)
     assert_equal(offset(server, topic, OffsetSpec.latest()), len(values))
     consume(client, topic, rows(values))

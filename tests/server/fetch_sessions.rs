@@ -189,8 +189,10 @@ fn committed_transaction_reaches_a_read_committed_session() {
     session.template.max_wait_ms = 600_000;
     session.send(&[], &[]);
     producer.commit_transaction().unwrap();
-    let partitions = summary(session.receive().unwrap());
-    assert!(matches!(partitions[..], [(0, 1 | 2, true)]), "{partitions:?}"); // a commit is visible before its marker
+    let woken = session.receive().unwrap();
+    assert!(woken[0].records.as_ref().unwrap().windows(5).any(|bytes| bytes == b"value"));
+    // A commit is visible before its marker, for which this fetch waits.
+    assert_eq!(session.fetch(&[(0, 1)], &[]), Ok(vec![(0, 2, true)]));
 }
 
 #[test]

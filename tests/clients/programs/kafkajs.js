@@ -14,10 +14,8 @@ const resource = (name) => ({ type: ConfigResourceTypes.TOPIC, name });
 const verbs = {
   connect({ address, mechanism, password, ca }) {
     const login = mechanism && { ssl: { ca: readFileSync(ca) }, sasl: { mechanism, username: "alice", password } };
-    // The defaults give up after about 9 s, which a restart on a busy machine can exceed.
-    const patience = { retry: { retries: 60, maxRetryTime: 1000 }, connectionTimeout: 30000 };
     const logCreator = () => (entry) => console.error(entry.log);
-    kafka = new Kafka({ brokers: [address], logCreator, ...patience, ...login });
+    kafka = new Kafka({ brokers: [address], logCreator, connectionTimeout: 30000, ...login });
   },
 
   async produce({ topic, values, compression: codec, transaction, singly }) {
