@@ -38,15 +38,12 @@ pub(super) struct ScheduleCounts {
 
 impl ScheduleCounts {
     pub(super) fn snapshot(&self) -> ScheduleStats {
-        let [sent, dropped_for_missing_target, rejected, deferred, unreadable] =
-            [&self.sent, &self.dropped_for_missing_target, &self.rejected, &self.deferred, &self.unreadable]
-                .map(|count| count.load(Ordering::Relaxed));
         ScheduleStats {
-            sent,
-            without_topic: dropped_for_missing_target,
-            refused: rejected,
-            put_off: deferred,
-            unreadable,
+            sent: self.sent.load(Ordering::Relaxed),
+            without_topic: self.dropped_for_missing_target.load(Ordering::Relaxed),
+            refused: self.rejected.load(Ordering::Relaxed),
+            put_off: self.deferred.load(Ordering::Relaxed),
+            unreadable: self.unreadable.load(Ordering::Relaxed),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Appending due entries to their target topics.
 
-use super::counts::ScheduleCounts;
 use super::entry::ScheduledEntry;
 use super::id::ScheduledId;
 use super::observer::SendDecision;
@@ -23,6 +22,8 @@ use crate::types::{Compression, Durability, Offset, Timestamp};
 pub(super) struct DueEntriesSender {
     /// The entries that have not been appended to their topics yet, in sending order.
     unsent: Vec<DueTimeAndOffset>,
+    /// The entries that need no further append. They leave `unsent` at the end of each pass over it.
+    processed: HashSet<DueTimeAndOffset>,
     /// The batches that were appended and may not be durable yet.
     appended: Vec<AppendedBatch>,
     /// The progress that the timing wheel records once all of these scheduled records are durable in their target
@@ -124,6 +125,7 @@ impl DueEntriesSender {
     ) -> Self {
         DueEntriesSender {
             unsent,
+            processed: HashSet::default(),
             appended: Vec::new(),
             wheel_progress_when_done,
             round_robin_counter,
@@ -151,60 +153,54 @@ impl DueEntriesSender {
         next_hour: Hour,
     ) -> Result<()> {
         let context = SendContext { schedule, wheel_slot: slot, next_hour };
-        let mut processed = HashSet::default();
-        let appended = self.append_unsent(context, unsent_entries, &mut processed);
+        let appended = self.append_unsent(context, unsent_entries);
+        let processed = std::mem::take(&mut self.processed);
         self.unsent.retain(|key| !processed.contains(key));
         // Sync after an error too. In a full store, workers must see the first jobs to make space for the others.
         appended.and(self.make_durable(context))
     }
 
-    fn append_unsent(
-        &mut self,
-        context: SendContext<'_>,
-        unsent_entries: &UnsentEntries,
-        processed: &mut HashSet<DueTimeAndOffset>,
-    ) -> Result<()> {
+    fn append_unsent(&mut self, context: SendContext<'_>, unsent_entries: &UnsentEntries) -> Result<()> {
         let SendContext { schedule, wheel_slot: slot, .. } = context;
+        let number = slot.name().partition();
         let (mut target_batches, mut bytes) = (Vec::<TargetPartitionBatch>::new(), 0);
         let mut seen = HashSet::<ScheduledId>::default(); // an interrupted move stores an entry twice
         for key in self.unsent.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
-                schedule.overdue.lock().invalidate_slot_counts(slot.name().partition());
-                processed.insert(key); // already counted as unreadable
+                schedule.overdue.lock().invalidate_slot_counts(number);
+                self.processed.insert(key); // already counted as unreadable
                 continue;
             };
             let first = entries.iter().next();
-            let scheduled =
-                first.and_then(|entry| Some((entry, ScheduledEntry::decode(&entry, slot.name().partition())?)));
-            let Some((entry, scheduled)) =
+            let scheduled = first.and_then(|entry| Some((entry, ScheduledEntry::decode(&entry, number)?)));
+            let Some((entry, mut scheduled)) =
                 scheduled.filter(|(_, scheduled)| !unsent_entries.is_cancelled(&scheduled.id))
             else {
-                processed.insert(key);
+                self.processed.insert(key);
                 continue;
             };
             let is_copy = !seen.insert(scheduled.id);
-            let topic = schedule.target_topic(scheduled.topic, slot.name().partition(), key.1);
+            let topic = schedule.target_topic(scheduled.topic, number, key.1);
             let topic_id = topic.as_ref().ok().map(|topic| topic.id());
             let found = topic.map_err(|error| (FailureAction::for_lookup(&error), error)).and_then(|topic| {
-                let destination = self.destination(topic, &scheduled, entry.key());
-                let destination = destination.map_err(|error| (FailureAction::for_error(&error), error))?;
+                let partition = self.destination(&topic, &scheduled, entry.key());
+                let partition = partition.map_err(|error| (FailureAction::for_error(&error), error))?;
                 let decision = schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id));
-                Ok((destination, decision.transpose().map_err(|error| (FailureAction::Defer, error))?))
+                Ok((topic, partition, decision.transpose().map_err(|error| (FailureAction::Defer, error))?))
             });
-            let ((topic, partition), decision) = match found {
+            let (topic, partition, decision) = match found {
                 Ok(found) => found,
                 Err((action, error)) => {
-                    self.handle_append_failure(context, &[key], action, &error, processed)?;
-                    schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
+                    self.handle_append_failure(context, &[key], action, &error)?;
+                    schedule.overdue.lock().mark_entries_processed(number, &[key], topic_id);
                     continue;
                 }
             };
-            let mut scheduled = scheduled;
             let decision = if is_copy { Some(SendDecision::Skip) } else { decision };
             match &decision {
                 Some(SendDecision::Skip) => {
-                    schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
-                    processed.insert(key);
+                    schedule.overdue.lock().mark_entries_processed(number, &[key], topic_id);
+                    self.processed.insert(key);
                     continue;
                 }
                 Some(SendDecision::SendWithHeader(name, value)) => {
@@ -222,27 +218,22 @@ impl DueEntriesSender {
             let Some(target_batch) = target_batches.get_mut(index) else { continue };
             if !target_batch.push(len_max, key, &scheduled, &entry) {
                 let full = std::mem::replace(target_batch, TargetPartitionBatch::new(&partition));
-                self.append(context, full, processed)?;
+                self.append(context, full)?;
                 target_batch.push(usize::MAX, key, &scheduled, &entry);
             }
             bytes += entry.size();
             if BUFFERED_BYTES_MAX <= bytes {
                 bytes = 0;
                 for target_batch in std::mem::take(&mut target_batches) {
-                    self.append(context, target_batch, processed)?;
+                    self.append(context, target_batch)?;
                 }
             }
         }
-        target_batches.into_iter().try_for_each(|target_batch| self.append(context, target_batch, processed))
+        target_batches.into_iter().try_for_each(|target_batch| self.append(context, target_batch))
     }
 
-    /// Returns the topic and partition to which a due record is appended.
-    fn destination(
-        &self,
-        topic: Arc<Topic>,
-        scheduled: &ScheduledEntry<'_>,
-        key: Option<&[u8]>,
-    ) -> Result<(Arc<Topic>, Arc<Partition>)> {
+    /// Returns the partition of `topic` to which a due record is appended.
+    fn destination(&self, topic: &Topic, scheduled: &ScheduledEntry<'_>, key: Option<&[u8]>) -> Result<Arc<Partition>> {
         let count = topic.partition_count();
         let number = match (scheduled.partition, key) {
             (Some(partition), _) => partition,
@@ -250,44 +241,30 @@ impl DueEntriesSender {
             (None, None) => i32::try_from(self.round_robin_counter % topic.partitions().len().max(1)).unwrap_or(0),
         };
         require_key_if_compacted(topic.config(), key)?;
-        let partition = Arc::clone(topic.partition(number)?);
-        Ok((topic, partition))
+        topic.partition(number).cloned()
     }
 
-    fn append(
-        &mut self,
-        context: SendContext<'_>,
-        mut target_batch: TargetPartitionBatch,
-        processed: &mut HashSet<DueTimeAndOffset>,
-    ) -> Result<()> {
+    fn append(&mut self, context: SendContext<'_>, mut target_batch: TargetPartitionBatch) -> Result<()> {
         if target_batch.entry_keys.is_empty() {
             return Ok(());
         }
         let (schedule, slot) = (context.schedule, context.wheel_slot.name().partition());
         let appended = target_batch.append(schedule, slot);
-        match appended.map_err(|error| (FailureAction::for_partition(&target_batch.partition, &error), error)) {
-            Ok(end) => {
-                let TargetPartitionBatch { partition, entry_keys: keys, .. } = target_batch;
-                schedule.counts.sent.fetch_add(keys.len() as u64, Ordering::Relaxed);
-                processed.extend(keys.iter().copied());
-                self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: keys });
-                Ok(())
+        let TargetPartitionBatch { partition, entry_keys, .. } = target_batch;
+        match appended.map_err(|error| (FailureAction::for_partition(&partition, &error), error)) {
+            Ok(end_offset) => {
+                schedule.counts.sent.fetch_add(entry_keys.len() as u64, Ordering::Relaxed);
+                self.processed.extend(entry_keys.iter().copied());
+                self.appended.push(AppendedBatch { partition, end_offset, entry_keys });
             }
             // The topic may have rejected the batch only because of its size, so retry with one record per batch.
-            Err((FailureAction::Reject, _)) if target_batch.entry_keys.len() > 1 => {
-                self.sends_one_record_per_batch = true;
-                Ok(())
-            }
+            Err((FailureAction::Reject, _)) if entry_keys.len() > 1 => self.sends_one_record_per_batch = true,
             Err((action, error)) => {
-                self.handle_append_failure(context, &target_batch.entry_keys, action, &error, processed)?;
-                schedule.overdue.lock().mark_entries_processed(
-                    slot,
-                    &target_batch.entry_keys,
-                    Some(target_batch.partition.topic_id()),
-                );
-                Ok(())
+                self.handle_append_failure(context, &entry_keys, action, &error)?;
+                schedule.overdue.lock().mark_entries_processed(slot, &entry_keys, Some(partition.topic_id()));
             }
         }
+        Ok(())
     }
 
     /// Retries, drops or defers records that could not be appended.
@@ -297,37 +274,31 @@ impl DueEntriesSender {
         keys: &[DueTimeAndOffset],
         action: FailureAction,
         error: &Error,
-        processed: &mut HashSet<DueTimeAndOffset>,
     ) -> Result<()> {
         let SendContext { schedule, wheel_slot: slot, next_hour } = context;
-        let ScheduleCounts { dropped_for_missing_target: without_topic, rejected: refused, deferred: put_off, .. } =
-            &schedule.counts;
         let count = match action {
             FailureAction::Retry => return Err(error.clone()),
-            FailureAction::Drop => without_topic,
+            FailureAction::Drop => &schedule.counts.dropped_for_missing_target,
             FailureAction::Reject => {
                 tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
                 schedule.observer().inspect(|observer| observer.on_records_lost());
-                refused
+                &schedule.counts.rejected
             }
             FailureAction::Defer => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1, true)?
-                    else {
-                        continue;
-                    };
-
-                    self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: Vec::new() });
+                    if let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1, true)? {
+                        self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: Vec::new() });
+                    }
                 }
                 if !std::mem::replace(&mut self.has_logged_deferral, true) {
                     tracing::error!("deferred scheduled records until the next hour or the next open: {error}");
                 }
-                put_off
+                &schedule.counts.deferred
             }
         };
         count.fetch_add(keys.len() as u64, Ordering::Relaxed);
-        processed.extend(keys.iter().copied());
+        self.processed.extend(keys.iter().copied());
         Ok(())
     }
 
@@ -351,13 +322,7 @@ impl DueEntriesSender {
                 // The sync of the target partition failed, so it is unknown whether these records were stored. Handle
                 // them like a failed append.
                 let keys = appended.entry_keys.clone();
-                self.handle_append_failure(
-                    context,
-                    &keys,
-                    FailureAction::for_error(&error),
-                    &error,
-                    &mut HashSet::default(),
-                )?;
+                self.handle_append_failure(context, &keys, FailureAction::for_error(&error), &error)?;
                 self.appended.retain(|appended| appended.entry_keys != keys);
                 continue;
             }
