@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use super::progress::ProgressCommit;
 use crate::collections::HashMap;
 use crate::group::GroupOffset;
 use crate::types::{Offset, TopicPartition};
@@ -51,11 +52,7 @@ impl TopicDeletions {
 
     /// Records that `topic` was deleted when the schedule topic's partitions had the end offsets `ends`. Returns the
     /// offset commit that persists this.
-    pub(super) fn record_deletion(
-        &mut self,
-        topic: &str,
-        ends: EndOffsetByWheelSlot,
-    ) -> (TopicPartition, Offset, String) {
+    pub(super) fn record_deletion(&mut self, topic: &str, ends: EndOffsetByWheelSlot) -> ProgressCommit {
         let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
         self.0.insert(topic.to_owned(), ends);
         (offset_commit_key_for_deletion(topic), 0, text.join(" "))
@@ -67,7 +64,7 @@ impl TopicDeletions {
     pub(super) fn clamp_end_offsets_to_log_end(
         &mut self,
         log_end: impl Fn(i32) -> Option<Offset>,
-    ) -> Vec<(TopicPartition, Offset, String)> {
+    ) -> Vec<ProgressCommit> {
         let mut commits = Vec::new();
         for (topic, ends) in self.0.clone() {
             let clamp = |(&slot, &end): (&i32, &Offset)| (slot, log_end(slot).map_or(end, |log_end| log_end.min(end)));

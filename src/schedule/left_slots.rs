@@ -12,12 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::progress::WheelProgress;
+use super::progress::{ProgressCommit, WheelProgress};
 use super::schedule::slot_topic_partition;
 use super::slot::{Hour, slots_that_may_have_due_entries, wheel_slot_of_hour};
 use crate::group::GroupOffset;
 use crate::topic::SCHEDULE_TOPIC;
-use crate::types::{Offset, TopicPartition};
+use crate::types::Offset;
 
 const PROCESSED_METADATA: &str = "done";
 const LEFT_METADATA_PREFIX: &str = "left ";
@@ -73,7 +73,7 @@ impl LeftSlots {
     }
 
     /// Returns the commit that makes the next open visit `slot`, unless that is stored already.
-    pub(super) fn commit_for_deferral(&self, slot: i32) -> Option<(TopicPartition, Offset, String)> {
+    pub(super) fn commit_for_deferral(&self, slot: i32) -> Option<ProgressCommit> {
         let is_stored = self.progress_by_slot.contains_key(&slot) && !self.uncommitted.contains(&slot);
         let (offset, metadata) = encode_left(&self.resume(slot, 0));
         (!is_stored).then(|| (slot_topic_partition(slot), offset, metadata))
@@ -99,11 +99,7 @@ impl LeftSlots {
     }
 
     /// Returns the commits that store the changes and the progress `wheel`, which replaces `previous`.
-    pub(super) fn to_commits(
-        &self,
-        wheel: WheelProgress,
-        previous: Option<WheelProgress>,
-    ) -> Vec<(TopicPartition, Offset, String)> {
+    pub(super) fn to_commits(&self, wheel: WheelProgress, previous: Option<WheelProgress>) -> Vec<ProgressCommit> {
         let current = wheel_slot_of_hour(wheel.hour);
         let mut slots = self.uncommitted.clone();
         slots.extend(previous.map(|previous| wheel_slot_of_hour(previous.hour)));

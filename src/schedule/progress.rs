@@ -1,7 +1,10 @@
 //! The wheel's progress in sending the records of one hour.
 
 use super::slot::Hour;
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, TopicPartition};
+
+/// An offset commit in the schedule's group: the partition, the offset and the metadata.
+pub(super) type ProgressCommit = (TopicPartition, Offset, String);
 
 /// The due time and offset of an entry, which determine the order in which an hour's entries are sent.
 pub(super) type DueTimeAndOffset = (Timestamp, Offset);

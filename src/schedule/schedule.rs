@@ -15,7 +15,7 @@ use super::id::ScheduledId;
 use super::left_slots::LeftSlots;
 use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
-use super::progress::WheelProgress;
+use super::progress::{ProgressCommit, WheelProgress};
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
 use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
@@ -54,7 +54,7 @@ pub(crate) struct Schedule {
     /// Why the progress and the deletions could not be loaded.
     progress_error: Option<Error>,
     /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
-    unwritten_clamps: WakeDeferringMutex<Vec<(TopicPartition, Offset, String)>>,
+    unwritten_clamps: WakeDeferringMutex<Vec<ProgressCommit>>,
     wheel_cell: Mutex<TimingWheelHolder>,
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
@@ -125,8 +125,7 @@ impl NewEntry {
         let mut batch = BatchBuilder::new();
         batch.set_stamp(stamp);
         batch.push(due_at, record.get_key(), record.get_value(), borrow_headers(headers));
-        let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-        let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
+        let batch = batch.finish(Compression::None, None).map_err(|why| encoding_error(&why, SEGMENT_BYTES))?;
         Ok(NewEntry { batch: batch.to_vec(), due_at, kind })
     }
 }
@@ -159,7 +158,7 @@ pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WHEEL_BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The segment size of the schedule topic. It also limits the size of a scheduled record, including its added headers.
-const SEGMENT_BYTES: u64 = 128 << 20;
+const SEGMENT_BYTES: usize = 128 << 20;
 
 impl Schedule {
     /// Opens the schedule at its last committed progress. No record is sent before [`start`](Schedule::start).
@@ -196,7 +195,7 @@ impl Schedule {
             timer: Arc::clone(timer),
             drops_oldest_data_when_full: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             position: RwLock::new(WheelPosition {
-                current_wheel_hour: topic_exists.then(|| wheel.hour()),
+                current_wheel_hour: topic_exists.then(|| wheel.progress().hour),
                 last_clock_check: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
                 taken_for_sending: wheel.progress(),
                 unannounced: None,
@@ -415,7 +414,7 @@ impl Schedule {
             );
         }
         self.store_clamps()?;
-        commit.map_or(Ok(()), |commit| commit_and_sync(&self.topics, &self.coordinator, &[commit]))
+        commit.map_or(Ok(()), |commit| self.commit_and_sync(&[commit]))
     }
 
     /// Returns the hour that the timing wheel is processing. If the wheel has not started yet, starts it at the current
@@ -436,7 +435,7 @@ impl Schedule {
         // The commit must not replace the progress of a wheel that is a whole revolution behind.
         let is_own_slot = slot == wheel_slot_of_hour(self.overdue.lock().wheel_progress().hour);
         if !is_own_slot {
-            commit_and_sync(&self.topics, &self.coordinator, &[commit])?;
+            self.commit_and_sync(&[commit])?;
         }
         self.left_slots.lock().add_deferred(slot, !is_own_slot);
         Ok(())
@@ -476,8 +475,7 @@ impl Schedule {
             if batch.is_empty() {
                 return Ok(None);
             }
-            let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-            let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
+            let batch = batch.finish(Compression::None, None).map_err(|why| encoding_error(&why, SEGMENT_BYTES))?;
             let appended = target_slot.append(batch, Durability::Os, true);
             drop(topic_deletions);
             target_slot.wake_waiters();
@@ -537,10 +535,18 @@ impl Schedule {
     pub(super) fn store_clamps(&self) -> Result<()> {
         let mut clamps = self.unwritten_clamps.lock();
         if !clamps.is_empty() {
-            commit_and_sync(&self.topics, &self.coordinator, &clamps)?;
+            self.commit_and_sync(&clamps)?;
             clamps.clear();
         }
         Ok(())
+    }
+
+    /// Commits offsets of the schedule's group, and syncs them regardless of `offsets.topic.durability`.
+    pub(super) fn commit_and_sync(&self, commits: &[ProgressCommit]) -> Result<()> {
+        self.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, commits)?;
+        let offsets = self.topics.get(OFFSETS_TOPIC)?;
+        let partition = offsets.partition(partition_for_group(PROGRESS_GROUP_ID, offsets.partition_count()))?;
+        partition.sync_to(partition.log_end()?)
     }
 
     fn check_progress_is_loaded(&self) -> Result<()> {
@@ -630,9 +636,8 @@ impl Drop for WheelGuard<'_> {
 /// Returns the settings of the schedule topic. The timing wheel deletes processed records itself, so retention is off.
 /// Segments do not roll by age, because the timestamps in one partition can be weeks apart.
 pub(super) fn topic_config() -> TopicConfig {
-    let len_max = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Delete).retention(None).retention_bytes(None);
-    config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES).max_message_bytes(len_max)
+    config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES as u64).max_message_bytes(SEGMENT_BYTES)
 }
 
 /// The state that the schedule's group stores.
@@ -642,7 +647,7 @@ struct StoredProgress {
     left_slots: LeftSlots,
     deletions: TopicDeletions,
     /// The commits that store what loading has lowered.
-    clamps: Vec<(TopicPartition, Offset, String)>,
+    clamps: Vec<ProgressCommit>,
 }
 
 /// Loads the progress, and lowers the offsets in it that lie beyond the end of a loaded slot. New entries get those
@@ -670,24 +675,10 @@ fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<Stor
     Ok(StoredProgress { wheel, left_slots, deletions, clamps: commits })
 }
 
-/// Commits offsets of the schedule's group, and syncs them regardless of `offsets.topic.durability`.
-pub(super) fn commit_and_sync(
-    topics: &Topics,
-    coordinator: &GroupCoordinator,
-    commits: &[(TopicPartition, Offset, String)],
-) -> Result<()> {
-    coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, commits)?;
-    let offsets = topics.get(OFFSETS_TOPIC)?;
-    let partition = offsets.partition(partition_for_group(PROGRESS_GROUP_ID, offsets.partition_count()))?;
-    partition.sync_to(partition.log_end()?)
-}
-
 /// Returns the offsets that a slot holds, or `None` if they are unknown because it is not loaded.
 pub(super) fn loaded_offsets(slots: &Topic, slot: i32) -> Option<Range<Offset>> {
-    match slots.partition(slot).ok()?.availability() {
-        Availability::Loaded(log) => Some(log.log_start()..log.log_end()),
-        Availability::Unavailable(_) | Availability::Lost(_) => None,
-    }
+    let log = slots.partition(slot).ok()?.availability().loaded().ok()?;
+    Some(log.log_start()..log.log_end())
 }
 
 fn topic_deleted_error(topic: &str) -> Error {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
-use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, commit_and_sync, loaded_offsets};
+use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
@@ -122,10 +122,6 @@ impl TimingWheel {
     pub(super) fn set_max_entries_in_memory(&mut self, entries: usize) {
         self.max_entries_in_memory = entries;
         self.unsent = UnsentEntries::new(entries);
-    }
-
-    pub(super) fn hour(&self) -> Hour {
-        self.progress.hour
     }
 
     pub(super) fn progress(&self) -> WheelProgress {
@@ -285,25 +281,21 @@ impl TimingWheel {
                     continue;
                 }
             };
-            match next {
-                Some(next) if start == end => {
-                    position.current_wheel_hour = Some(next);
+            if let Some(next) = next {
+                position.current_wheel_hour = Some(next);
+                if start == end {
                     drop(position);
                     self.start_hour(schedule, next, None);
+                    continue;
                 }
-                next => {
-                    if let Some(next) = next {
-                        position.current_wheel_hour = Some(next);
-                        self.hour_rollover = Some(HourRollover { next_hour: next, slot_end_offset: end });
-                    }
-                    drop(position);
-                    if self.slot_read_offset.is_none() {
-                        self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
-                    }
-                    self.slot_read_target_offset = end;
-                    return Ok(());
-                }
+                self.hour_rollover = Some(HourRollover { next_hour: next, slot_end_offset: end });
             }
+            drop(position);
+            if self.slot_read_offset.is_none() {
+                self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
+            }
+            self.slot_read_target_offset = end;
+            return Ok(());
         }
     }
 
@@ -563,7 +555,7 @@ impl TimingWheel {
         self.sync_moved_entries(schedule)?;
         let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
         if self.progress.heading_for.is_some() || schedule.position.read().unannounced.is_some() {
-            commit_and_sync(&schedule.topics, &schedule.coordinator, &offsets)?;
+            schedule.commit_and_sync(&offsets)?;
             schedule.position.write().unannounced = None;
         } else {
             schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
