@@ -2,7 +2,7 @@
 
 use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry};
 use super::id::ScheduledId;
-use super::overdue::read_skipping_corruption;
+use super::overdue::for_each_record;
 use super::schedule::{Schedule, single_batch_fetch_options};
 use super::slot::hour_of;
 use super::unread::UnreadSlots;
@@ -147,22 +147,17 @@ impl Schedule {
                     _ => {} // the unsynced records of a failed slot were not acknowledged
                 }
                 let (end, progress) = (end.min(slot.high_watermark()?), left.progress_of(number, wheel));
-                while *offset < end {
-                    let entries = read_skipping_corruption(slot, *offset)?;
-                    for entry in &entries {
-                        report.cancelled.extend(cancelled_id(&entry));
-                        let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
-                        if let Some(stored) = StoredEntry::decode(&entry, number, is_sent)
-                            && !matches!(
-                                none_if_unknown(self.target_topic(stored.topic, number, entry.offset())),
-                                Ok(None)
-                            )
-                        {
-                            visit(stored);
-                        }
+                *offset = for_each_record(slot, *offset..end, |entry| {
+                    report.cancelled.extend(cancelled_id(entry));
+                    let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
+                    let is_deleted =
+                        |topic| matches!(none_if_unknown(self.target_topic(topic, number, entry.offset())), Ok(None));
+                    if let Some(stored) = StoredEntry::decode(entry, number, is_sent)
+                        && !is_deleted(stored.topic)
+                    {
+                        visit(stored);
                     }
-                    *offset = entries.next_offset().max(*offset + 1);
-                }
+                })?;
             }
         }
         Ok(report)

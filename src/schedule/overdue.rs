@@ -5,6 +5,7 @@
 //! previous scan stopped. The timing wheel reports each record that it has processed, which is then subtracted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use uuid::Uuid;
 
@@ -162,13 +163,9 @@ impl OverdueIndex {
         if from < end {
             let entries = read_skipping_corruption(slot, from)?;
             for entry in &entries {
-                let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
-                counts.count_entry(
-                    schedule,
-                    &entry,
-                    number,
-                    is_sent || self.processed_entry_positions.contains(&(number, entry.offset())),
-                );
+                let is_processed = progress.is_sent_or_moved((entry.timestamp(), entry.offset()))
+                    || self.processed_entry_positions.contains(&(number, entry.offset()));
+                counts.count_entry(schedule, &entry, number, is_processed);
             }
             counts.scan_end_offset = entries.next_offset().max(from + 1);
         }
@@ -325,4 +322,21 @@ pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Resu
             _ => Err(error),
         }
     })
+}
+
+/// Visits the records that [can be read](read_skipping_corruption) at `offsets`, and any later ones that the last fetch
+/// returns. Returns the offset at which to continue.
+pub(crate) fn for_each_record(
+    partition: &Partition,
+    mut offsets: Range<Offset>,
+    mut visit: impl FnMut(&Record<'_>),
+) -> Result<Offset> {
+    while !offsets.is_empty() {
+        let records = read_skipping_corruption(partition, offsets.start)?;
+        for record in &records {
+            visit(&record);
+        }
+        offsets.start = records.next_offset().max(offsets.start + 1);
+    }
+    Ok(offsets.start)
 }

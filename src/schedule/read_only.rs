@@ -7,7 +7,7 @@ use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
 use super::left_slots::LeftSlots;
 use super::observer::StoredEntry;
-use super::overdue::{OverdueRecordStats, read_skipping_corruption};
+use super::overdue::{OverdueRecordStats, for_each_record};
 use super::progress::WheelProgress;
 use super::schedule::{single_batch_fetch_options, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour};
@@ -125,8 +125,8 @@ fn for_each_unsent(
         unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
         let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
-        for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
-        for_each_entry(&slot, offsets, |entry| {
+        for_each_record(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
+        for_each_record(&slot, offsets, |entry| {
             let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
             if (entry.timestamp() <= now || selection == Unsent::All)
                 && !is_sent
@@ -136,7 +136,8 @@ fn for_each_unsent(
             {
                 visit(&scheduled, entry, &slot);
             }
-        })
+        })?;
+        Ok(())
     };
     for number in (0..SCHEDULE_PARTITIONS).filter(|number| selection == Unsent::All || due_slots.contains(number)) {
         if let Err(error) = read_slot(number, &mut unread) {
@@ -144,19 +145,4 @@ fn for_each_unsent(
         }
     }
     Ok(unread)
-}
-
-fn for_each_entry(
-    slot: &Partition,
-    mut offsets: std::ops::Range<Offset>,
-    mut visit: impl FnMut(&Record<'_>),
-) -> Result<()> {
-    while !offsets.is_empty() {
-        let entries = read_skipping_corruption(slot, offsets.start)?;
-        for entry in &entries {
-            visit(&entry);
-        }
-        offsets.start = entries.next_offset().max(offsets.start + 1);
-    }
-    Ok(())
 }

@@ -26,7 +26,7 @@ use super::tracker::{Tracker, Wakeups, is_missing};
 use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
 use crate::record::Record;
-use crate::schedule::{check_record_fits_topic, read_skipping_corruption};
+use crate::schedule::{check_record_fits_topic, for_each_record};
 use crate::share::JobLocation;
 use crate::sync::Arc;
 use crate::topic::{PendingWrite, Topic};
@@ -359,20 +359,15 @@ impl Tracker {
                 _ => {}
             }
             let end = partition.high_watermark()?;
-            let mut offset = match partition.list_offset(OffsetSpec::Timestamp(earliest)) {
+            let start = match partition.list_offset(OffsetSpec::Timestamp(earliest)) {
                 Ok(found) => found.map_or(end, |found| found.offset),
                 Err(_) => partition.log_start()?,
             };
-            while offset < end {
-                let records = read_skipping_corruption(partition, offset)?;
-                for record in &records {
-                    let id =
-                        JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, &record);
-                    let occurrence = parse_occurrence(&record).filter(|(name, ..)| entries.contains_key(*name));
-                    found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));
-                }
-                offset = records.next_offset().max(offset + 1);
-            }
+            for_each_record(partition, start..end, |record| {
+                let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
+                let occurrence = parse_occurrence(record).filter(|(name, ..)| entries.contains_key(*name));
+                found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));
+            })?;
         }
         found.sort_unstable();
         for (due, name, is_last, id) in found {
