@@ -22,7 +22,7 @@ pub(super) use self::wait::DeclarationWaits;
 use super::headers::{RECURRING_HEADER, job_header, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
-use super::tracker::{Tracker, Wakeups, is_missing};
+use super::tracker::{Tracker, Wakeups, ignore_permanent_error, is_missing};
 use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
 use crate::record::Record;
@@ -73,7 +73,7 @@ impl Tracker {
             return Err(Error::illegal_argument(reason));
         }
         let recurrence = recurrence.expand_shorthands()?;
-        let (calendar, now) = (recurrence.calendar()?, self.context().clock.now());
+        let (calendar, now) = (recurrence.calendar()?, self.context.clock.now());
         let header = occurrence_header(name, Timestamp::MAX, u16::MAX.into());
         check_record_fits_topic(self.topic()?.config(), &payload.to_record((RECURRING_HEADER, &header)), now)?;
         if calendar.matches_only_gaps(now) {
@@ -96,11 +96,11 @@ impl Tracker {
             )));
         }
         self.topic_for(record.recurrence.priority)?;
-        self.context().store.create()?;
+        self.context.store.create()?;
         let has_space = self.make_space(0);
 
         let mut wakeups = Wakeups::default(); // dropped after the lock
-        let _retained = self.context().shares.retain_finished_records();
+        let _retained = self.context.shares.retain_finished_records();
         let mut entries = self.lock_recurring();
         if let Some(old) = entries.get_mut(name) {
             // The occurrences that are already due follow the old times, but today's workers must understand their payload.
@@ -142,7 +142,7 @@ impl Tracker {
         let mut entries = self.lock_recurring();
         if !entries.contains_key(name) {
             // The sync of an earlier call may have failed.
-            return if self.context().store.exists() { self.sync_store().map(|()| false) } else { Ok(false) };
+            return if self.context.store.exists() { self.sync_store().map(|()| false) } else { Ok(false) };
         }
         self.append_entry(name, None, &mut wakeups)?;
         entries.remove(name);
@@ -156,7 +156,7 @@ impl Tracker {
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
         self.write_entry(name, entry, &mut wakeups)?;
         let mut record = EntryRecord { is_paused, ..entry.record.clone() };
-        let now = self.context().clock.now();
+        let now = self.context.clock.now();
         if let Some((calendar, due)) = entry.calendar.as_ref().zip(record.progress.next_due())
             && entry.record.is_paused
             && due <= now
@@ -176,7 +176,7 @@ impl Tracker {
         let mut entries = self.lock_recurring();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
         let _ = self.has_unfinished_job(entry); // keeps the list of earlier jobs short
-        let (now, unresolved) = (self.context().clock.now(), entry.record.triggered_at);
+        let (now, unresolved) = (self.context.clock.now(), entry.record.triggered_at);
         if !entry.record.recurrence.allows_overlap {
             (entry.record.triggered_at, entry.is_unwritten) = (Some(unresolved.unwrap_or(now).min(now)), true);
             self.write_entry(name, entry, &mut wakeups)?;
@@ -193,7 +193,7 @@ impl Tracker {
 
     /// Pushes the missed runs that wait for a declaration, because the program is not going to make one.
     pub(crate) fn push_missed_runs(&self) {
-        self.context().declaration_waits.remove(self.name());
+        self.context.declaration_waits.remove(self.name());
         if self.lock_recurring().values().any(|entry| entry.awaits_declaration) {
             self.run_recurring();
         }
@@ -201,10 +201,10 @@ impl Tracker {
 
     /// Pushes the jobs that are due. Returns the delay until the next call, or `None` if no entry is active.
     pub(super) fn run_recurring(&self) -> Option<Duration> {
-        let (clock, mut is_due) = (&self.context().clock, false);
+        let (clock, mut is_due) = (&self.context.clock, false);
         let mut entries =
             Some(self.lock_recurring()).filter(|entries| entries.values().any(|entry| entry.is_recovered))?;
-        let (now, wait) = (clock.now(), self.context().declaration_waits.remaining(self.name(), clock.instant()));
+        let (now, wait) = (clock.now(), self.context.declaration_waits.remaining(self.name(), clock.instant()));
         for entry in entries.values_mut() {
             entry.awaits_declaration &= wait.is_some();
             entry.check_clock(now);
@@ -227,8 +227,8 @@ impl Tracker {
     fn push_all_due(&self) -> bool {
         let has_space = self.make_space(0);
         let mut wakeups = Wakeups::default(); // dropped last
-        let _retained = self.context().shares.retain_finished_records();
-        let (mut entries, now) = (self.lock_recurring(), self.context().clock.now());
+        let _retained = self.context.shares.retain_finished_records();
+        let (mut entries, now) = (self.lock_recurring(), self.context.clock.now());
         let mut due: Vec<_> =
             entries.iter_mut().filter(|(_, entry)| has_work(entry, now) && self.topic().is_ok()).collect();
         let pushed: Vec<_> =
@@ -253,7 +253,7 @@ impl Tracker {
 
     /// Appends the jobs of an entry that are due, and advances its progress in memory.
     fn push_due(&self, name: &str, entry: &mut Entry, has_space: &Result<()>, wakeups: &mut Wakeups) -> Result<()> {
-        let now = self.context().clock.now();
+        let now = self.context.clock.now();
         entry.check_clock(now);
         let Some((first, calendar)) = overdue_run(entry, now).zip(entry.calendar.as_ref()) else {
             return Ok(());
@@ -263,7 +263,7 @@ impl Tracker {
         let count = if let MissedRuns::UpTo(count) = recurrence.missed_runs { count.into() } else { 1 };
         let mut occurrences = calendar.latest_occurrences(first, now, count);
         let latest = occurrences.last().copied().unwrap_or(first);
-        let is_missed = first < latest || first < self.context().opened_at || ON_TIME_MS < now.saturating_sub(first);
+        let is_missed = first < latest || first < self.context.opened_at || ON_TIME_MS < now.saturating_sub(first);
         let is_skipped = is_missed && recurrence.missed_runs == MissedRuns::Skip;
         occurrences.retain(|due| !is_skipped && entry.record.progress.is_pending(*due, now));
         let may_overlap = recurrence.allows_overlap || entry.record.is_catching_up;
@@ -292,7 +292,7 @@ impl Tracker {
     fn topic_of_entry(&self, entry: &Entry) -> Result<Arc<Topic>> {
         // Creating a topic could wait for a deletion, so use the queue's own topic if that of the priority was deleted.
         let name = entry.record.recurrence.priority.topic_of(self.name());
-        self.context().topics.find(&name)?.map_or_else(|| self.topic(), Ok)
+        self.context.topics.find(&name)?.map_or_else(|| self.topic(), Ok)
     }
 
     fn push_occurrence(
@@ -306,7 +306,7 @@ impl Tracker {
         let (id, write) =
             self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, None, wakeups)?;
         let offset = id.first_location().map_or(0, |at| at.offset);
-        entry.retained_jobs.push(self.context().shares.retain_records(write.partition(), offset..offset + 1));
+        entry.retained_jobs.push(self.context.shares.retain_records(write.partition(), offset..offset + 1));
         entry.unsynced_jobs.push(write.requiring(Durability::Fsync));
         Ok(id)
     }
@@ -329,18 +329,18 @@ impl Tracker {
             };
         }
         self.append_entry(name, Some(&entry.record), wakeups)?;
-        self.context().store.pending_write().map(Some)
+        self.context.store.pending_write().map(Some)
     }
 
     fn append_entry(&self, name: &str, record: Option<&EntryRecord>, wakeups: &mut Wakeups) -> Result<()> {
-        let (context, bytes) = (self.context(), record.map(|record| encode(record, usize::MAX)).transpose()?);
+        let (context, bytes) = (&self.context, record.map(|record| encode(record, usize::MAX)).transpose()?);
         let record = (StoredKey::Recurring(name), bytes.as_deref().map(StoredValue::Recurring));
         wakeups.wake_partition(context.store.partition()?);
         context.store.append(self.topic_id(), &[record], context.clock.now()).map(drop)
     }
 
     fn sync_store(&self) -> Result<()> {
-        self.context().store.pending_write()?.wait_under_lock()
+        self.context.store.pending_write()?.wait_under_lock()
     }
 
     /// Advances each entry past the occurrences that are in the queue, although its stored progress does not cover them.
@@ -354,10 +354,7 @@ impl Tracker {
         // An entry waits while a partition of its topic is not loaded, so a later open can still find its occurrence there.
         for (first, partition) in &self.opened_partitions(&mut unread)? {
             let write = PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync);
-            match write.wait_under_lock() {
-                Err(error) if error.is_retriable() => return Err(error),
-                _ => {}
-            }
+            ignore_permanent_error(write.wait_under_lock())?;
             let end = partition.high_watermark()?;
             let start = match partition.list_offset(OffsetSpec::Timestamp(earliest)) {
                 Ok(found) => found.map_or(end, |found| found.offset),
@@ -376,7 +373,7 @@ impl Tracker {
                 if entry.may_have_missed_trigger(id) && self.is_unfinished(id).unwrap_or(true) {
                     entry.add_job(id);
                 }
-            } else if next_run(entry).is_some() && entry.record.progress.is_pending(due, self.context().opened_at) {
+            } else if next_run(entry).is_some() && entry.record.progress.is_pending(due, self.context.opened_at) {
                 entry.add_occurrence(due, is_last, id);
             }
         }
@@ -384,9 +381,9 @@ impl Tracker {
             entry.is_unwritten |= entry.record.triggered_at.take_if(|_| unread.is_none()).is_some();
             let _ = self.write_entry(name, entry, &mut wakeups); // the timer retries
             entry.awaits_declaration = entry.record.recurrence.missed_runs != MissedRuns::Skip
-                && overdue_run(entry, self.context().opened_at).is_some();
+                && overdue_run(entry, self.context.opened_at).is_some();
             if entry.awaits_declaration {
-                self.context().declaration_waits.add(self.name());
+                self.context.declaration_waits.add(self.name());
             }
         }
         Ok(())

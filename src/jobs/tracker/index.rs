@@ -1,6 +1,6 @@
 //! Showing the machine the schedule and the queue's partitions: at the open, for the first key, and after a reset.
 
-use super::{Locked, Tracker};
+use super::{Locked, Tracker, ignore_permanent_error};
 use crate::error::Result;
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
@@ -97,10 +97,7 @@ impl Locked<'_> {
             }
         }
         self.settle();
-        match self.retry_withdrawals(None) {
-            Err(error) if error.is_retriable() => return Err(error),
-            _ => {} // a partition that cannot be read delivers no jobs either
-        }
+        ignore_permanent_error(self.retry_withdrawals(None))?; // a partition that cannot be read delivers no jobs either
         shares().zip(resets).for_each(|((_, share), resets)| share.end_review(resets, &mut self.wakeups.shares));
         Ok(())
     }
@@ -129,10 +126,9 @@ impl Locked<'_> {
         for (first, partition, share) in sources {
             let has_state = tracker.share_of(partition).is_ok(); // or finished jobs would hold keys, and be replaced
             // The sync makes all records visible. If it fails for good, the others stay invisible until the next open.
-            match partition.sync_to_with_callback(partition.log_end()?, Partition::handle_sync_result_under_lock) {
-                Err(error) if error.is_retriable() => return Err(error),
-                _ => {}
-            }
+            let synced =
+                partition.sync_to_with_callback(partition.log_end()?, Partition::handle_sync_result_under_lock);
+            ignore_permanent_error(synced)?;
             scan_records(
                 partition,
                 |offset| offset,

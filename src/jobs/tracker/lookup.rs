@@ -13,7 +13,7 @@ use crate::jobs::view::{aborted_records, is_gap, read_job_record};
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
-use crate::topic::{Availability, Partition, Topic};
+use crate::topic::{Availability, Partition, Topic, none_if_unknown};
 use crate::types::Offset;
 use crate::wait::Waiter;
 
@@ -131,10 +131,7 @@ impl Tracker {
             Priority::Normal => Some(self.topic()?),
             priority => self.find_topic_of(priority)?,
         };
-        match topic.map(|topic| topic.partition(location.partition).cloned()) {
-            Some(Err(error)) if is_missing(&error) => Ok(None),
-            found => found.transpose(),
-        }
+        topic.map_or(Ok(None), |topic| none_if_unknown(topic.partition(location.partition).cloned()))
     }
 
     /// Returns the topic of a priority level, or `None` if it was never created or has been deleted.

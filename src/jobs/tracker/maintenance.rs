@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::Tracker;
+use super::{Tracker, ignore_permanent_error};
 use crate::error::Result;
 use crate::jobs::id::{JobId, position_of};
 use crate::jobs::scheduled::ScheduledJobs;
@@ -29,10 +29,8 @@ const PAUSE_PER_RECORD: Duration = Duration::from_micros(200);
 impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
     pub(in crate::jobs) fn recover(&self, scheduled: Option<&ScheduledJobs>) -> Result<()> {
-        match self.truncate_to_log_ends() {
-            Err(error) if error.is_retriable() => return Err(error),
-            _ => {} // a failed store must not keep the broker from opening, and the next open does this again
-        }
+        // A failed store must not keep the broker from opening, and the next open does this again.
+        ignore_permanent_error(self.truncate_to_log_ends())?;
         for (_, partition) in self.opened_partitions(&mut None)? {
             if self.context.record_if_reset(&partition)? {
                 let _ = self.on_jobs_lost();

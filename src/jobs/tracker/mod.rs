@@ -48,7 +48,7 @@ type RecurringEntry = ();
 /// The job state of one queue.
 pub(crate) struct Tracker {
     this: Weak<Tracker>,
-    context: Arc<JobsContext>,
+    pub(super) context: Arc<JobsContext>,
     controls: Arc<QueueControls>,
     state: Mutex<(QueueState, Backlog)>,
     /// Held while an entry is changed or pushes its jobs, including the syncs.
@@ -96,11 +96,6 @@ impl Tracker {
 
     fn tag(&self) -> QueueTag {
         QueueTag::of(self.topic_id())
-    }
-
-    #[cfg(feature = "cron")]
-    pub(super) fn context(&self) -> &JobsContext {
-        &self.context
     }
 
     /// Locks the recurring jobs. The caller must wake no task until it has released them.
@@ -172,4 +167,9 @@ fn load_recurring(topic: &Topic, stored: BTreeMap<String, Vec<u8>>) -> BTreeMap<
 
 pub(super) fn is_missing(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+}
+
+/// Keeps an error only if a retry can succeed.
+pub(super) fn ignore_permanent_error(result: Result<()>) -> Result<()> {
+    result.or_else(|error| if error.is_retriable() { Err(error) } else { Ok(()) })
 }

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{Tracker, is_missing};
+use super::Tracker;
 use crate::collections::HashSet;
 use crate::error::Result;
 use crate::jobs::id::JobId;
@@ -13,7 +13,7 @@ use crate::jobs::view::{QueueView, SCHEDULED_COUNT_MAX};
 use crate::schedule::StoredEntry;
 use crate::share::{JobLocation, RecordProgress, UnfinishedOffsets, redrive_tracking_group_id};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, none_if_unknown};
 use crate::types::Timestamp;
 
 impl Tracker {
@@ -49,10 +49,7 @@ impl QueueView for Tracker {
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
         let name =
             self.context.shares.dead_letter_topic(self.name())?.unwrap_or_else(|| format!("dlq.{}", self.name()));
-        let topic = match self.context.topics.get(&name) {
-            Err(error) if is_missing(&error) => return Ok(Vec::new()),
-            topic => topic?,
-        };
+        let Some(topic) = none_if_unknown(self.context.topics.get(&name))? else { return Ok(Vec::new()) };
         let group = redrive_tracking_group_id(&name);
         let unhandled = |partition: &Arc<Partition>| {
             Ok((Arc::clone(partition), self.context.shares.unfinished_offsets(&group, partition)?))
