@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Effect, QueueState};
 use crate::error::Result;
 use crate::jobs::headers::{Job, JobKey, KeyHash, KeyMode};
-use crate::jobs::id::{JobId, QueueTag, Source};
+use crate::jobs::id::{JobId, Source};
 use crate::jobs::store::record::{Change, OutcomeKind, StoredKey, StoredValue, Window};
 use crate::share::RecordProgress;
 use crate::types::{Offset, Timestamp};
@@ -50,7 +50,6 @@ impl PackedWindow {
 
 #[derive(Debug)]
 pub(super) struct KeyTable {
-    queue: QueueTag,
     /// The newest unfinished job with each key.
     holders: BTreeMap<KeyHash, JobId>,
     windows: BTreeMap<KeyHash, PackedWindow>,
@@ -64,17 +63,14 @@ pub(super) struct KeyTable {
 }
 
 impl KeyTable {
-    pub(super) fn new(queue: QueueTag) -> Self {
-        let (holders, windows, replacements, replaced_by_key) = Default::default();
-        let (next_window_end, windows_checked_at) = (Timestamp::MAX, 0);
+    pub(super) fn new() -> Self {
         KeyTable {
-            queue,
-            holders,
-            windows,
-            next_window_end,
-            windows_checked_at,
-            replacements,
-            replaced_by_key,
+            holders: BTreeMap::new(),
+            windows: BTreeMap::new(),
+            next_window_end: Timestamp::MAX,
+            windows_checked_at: 0,
+            replacements: BTreeMap::new(),
+            replaced_by_key: BTreeMap::new(),
             last_sequence: 0,
         }
     }
@@ -109,7 +105,7 @@ impl QueueState {
 
     pub(super) fn window_holder(&self, hash: KeyHash) -> Option<JobId> {
         let window = self.keys.windows.get(&hash).filter(|window| self.record.clock.now() < window.end())?;
-        JobId::from_parts(self.keys.queue, window.0, window.2 as Source, window.1)
+        JobId::from_parts(self.outcomes.queue(), window.0, window.2 as Source, window.1)
     }
 
     /// Returns the holder of a key, unless it has ended. A handler that still runs keeps later jobs waiting through its turn.

@@ -124,7 +124,7 @@ impl QueueState {
             undecided: BTreeMap::new(),
             durable_end: Offset::MAX,
             index: None,
-            keys: KeyTable::new(queue),
+            keys: KeyTable::new(),
             turns: KeyTurns::default(),
             turns_from_before_reset: BTreeSet::new(),
             watched: BTreeMap::new(),
