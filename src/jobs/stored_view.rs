@@ -167,27 +167,22 @@ impl StoredQueueView {
         let (state, mut scan) = (&mut self.queue.state, IndexScan::new(unread));
         self.scheduled.keys().for_each(|&id| state.scan_scheduled(&mut scan, Job { id, key: None }));
         for (first, stored) in &self.partitions {
-            scan_records(
-                &stored.log,
-                |offset| stored.state.next_unfinished_offset(offset),
-                |record| {
-                    if has_job_headers(record) && record.offset() < stored.end {
-                        let location = JobLocation { offset: record.offset(), ..*first };
-                        let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
-                        state.scan_record(
-                            &mut scan,
-                            FoundRecord {
-                                location,
-                                job,
-                                is_finished: false,
-                                is_rejected: false,
-                                is_durable: false,
-                                is_reached: false,
-                            },
-                        );
-                    }
-                },
-            )?;
+            let next_unfinished = |offset| stored.state.next_unfinished_offset(offset);
+            scan_records(&stored.log, next_unfinished, |record| {
+                if has_job_headers(record) && record.offset() < stored.end {
+                    let location = JobLocation { offset: record.offset(), ..*first };
+                    let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
+                    let found = FoundRecord {
+                        location,
+                        job,
+                        is_finished: false,
+                        is_rejected: false,
+                        is_durable: false,
+                        is_reached: false,
+                    };
+                    state.scan_record(&mut scan, found);
+                }
+            })?;
         }
         state.finish_scan(scan);
         Ok(())

@@ -117,13 +117,8 @@ pub(super) fn aborted_records(partition: &Partition, offsets: Range<Offset>) -> 
         let (committed, all) = (fetched.decode(false)?, partition.fetch(from, &options)?.decode(false)?);
         let (end, committed) =
             (committed.next_offset().min(all.next_offset()), Vec::from_iter(committed.iter().map(|it| it.offset())));
-        Ok((
-            end,
-            all.iter()
-                .map(|record| record.offset())
-                .filter(|at| *at < end && committed.binary_search(at).is_err())
-                .collect(),
-        ))
+        let stored = all.iter().map(|record| record.offset());
+        Ok((end, stored.filter(|at| *at < end && committed.binary_search(at).is_err()).collect()))
     };
     let (mut next, mut aborted) = (offsets.start, Vec::new());
     while next < offsets.end.min(partition.last_stable_offset()?) {

@@ -93,12 +93,8 @@ impl QueueState {
             self.remove_from_index(id);
         }
         for range in ranges {
-            self.on_ended(
-                JobLocation { offset: range.start, ..partition },
-                range.end - 1,
-                RecordEnd::Archived,
-                handlers,
-            );
+            let first = JobLocation { offset: range.start, ..partition };
+            self.on_ended(first, range.end - 1, RecordEnd::Archived, handlers);
         }
         self.effects.push(Effect::Wake(None));
     }

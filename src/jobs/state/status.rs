@@ -43,11 +43,8 @@ impl QueueState {
         Ok(Answer::Unsettled(match progress {
             RecordProgress::Finished => {
                 let is_done = self.can_infer_success(id)? && !may_be_lost?;
-                return Ok(Answer::Settled(if is_done {
-                    JobStatus::Done { result: None }
-                } else {
-                    JobStatus::Unknown
-                }));
+                let status = if is_done { JobStatus::Done { result: None } } else { JobStatus::Unknown };
+                return Ok(Answer::Settled(status));
             }
             RecordProgress::Acquired { delivery_id, attempt, since } => JobStatus::Running {
                 attempt,

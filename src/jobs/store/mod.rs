@@ -96,16 +96,14 @@ impl JobStore {
         let config =
             config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
         let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);
-        let (mut store, mut loaded) = (
-            JobStore {
-                topic,
-                partition: OnceLock::new(),
-                replayed_end: 0,
-                load_error: None,
-                deleted_bytes: AtomicU64::new(0),
-            },
-            Loaded::default(),
-        );
+        let mut store = JobStore {
+            topic,
+            partition: OnceLock::new(),
+            replayed_end: 0,
+            load_error: None,
+            deleted_bytes: AtomicU64::new(0),
+        };
+        let mut loaded = Loaded::default();
         let Some(topic) = store.topic.get_if_exists().transpose() else { return Ok((store, loaded)) };
         let partition = topic.and_then(|topic| topic.partition(0).cloned());
         let partition = partition.and_then(|partition| partition.availability().loaded().map(drop).map(|()| partition));

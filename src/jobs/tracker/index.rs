@@ -129,31 +129,27 @@ impl Locked<'_> {
             let synced =
                 partition.sync_to_with_callback(partition.log_end()?, Partition::handle_sync_result_under_lock);
             ignore_permanent_error(synced)?;
-            scan_records(
-                partition,
-                |offset| offset,
-                |record| {
-                    let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
-                    let location = JobLocation { offset, ..*first };
-                    let job = Job::of_record(tracker.topic_id(), location, record);
-                    let reached = share.as_ref().filter(|share| offset < share.end_offset());
-                    let is_finished = reached.is_some_and(|share| share.next_unfinished_offset(offset) != offset);
-                    let progress = reached.filter(|_| !is_finished).map(|share| share.progress_of(offset));
-                    let found = FoundRecord {
-                        location,
-                        job: Job { key: job.key.filter(|_| has_state), ..job },
-                        is_finished,
-                        is_rejected: matches!(progress, Some(Ok(RecordProgress::Archiving { .. }))),
-                        is_durable: has_state && offset < partition.durable_end_offset(),
-                        is_reached: reached.is_some(),
-                    };
-                    if self.scan_record(&mut scan, found) && !self.has_index() {
-                        self.backlog()
-                            .retained
-                            .insert(found.job.id, tracker.context.shares.retain_records(partition, offset..offset + 1));
-                    }
-                },
-            )?;
+            scan_records(partition, std::convert::identity, |record| {
+                let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
+                let location = JobLocation { offset, ..*first };
+                let job = Job::of_record(tracker.topic_id(), location, record);
+                let reached = share.as_ref().filter(|share| offset < share.end_offset());
+                let is_finished = reached.is_some_and(|share| share.next_unfinished_offset(offset) != offset);
+                let progress = reached.filter(|_| !is_finished).map(|share| share.progress_of(offset));
+                let found = FoundRecord {
+                    location,
+                    job: Job { key: job.key.filter(|_| has_state), ..job },
+                    is_finished,
+                    is_rejected: matches!(progress, Some(Ok(RecordProgress::Archiving { .. }))),
+                    is_durable: has_state && offset < partition.durable_end_offset(),
+                    is_reached: reached.is_some(),
+                };
+                if self.scan_record(&mut scan, found) && !self.has_index() {
+                    self.backlog()
+                        .retained
+                        .insert(found.job.id, tracker.context.shares.retain_records(partition, offset..offset + 1));
+                }
+            })?;
         }
         self.finish_scan(scan);
         tracker.last_key_sequence.fetch_max(self.last_key_sequence(), Ordering::Relaxed);

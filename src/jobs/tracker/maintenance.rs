@@ -194,19 +194,13 @@ impl Tracker {
             })?);
         }
         for (letters, _) in self.dead_letters()? {
-            count = count.saturating_add(scan_records(
-                &letters,
-                shares.next_unhandled_offset_finder(&letters)?,
-                |letter| {
-                    let header = letter
-                        .headers()
-                        .filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes())
-                        .last();
-                    if let Some(copies) = header.and_then(|header| jobs.get_mut(&JobId::parse(header.value()?)?)) {
-                        copies.has_dead_letter = true;
-                    }
-                },
-            )?);
+            let next_unhandled = shares.next_unhandled_offset_finder(&letters)?;
+            count = count.saturating_add(scan_records(&letters, next_unhandled, |letter| {
+                let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
+                if let Some(copies) = ids.last().and_then(|header| jobs.get_mut(&JobId::parse(header.value()?)?)) {
+                    copies.has_dead_letter = true;
+                }
+            })?);
             shares.sync_delivery_state(&redrive_tracking_group_id(letters.name().topic()))?;
         }
         Ok(count)
