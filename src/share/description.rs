@@ -257,35 +257,22 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
 }
 
 pub(super) fn describe_in_flight_records(in_flight: &InFlightRecords, now: Micros) -> Vec<ShareRecordDescription> {
-    let reason = |offset| in_flight.annotations().failure_reason(offset).map(|reason| reason.to_string());
+    let describe = |first, last, state, delivery_count| {
+        let reason = in_flight.annotations().failure_reason(first).map(|reason| reason.to_string());
+        ShareRecordDescription { first, last, state, delivery_count, since: None, until: None, reason }
+    };
     let held = in_flight.acquired_offset_runs().map(|(first, held)| ShareRecordDescription {
-        first,
-        last: held.last,
-        state: ShareRecordState::ACQUIRED,
-        delivery_count: held.delivery_count,
         since: Some(duration_between(now, held.acquired_at)),
         until: Some(duration_between(held.lock_expiry, now)),
-        reason: reason(first),
+        ..describe(first, held.last, ShareRecordState::ACQUIRED, held.delivery_count)
     });
-    let waiting =
-        in_flight.offset_runs_awaiting_delivery().map(|(first, last, until, delivery_count)| ShareRecordDescription {
-            first,
-            last,
-            state: ShareRecordState::Waiting,
-            delivery_count,
-            since: None,
-            until: until.map(|until| duration_between(until, now)),
-            reason: reason(first),
-        });
-    let dead = in_flight.archiving_offset_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
-        first,
-        last,
-        state: ShareRecordState::DeadLettering,
-        delivery_count,
-        since: None,
-        until: None,
-        reason: reason(first),
+    let waiting = in_flight.offset_runs_awaiting_delivery().map(|(first, last, until, count)| ShareRecordDescription {
+        until: until.map(|until| duration_between(until, now)),
+        ..describe(first, last, ShareRecordState::Waiting, count)
     });
+    let dead = in_flight
+        .archiving_offset_runs()
+        .map(|(first, last, count)| describe(first, last, ShareRecordState::DeadLettering, count));
     let mut records: Vec<_> = held.chain(waiting).chain(dead).collect();
     records.sort_by_key(|record| record.first);
     records

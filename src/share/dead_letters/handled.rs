@@ -254,13 +254,7 @@ fn acknowledged_ranges(mut offset_runs: Vec<(Offset, Offset)>) -> Vec<StateRange
     for (first, last) in offset_runs {
         match ranges.last_mut() {
             Some(range) if first <= range.last + 1 => range.last = range.last.max(last),
-            _ => ranges.push(StateRange {
-                first,
-                last,
-                state: RecordState::Acknowledged,
-                delivery_count: 0,
-                deliver_not_before: None,
-            }),
+            _ => ranges.push(StateRange::new(first, last, RecordState::Acknowledged, 0)),
         }
     }
     ranges

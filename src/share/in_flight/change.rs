@@ -159,38 +159,20 @@ impl InFlightRecords {
         match next {
             StateAfterDelivery::Accepted | StateAfterDelivery::Archived => self.finish_and_unblock_keys(first, last),
             StateAfterDelivery::Archiving => {
-                self.archiving.insert(
-                    first,
-                    ArchivingOffsetRun {
-                        last,
-                        delivery_count: count,
-                        is_dead_letter_written: false,
-                        is_archive_write_pending: false,
-                    },
-                );
+                self.archiving.insert(first, ArchivingOffsetRun::new(last, count));
                 false
             }
             StateAfterDelivery::Available => {
-                self.available
-                    .insert(first, AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: false });
+                self.available.insert(first, AvailableOffsetRun::new(last, count));
                 true
             }
             StateAfterDelivery::AvailableUncounted => {
-                self.available.insert(
-                    first,
-                    AvailableOffsetRun { last, delivery_count: count - 1, was_interrupted_by_crash: false },
-                );
+                self.available.insert(first, AvailableOffsetRun::new(last, count - 1));
                 true
             }
             StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {
-                self.insert_delayed(
-                    first,
-                    DelayedOffsetRun {
-                        last,
-                        available_at: until,
-                        delivery_count: count - i16::from(!counts_as_attempt),
-                    },
-                );
+                let delivery_count = count - i16::from(!counts_as_attempt);
+                self.insert_delayed(first, DelayedOffsetRun { last, available_at: until, delivery_count });
                 false
             }
         }

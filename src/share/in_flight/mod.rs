@@ -246,10 +246,7 @@ impl InFlightRecords {
     /// key.
     pub(super) fn finish_without_delivery(&mut self, first: Offset, last: Offset) {
         if self.end < first {
-            self.available.insert(
-                self.end,
-                AvailableOffsetRun { last: first - 1, delivery_count: 0, was_interrupted_by_crash: false },
-            );
+            self.available.insert(self.end, AvailableOffsetRun::new(first - 1, 0));
         }
         self.remove_delayed_and_available(first, last);
         self.end = self.end.max(last + 1);
@@ -288,18 +285,9 @@ impl InFlightRecords {
     /// it did.
     pub(super) fn make_deferred_record_available(&mut self, offset: Offset, until: Micros) -> bool {
         let deferred = self.is_delayed_until(offset, until).then(|| self.delayed.remove(offset)).flatten();
-        deferred
-            .map(|run| {
-                self.available.insert(
-                    offset,
-                    AvailableOffsetRun {
-                        last: run.last,
-                        delivery_count: run.delivery_count,
-                        was_interrupted_by_crash: false,
-                    },
-                )
-            })
-            .is_some()
+        let Some(run) = deferred else { return false };
+        self.available.insert(offset, AvailableOffsetRun::new(run.last, run.delivery_count));
+        true
     }
 
     fn insert_delayed(&mut self, first: Offset, delayed: DelayedOffsetRun) {

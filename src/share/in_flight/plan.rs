@@ -195,57 +195,38 @@ impl InFlightRecords {
         if max_locks <= self.acquired.offset_count() {
             return None;
         }
-        let plan_for = |(first, free): (Offset, AvailableOffsetRun), source| {
-            let is_unbatched =
-                source == ReadPlanSource::PoisonSuspects || rules.requires_unbatched_delivery(free.delivery_count);
+        let plan_for = |first, free: AvailableOffsetRun, source| {
+            let is_poison_suspect = source == ReadPlanSource::PoisonSuspects;
+            let is_unbatched = is_poison_suspect || rules.requires_unbatched_delivery(free.delivery_count);
             let max_records =
                 if is_unbatched || rules.is_ordered_by_key { 1 } else { max_locks - self.acquired.offset_count() };
-            let is_suspect = source == ReadPlanSource::PoisonSuspects;
-            let AvailableOffsetRun { last, delivery_count, was_interrupted_by_crash: was_cut } = free;
+            let AvailableOffsetRun { last, delivery_count, was_interrupted_by_crash: was_interrupted } = free;
             ReadPlan {
                 first,
                 last,
                 delivery_count,
                 max_records,
                 is_unbatched,
-                is_poison_suspect: is_suspect,
-                was_interrupted: was_cut,
+                is_poison_suspect,
+                was_interrupted,
                 source,
             }
         };
-        if let Some(suspect) = self.suspected_poison_records.first().filter(|_| may_deliver_poison_suspect) {
-            return Some(plan_for(suspect, ReadPlanSource::PoisonSuspects));
+        if let Some((first, suspect)) = self.suspected_poison_records.first().filter(|_| may_deliver_poison_suspect) {
+            return Some(plan_for(first, suspect, ReadPlanSource::PoisonSuspects));
         }
-        if let Some(free) = self.available.first() {
-            return Some(plan_for(free, ReadPlanSource::Available));
+        if let Some((first, free)) = self.available.first() {
+            return Some(plan_for(first, free, ReadPlanSource::Available));
         }
-        Some(
-            match self.due_retries_and_unblocked.choose_next_records(
-                (may_have_new_records && !self.has_reached_waiting_record_limit(rules)).then_some(self.end),
-            )? {
-                NextRecords::DeliverableOffsetRun(first, run) => {
-                    let source = if run.due_at == 0 { ReadPlanSource::Successor } else { ReadPlanSource::Retry };
-                    plan_for(
-                        (
-                            first,
-                            AvailableOffsetRun {
-                                last: run.last,
-                                delivery_count: run.delivery_count,
-                                was_interrupted_by_crash: false,
-                            },
-                        ),
-                        source,
-                    )
-                }
-                NextRecords::NewBelow(end) => plan_for(
-                    (
-                        self.end,
-                        AvailableOffsetRun { last: end - 1, delivery_count: 0, was_interrupted_by_crash: false },
-                    ),
-                    ReadPlanSource::New,
-                ),
-            },
-        )
+        let next_new_offset =
+            (may_have_new_records && !self.has_reached_waiting_record_limit(rules)).then_some(self.end);
+        Some(match self.due_retries_and_unblocked.choose_next_records(next_new_offset)? {
+            NextRecords::DeliverableOffsetRun(first, run) => {
+                let source = if run.due_at == 0 { ReadPlanSource::Successor } else { ReadPlanSource::Retry };
+                plan_for(first, AvailableOffsetRun::new(run.last, run.delivery_count), source)
+            }
+            NextRecords::NewBelow(end) => plan_for(self.end, AvailableOffsetRun::new(end - 1, 0), ReadPlanSource::New),
+        })
     }
 
     /// Returns whether the records that `plan` selected can still be acquired.
@@ -266,15 +247,14 @@ impl InFlightRecords {
 
     /// Returns a plan for reading a range of records without acquiring them.
     pub(in crate::share) fn read_only_plan(first: Offset, last: Offset) -> ReadPlan {
-        let (is_unbatched, is_suspect, was_cut) = (false, false, false);
         ReadPlan {
             first,
             last,
             delivery_count: 0,
             max_records: i64::MAX,
-            is_unbatched,
-            is_poison_suspect: is_suspect,
-            was_interrupted: was_cut,
+            is_unbatched: false,
+            is_poison_suspect: false,
+            was_interrupted: false,
             source: ReadPlanSource::Available,
         }
     }

@@ -8,7 +8,7 @@ use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDeli
 use crate::share::run_map::OffsetRunMap;
 use crate::share::state::annotations::Annotation;
 use crate::share::state::record::{RecordState, StateRange};
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 
 impl InFlightRecords {
     /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
@@ -19,40 +19,22 @@ impl InFlightRecords {
         for range in ranges.iter().filter(|range| start <= range.last) {
             let (first, last, count) = (range.first.max(start), range.last, range.delivery_count);
             if end < first {
-                free.push((
-                    end,
-                    AvailableOffsetRun { last: first - 1, delivery_count: 0, was_interrupted_by_crash: false },
-                ));
+                free.push((end, AvailableOffsetRun::new(first - 1, 0)));
             }
             match (range.state, range.deliver_not_before) {
                 (RecordState::Acknowledged | RecordState::Archived, _) => {}
-                (RecordState::Archiving, _) => dead.push((
-                    first,
-                    ArchivingOffsetRun {
-                        last,
-                        delivery_count: count,
-                        is_dead_letter_written: false,
-                        is_archive_write_pending: false,
-                    },
-                )),
+                (RecordState::Archiving, _) => dead.push((first, ArchivingOffsetRun::new(last, count))),
                 (_, None) => free.push((
                     first,
                     AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: 0 < count },
                 )),
-                (_, Some(..=0)) => free
-                    .push((first, AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: false })),
+                (_, Some(..=0)) => free.push((first, AvailableOffsetRun::new(last, count))),
                 (_, Some(time)) if time <= now.wall => due.push((time, first, last, count)),
                 (_, Some(time)) => {
                     let wait =
                         u64::try_from(time.saturating_sub(now.wall)).unwrap_or(0).saturating_mul(1000).min(max_delay);
-                    waiting.push((
-                        first,
-                        DelayedOffsetRun {
-                            last,
-                            available_at: now.monotonic.saturating_add(wait),
-                            delivery_count: count,
-                        },
-                    ));
+                    let available_at = now.monotonic.saturating_add(wait);
+                    waiting.push((first, DelayedOffsetRun { last, available_at, delivery_count: count }));
                 }
             }
             end = last + 1;
@@ -95,13 +77,6 @@ impl InFlightRecords {
 
     /// Returns the ranges of a full snapshot.
     pub(in crate::share) fn snapshot_ranges(&self, now: ClockReading) -> Vec<StateRange> {
-        let available = |first, last, count, not_before| StateRange {
-            first,
-            last,
-            state: RecordState::Available,
-            delivery_count: count,
-            deliver_not_before: not_before,
-        };
         let free = self.available.iter().chain(self.suspected_poison_records.iter());
         let free = free.map(|(first, free)| {
             available(first, free.last, free.delivery_count, (!free.was_interrupted_by_crash).then_some(0))
@@ -121,14 +96,14 @@ impl InFlightRecords {
             .iter()
             .map(|(first, run)| available(first, run.last, run.delivery_count, Some(0)));
         let held = self.acquired.iter().map(|(first, held)| available(first, held.last, held.delivery_count, None));
-        let dead = self.archiving.iter().map(|(first, dead)| StateRange {
-            state: RecordState::Archiving,
-            ..available(first, dead.last, dead.delivery_count, None)
-        });
+        let dead = self
+            .archiving
+            .iter()
+            .map(|(first, dead)| StateRange::new(first, dead.last, RecordState::Archiving, dead.delivery_count));
         let mut unfinished: Vec<_> = free.chain(waiting).chain(ready).chain(blocked).chain(held).chain(dead).collect();
         unfinished.sort_unstable_by_key(|range| range.first);
         let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), self.start());
-        let done = |first, last| StateRange { state: RecordState::Acknowledged, ..available(first, last, 0, None) };
+        let done = |first, last| StateRange::new(first, last, RecordState::Acknowledged, 0);
         for range in unfinished {
             if next < range.first {
                 ranges.push(done(next, range.first - 1));
@@ -148,37 +123,27 @@ impl InFlightRecords {
 
 impl StateChange {
     fn as_state_range(&self) -> StateRange {
-        let available = |part: &DeliveryRange, count, not_before| StateRange {
-            first: part.first,
-            last: part.last,
-            state: RecordState::Available,
-            delivery_count: count,
-            deliver_not_before: not_before,
-        };
-        match self {
-            StateChange::Acquired { part, count, .. } => available(part, *count, None),
-            StateChange::DeliveryEnded { part, count, next } => {
-                let done = |state| StateRange { state, ..available(part, *count, None) };
-                match next {
-                    StateAfterDelivery::Accepted => done(RecordState::Acknowledged),
-                    StateAfterDelivery::Archived => done(RecordState::Archived),
-                    StateAfterDelivery::Archiving => done(RecordState::Archiving),
-                    StateAfterDelivery::Available => available(part, *count, Some(0)),
-                    StateAfterDelivery::AvailableUncounted => available(part, count - 1, Some(0)),
-                    StateAfterDelivery::Delayed { not_before, counts_as_attempt: counts, .. } => {
-                        available(part, count - i16::from(!counts), Some(*not_before))
-                    }
+        match *self {
+            StateChange::Acquired { part, count, .. } => available(part.first, part.last, count, None),
+            StateChange::DeliveryEnded { part: DeliveryRange { first, last, .. }, count, next } => match next {
+                StateAfterDelivery::Accepted => StateRange::new(first, last, RecordState::Acknowledged, count),
+                StateAfterDelivery::Archived => StateRange::new(first, last, RecordState::Archived, count),
+                StateAfterDelivery::Archiving => StateRange::new(first, last, RecordState::Archiving, count),
+                StateAfterDelivery::Available => available(first, last, count, Some(0)),
+                StateAfterDelivery::AvailableUncounted => available(first, last, count - 1, Some(0)),
+                StateAfterDelivery::Delayed { not_before, counts_as_attempt, .. } => {
+                    available(first, last, count - i16::from(!counts_as_attempt), Some(not_before))
                 }
-            }
-            StateChange::DeadLettered { first, last, count } => StateRange {
-                first: *first,
-                last: *last,
-                state: RecordState::Archived,
-                delivery_count: *count,
-                deliver_not_before: None,
             },
+            StateChange::DeadLettered { first, last, count } => {
+                StateRange::new(first, last, RecordState::Archived, count)
+            }
         }
     }
+}
+
+fn available(first: Offset, last: Offset, delivery_count: i16, deliver_not_before: Option<Timestamp>) -> StateRange {
+    StateRange { first, last, state: RecordState::Available, delivery_count, deliver_not_before }
 }
 
 /// Merges adjacent ranges that have the same state.

@@ -57,6 +57,20 @@ pub(super) struct ArchivingOffsetRun {
     pub(super) is_archive_write_pending: bool,
 }
 
+impl AvailableOffsetRun {
+    /// Creates a run whose last delivery, if any, was not interrupted by a crash.
+    pub(super) fn new(last: Offset, delivery_count: i16) -> Self {
+        AvailableOffsetRun { last, delivery_count, was_interrupted_by_crash: false }
+    }
+}
+
+impl ArchivingOffsetRun {
+    /// Creates a run whose dead letters are not written yet.
+    pub(super) fn new(last: Offset, delivery_count: i16) -> Self {
+        ArchivingOffsetRun { last, delivery_count, is_dead_letter_written: false, is_archive_write_pending: false }
+    }
+}
+
 impl ConsecutiveOffsets for AvailableOffsetRun {
     fn last(&self) -> Offset {
         self.last

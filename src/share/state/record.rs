@@ -146,6 +146,13 @@ impl RecordState {
     }
 }
 
+impl StateRange {
+    /// Creates a range without a time for its next delivery.
+    pub(in crate::share) fn new(first: Offset, last: Offset, state: RecordState, delivery_count: i16) -> Self {
+        StateRange { first, last, state, delivery_count, deliver_not_before: None }
+    }
+}
+
 impl StateKey {
     /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
     pub(in crate::share) fn partitioning_key(&self) -> String {
