@@ -15,6 +15,27 @@ pub(super) trait ConsecutiveOffsets: Clone {
     fn can_merge(&self, other: &Self) -> bool;
 }
 
+/// A run of offsets that all have the same value. Adjacent runs with equal values are merged.
+#[derive(Clone, Debug)]
+pub(super) struct ValueRun<T> {
+    pub(super) last: Offset,
+    pub(super) value: T,
+}
+
+impl<T: Clone + PartialEq> ConsecutiveOffsets for ValueRun<T> {
+    fn last(&self) -> Offset {
+        self.last
+    }
+
+    fn with_last(self, last: Offset) -> Self {
+        ValueRun { last, ..self }
+    }
+
+    fn can_merge(&self, other: &Self) -> bool {
+        self.value == other.value
+    }
+}
+
 /// A map of non-overlapping runs, keyed by their first offsets.
 #[derive(Clone, Debug)]
 pub(super) struct OffsetRunMap<T> {
@@ -43,8 +64,12 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         self.runs.first_key_value().map(|(first, run)| (*first, run.clone()))
     }
 
-    pub(super) fn last(&self) -> Option<(Offset, T)> {
-        self.runs.last_key_value().map(|(first, run)| (*first, run.clone()))
+    pub(super) fn first_offset(&self) -> Option<Offset> {
+        self.runs.first_key_value().map(|(first, _)| *first)
+    }
+
+    pub(super) fn last_offset(&self) -> Option<Offset> {
+        self.runs.last_key_value().map(|(_, run)| run.last())
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Offset, T)> + '_ {
@@ -58,9 +83,10 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         (offset <= run.last()).then(|| (*first, run.clone()))
     }
 
-    /// Returns the first run that ends at or after `offset`.
-    pub(super) fn first_run_at_or_after(&self, offset: Offset) -> Option<(Offset, T)> {
-        self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.clone())))
+    /// Returns the first and last offset of the first run that ends at or after `offset`.
+    pub(super) fn first_range_from(&self, offset: Offset) -> Option<(Offset, Offset)> {
+        let containing = self.find(offset).map(|(first, run)| (first, run.last()));
+        containing.or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.last())))
     }
 
     /// Returns the run that starts at `first` and ends at `last`.
@@ -94,14 +120,13 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         self.runs.range(..=last).rev().take_while(move |(_, run)| first <= run.last()).map(|(first, run)| (*first, run))
     }
 
-    /// Splits the run that spans `offset`, so that a new run starts there. Returns the first offset of the original
-    /// run, and the new run.
-    pub(super) fn split_at(&mut self, offset: Offset) -> Option<(Offset, T)> {
-        let (first, run) = self.runs.range_mut(..offset).next_back().filter(|(_, run)| offset <= run.last())?;
-        let (first, tail) = (*first, run.clone());
+    /// Splits the run that spans `offset`, so that a new run starts there. Returns the new run.
+    pub(super) fn split_at(&mut self, offset: Offset) -> Option<T> {
+        let (_, run) = self.runs.range_mut(..offset).next_back().filter(|(_, run)| offset <= run.last())?;
+        let tail = run.clone();
         *run = tail.clone().with_last(offset - 1);
         self.runs.insert(offset, tail.clone());
-        Some((first, tail))
+        Some(tail)
     }
 
     /// Builds a map from sorted runs. This is much faster and uses less memory than inserting them one at a time.
@@ -176,26 +201,6 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
 mod tests {
     use super::*;
 
-    #[derive(Clone, Copy, Debug)]
-    struct TestRun {
-        last: Offset,
-        kind: u64,
-    }
-
-    impl ConsecutiveOffsets for TestRun {
-        fn last(&self) -> Offset {
-            self.last
-        }
-
-        fn with_last(self, last: Offset) -> Self {
-            TestRun { last, ..self }
-        }
-
-        fn can_merge(&self, other: &Self) -> bool {
-            self.kind == other.kind
-        }
-    }
-
     #[test]
     fn run_length_encoded_map_behaves_like_a_plain_map() {
         const END: Offset = 40;
@@ -212,12 +217,12 @@ mod tests {
                 runs.remove_range(first, last);
                 model.retain(|offset, _| *offset < first || last < *offset);
                 if 0 < kind {
-                    runs.insert(first, TestRun { last, kind });
+                    runs.insert(first, ValueRun { last, value: kind });
                     model.extend((first..=last).map(|offset| (offset, kind)));
                 }
-                let single = model.iter().map(|(offset, kind)| (*offset, TestRun { last: *offset, kind: *kind }));
+                let single = model.iter().map(|(offset, kind)| (*offset, ValueRun { last: *offset, value: *kind }));
                 for runs in [&runs, &OffsetRunMap::from_sorted(single)] {
-                    let found = (0..END).filter_map(|offset| Some((offset, runs.find(offset)?.1.kind)));
+                    let found = (0..END).filter_map(|offset| Some((offset, runs.find(offset)?.1.value)));
                     assert!(found.eq(model.iter().map(|(offset, kind)| (*offset, *kind))), "{runs:?}, {model:?}");
                     assert_eq!(runs.offset_count(), model.len() as i64);
                 }

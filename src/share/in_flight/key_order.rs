@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::collections::HashMap;
-use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::types::Offset;
 
 /// Tracks the unfinished records of each key. The first ones, up to the concurrency limit, are the key's *heads*, and
@@ -18,8 +18,8 @@ pub(super) struct PerKeyOrdering {
     extra_heads: usize,
     /// Maps the offset of each head to the hash of its key.
     key_hash_by_head: HashMap<Offset, u64>,
-    /// The records that wait for an earlier record with the same key, over all keys.
-    blocked: OffsetRunMap<KeyBlockedOffsetRun>,
+    /// The records that wait for an earlier record with the same key, over all keys, with their delivery counts.
+    blocked: OffsetRunMap<ValueRun<i16>>,
     /// The total number of blocked offset ranges in `queue_by_key_hash`.
     blocked_offset_run_count: usize,
 }
@@ -29,28 +29,6 @@ struct KeyQueue {
     heads: Vec<Offset>,
     /// The first and last offset of each range of consecutive blocked records with this key, in order.
     blocked_offset_runs: VecDeque<(Offset, Offset)>,
-}
-
-/// A range of consecutive records that each wait for an earlier record with the same key.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct KeyBlockedOffsetRun {
-    pub(super) last: Offset,
-    /// The delivery count so far.
-    pub(super) delivery_count: i16,
-}
-
-impl ConsecutiveOffsets for KeyBlockedOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        KeyBlockedOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        self.delivery_count == other.delivery_count
-    }
 }
 
 impl PerKeyOrdering {
@@ -68,7 +46,7 @@ impl PerKeyOrdering {
                     self.blocked_offset_run_count += 1;
                 }
             }
-            self.blocked.insert(offset, KeyBlockedOffsetRun { last: offset, delivery_count });
+            self.blocked.insert(offset, ValueRun { last: offset, value: delivery_count });
         } else if self.key_hash_by_head.insert(offset, key).is_none() {
             queue.heads.push(offset);
         }
@@ -124,7 +102,7 @@ impl PerKeyOrdering {
         }
         queue.heads.push(next);
         self.key_hash_by_head.insert(next, key);
-        Some((next, self.blocked.remove_range(next, next).first().map_or(0, |(_, run)| run.delivery_count)))
+        Some((next, self.blocked.remove_range(next, next).first().map_or(0, |(_, run)| run.value)))
     }
 
     /// Finishes each record from `first` to `last` that is a head of its key. Returns the offsets and
@@ -173,7 +151,8 @@ impl PerKeyOrdering {
         self.queue_by_key_hash.get(&key).map_or(&[], |queue| &queue.heads)
     }
 
-    pub(super) fn blocked(&self) -> &OffsetRunMap<KeyBlockedOffsetRun> {
+    /// Returns the blocked records with their delivery counts.
+    pub(super) fn blocked(&self) -> &OffsetRunMap<ValueRun<i16>> {
         &self.blocked
     }
 
@@ -185,7 +164,7 @@ impl PerKeyOrdering {
     /// Returns each blocked record with its delivery count.
     #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = (Offset, i16)> + '_ {
-        self.blocked.iter().flat_map(|(first, run)| (first..=run.last).map(move |offset| (offset, run.delivery_count)))
+        self.blocked.iter().flat_map(|(first, run)| (first..=run.last).map(move |offset| (offset, run.value)))
     }
 }
 

@@ -161,7 +161,7 @@ impl InFlightRecords {
     }
 
     pub(super) fn split_acquired_at(&mut self, offset: Offset) {
-        if let Some((_, tail)) = self.acquired.split_at(offset)
+        if let Some(tail) = self.acquired.split_at(offset)
             && tail.pending_change == PendingChange::Nothing
         {
             self.lock_expiries.insert((tail.lock_expiry, offset));

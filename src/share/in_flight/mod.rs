@@ -27,7 +27,7 @@ use self::ready::ReadyQueue;
 use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
 use self::withdrawn::RecordMarks;
 pub(crate) use self::withdrawn::RecordProgress;
-use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use super::run_map::OffsetRunMap;
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
 use crate::types::{Offset, Timestamp};
@@ -86,9 +86,7 @@ impl InFlightRecords {
 
     /// Returns the share-partition start offset, which is the first unfinished offset.
     pub(super) fn start(&self) -> Offset {
-        let [acquired, archiving] =
-            [self.acquired.first().map(|(first, _)| first), self.archiving.first().map(|(first, _)| first)];
-        self.start_offset_given_first_offsets(acquired, archiving)
+        self.start_offset_given_first_offsets(self.acquired.first_offset(), self.archiving.first_offset())
     }
 
     /// Returns the start offset as it will be once the pending changes are written.
@@ -104,11 +102,10 @@ impl InFlightRecords {
     }
 
     fn start_offset_given_first_offsets(&self, acquired: Option<Offset>, archiving: Option<Offset>) -> Offset {
-        let [available, suspect] = [&self.available, &self.suspected_poison_records]
-            .map(|available| available.first().map(|(first, _)| first));
-        let delayed = self.delayed.first().map(|(first, _)| first);
-        let ready = self.due_retries_and_unblocked.runs().first().map(|(first, _)| first);
-        let blocked = self.key_ordering.blocked().first().map(|(first, _)| first);
+        let (available, suspect) = (self.available.first_offset(), self.suspected_poison_records.first_offset());
+        let delayed = self.delayed.first_offset();
+        let ready = self.due_retries_and_unblocked.runs().first_offset();
+        let blocked = self.key_ordering.blocked().first_offset();
         let all = [acquired, archiving, available, suspect, delayed, ready, blocked];
         all.into_iter().flatten().fold(self.end, Offset::min)
     }
@@ -212,8 +209,7 @@ impl InFlightRecords {
         let runnable = available.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
         let by_time =
             self.delayed.iter().map(|(first, run)| (first, run.last, Some(run.available_at), run.delivery_count));
-        let blocked =
-            self.key_ordering.blocked().iter().map(|(first, run)| (first, run.last, None, run.delivery_count));
+        let blocked = self.key_ordering.blocked().iter().map(|(first, run)| (first, run.last, None, run.value));
         runnable.chain(by_time).chain(blocked)
     }
 
@@ -360,28 +356,23 @@ impl InFlightRecords {
     }
 
     fn split_delayed_at(&mut self, offset: Offset) {
-        if let Some((_, tail)) = self.delayed.split_at(offset) {
+        if let Some(tail) = self.delayed.split_at(offset) {
             self.due_times.push(Reverse((tail.available_at, offset)));
         }
     }
 
     /// Returns the first and last offset of the first range of consecutive unfinished records at or after `from`.
     pub(super) fn first_unfinished_range_from(&self, from: Offset) -> Option<(Offset, Offset)> {
-        fn first_range_from<T: ConsecutiveOffsets>(runs: &OffsetRunMap<T>, from: Offset) -> Option<(Offset, Offset)> {
-            runs.first_run_at_or_after(from).map(|(first, run)| (first, run.last()))
-        }
-        let runnable = [
-            first_range_from(&self.available, from),
-            first_range_from(&self.suspected_poison_records, from),
-            first_range_from(self.due_retries_and_unblocked.runs(), from),
+        let candidates = [
+            self.available.first_range_from(from),
+            self.suspected_poison_records.first_range_from(from),
+            self.due_retries_and_unblocked.runs().first_range_from(from),
+            self.delayed.first_range_from(from),
+            self.key_ordering.blocked().first_range_from(from),
+            self.acquired.first_range_from(from),
+            self.archiving.first_range_from(from),
         ];
-        let delayed = [first_range_from(&self.delayed, from), first_range_from(self.key_ordering.blocked(), from)];
-        let all = runnable
-            .into_iter()
-            .chain(delayed)
-            .chain([first_range_from(&self.acquired, from), first_range_from(&self.archiving, from)]);
-        let next = all.flatten().min();
-        next.map(|(first, last)| (first.max(from), last))
+        candidates.into_iter().flatten().min().map(|(first, last)| (first.max(from), last))
     }
 
     /// Returns the unfinished offsets below `end`, including those that no record has yet.

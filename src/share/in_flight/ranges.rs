@@ -90,11 +90,8 @@ impl InFlightRecords {
             .runs()
             .iter()
             .map(|(first, run)| available(first, run.last, run.delivery_count, Some(run.due_at)));
-        let blocked = self
-            .key_ordering
-            .blocked()
-            .iter()
-            .map(|(first, run)| available(first, run.last, run.delivery_count, Some(0)));
+        let blocked =
+            self.key_ordering.blocked().iter().map(|(first, run)| available(first, run.last, run.value, Some(0)));
         let held = self.acquired.iter().map(|(first, held)| available(first, held.last, held.delivery_count, None));
         let dead = self
             .archiving

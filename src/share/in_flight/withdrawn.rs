@@ -7,36 +7,16 @@ use std::collections::BTreeSet;
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, ReadPlan, StateAfterDelivery, StateChange};
-use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::types::{Offset, Timestamp};
 
 /// Marks on single unfinished records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordMarks {
-    withdrawn: OffsetRunMap<WithdrawnRun>,
+    /// The value says whether the handlers that are running these records are asked to stop.
+    withdrawn: OffsetRunMap<ValueRun<bool>>,
     /// The records that were delayed without a delivery, because another job had to end first.
     deferred: BTreeSet<Offset>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct WithdrawnRun {
-    last: Offset,
-    /// Whether the handlers that are running these records are asked to stop.
-    signals_handler: bool,
-}
-
-impl ConsecutiveOffsets for WithdrawnRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        WithdrawnRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        self.signals_handler == other.signals_handler
-    }
 }
 
 impl RecordMarks {
@@ -100,7 +80,7 @@ impl InFlightRecords {
             let signals_handler =
                 signals_handler && self.acquired.find(offset).is_some() || self.is_handler_signalled(offset);
             self.marks.withdrawn.remove_range(offset, offset);
-            self.marks.withdrawn.insert(offset, WithdrawnRun { last: offset, signals_handler });
+            self.marks.withdrawn.insert(offset, ValueRun { last: offset, value: signals_handler });
         }
     }
 
@@ -109,16 +89,13 @@ impl InFlightRecords {
         if self.marks.withdrawn.run_count() == 0 {
             return None;
         }
-        self.marks
-            .withdrawn
-            .first_run_at_or_after(first)
-            .map(|(offset, _)| offset.max(first))
-            .filter(|offset| *offset <= last)
+        let (offset, _) = self.marks.withdrawn.first_range_from(first)?;
+        Some(offset.max(first)).filter(|offset| *offset <= last)
     }
 
     /// Returns whether the handler of the record at `offset` is asked to stop.
     pub(in crate::share) fn is_handler_signalled(&self, offset: Offset) -> bool {
-        self.marks.withdrawn.find(offset).is_some_and(|(_, run)| run.signals_handler)
+        self.marks.withdrawn.find(offset).is_some_and(|(_, run)| run.value)
     }
 
     /// Shortens `plan` so that it ends before the first withdrawn record. If it starts with withdrawn records, starts to
@@ -200,7 +177,7 @@ impl InFlightRecords {
         if self.is_finished(offset) {
             return RecordProgress::Finished;
         }
-        let blocked = || self.key_ordering.blocked().find(offset).map(|(_, run)| run.delivery_count);
+        let blocked = || self.key_ordering.blocked().find(offset).map(|(_, run)| run.value);
         let attempts = self.delivery_count_of_waiting_record(offset).or_else(blocked).unwrap_or(0);
         let queued = || self.due_retries_and_unblocked.runs().find(offset).map(|(_, run)| run.due_at);
         let due_at = self.delayed.find(offset).map(|(_, run)| wall_time(run.available_at)).or_else(queued);

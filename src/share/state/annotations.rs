@@ -1,7 +1,7 @@
 //! Annotations of unfinished records: failure reasons and crash exemptions. Kafka's share state has no fields for them,
 //! so they are stored in a tagged field.
 
-use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::sync::Arc;
 use crate::types::Offset;
 
@@ -41,31 +41,11 @@ pub(crate) struct DeliveryLimitExemption {
     pub(crate) last_exempted_delivery: i16,
 }
 
-#[derive(Clone, Debug)]
-struct AnnotatedOffsetRun<T> {
-    last: Offset,
-    value: T,
-}
-
-impl<T: Clone + PartialEq> ConsecutiveOffsets for AnnotatedOffsetRun<T> {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        AnnotatedOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        self.value == other.value
-    }
-}
-
 /// The failure reasons and delivery limit exemptions of the unfinished records in one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(in crate::share) struct AnnotationMap {
-    reasons: OffsetRunMap<AnnotatedOffsetRun<Arc<str>>>,
-    exemptions: OffsetRunMap<AnnotatedOffsetRun<DeliveryLimitExemption>>,
+    reasons: OffsetRunMap<ValueRun<Arc<str>>>,
+    exemptions: OffsetRunMap<ValueRun<DeliveryLimitExemption>>,
     /// The annotations that were added since the last write to the state log.
     unwritten: Vec<Annotation>,
 }
@@ -76,11 +56,11 @@ impl AnnotationMap {
         match kind {
             AnnotationKind::Reason(value) => {
                 self.reasons.remove_range(first, last);
-                self.reasons.insert(first, AnnotatedOffsetRun { last, value });
+                self.reasons.insert(first, ValueRun { last, value });
             }
             AnnotationKind::DeliveryLimitExemption(value) => {
                 self.exemptions.remove_range(first, last);
-                self.exemptions.insert(first, AnnotatedOffsetRun { last, value });
+                self.exemptions.insert(first, ValueRun { last, value });
             }
         }
     }

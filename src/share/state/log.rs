@@ -172,7 +172,7 @@ impl StoredState {
     fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written_at: Timestamp) {
         let waits = ranges.iter().filter_map(|range| Some(range.deliver_not_before?.saturating_sub(written_at)));
         self.max_delay_ms = waits.fold(self.max_delay_ms, Timestamp::max);
-        let end = self.tail.last().map(|range| range.last).or_else(|| self.ranges.last().map(|(_, range)| range.last));
+        let end = self.tail.last().map(|range| range.last).or_else(|| self.ranges.last_offset());
         let follows_existing = ranges.first().is_none_or(|first| end.is_none_or(|end| end < first.first));
         if follows_existing && ranges.is_sorted_by(|range, next| range.last < next.first) {
             self.tail.extend_from_slice(ranges);
