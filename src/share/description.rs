@@ -258,7 +258,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
 
 pub(super) fn describe_in_flight_records(in_flight: &InFlightRecords, now: Micros) -> Vec<ShareRecordDescription> {
     let describe = |first, last, state, delivery_count| {
-        let reason = in_flight.annotations().failure_reason(first).map(|reason| reason.to_string());
+        let reason = in_flight.annotations().failure_reason(first);
         ShareRecordDescription { first, last, state, delivery_count, since: None, until: None, reason }
     };
     let held = in_flight.acquired_offset_runs().map(|(first, held)| ShareRecordDescription {

@@ -70,7 +70,7 @@ pub(crate) struct ShareGroup {
     pub(super) name: Arc<str>,
     pub(super) context: Arc<ShareContext>,
     /// Hashes record keys for `share.order=key`.
-    pub(super) record_key_hasher: RandomState,
+    record_key_hasher: RandomState,
     /// The settings that apply to all members, or `None` until the first member has joined.
     rules: ArcSwapOption<GroupRules>,
     pub(super) members: Mutex<GroupMembers>,
@@ -326,6 +326,7 @@ impl ShareGroup {
         self.rules.load()
     }
 
+    /// Hashes a record key. The hasher is randomly seeded, so producers cannot choose keys that collide.
     pub(super) fn hash_key(&self, key: &[u8]) -> u64 {
         self.record_key_hasher.hash_one(key)
     }
@@ -413,7 +414,7 @@ impl ShareGroup {
             let is_new = consumes_topic || subscribed_at_version < partition.added_in_topic_map_version();
             let reset_policy = if is_new { AutoOffsetReset::Earliest } else { reset_policy };
             let start = initial_start_offset(partition, reset_policy, self.context.clock.now())?;
-            let key = self.state_key(partition);
+            let key = StateKey::new(&self.name, partition);
             let (log, progress) =
                 (self.context.state_log.partition(&key)?, self.context.state_log.initial_epochs(&key));
             let mut writer = StateWriter::new(key, log, progress);
@@ -425,11 +426,6 @@ impl ShareGroup {
             share_partitions.push(share);
         }
         Ok(share_partitions)
-    }
-
-    pub(super) fn state_key(&self, partition: &Partition) -> StateKey {
-        let (group, topic_id) = (self.name.to_string(), partition.topic_id());
-        StateKey { group, topic_id, partition: partition.name().partition() }
     }
 
     /// Completes the list of topics with state, if a crash has separated it from that state.
@@ -535,18 +531,13 @@ impl ShareGroup {
 }
 
 /// Returns the offset at which a new share-partition starts under the given reset policy.
-pub(super) fn initial_start_offset(
-    partition: &Partition,
-    reset_policy: AutoOffsetReset,
-    now: Timestamp,
-) -> Result<Offset> {
+fn initial_start_offset(partition: &Partition, reset_policy: AutoOffsetReset, now: Timestamp) -> Result<Offset> {
     match reset_policy {
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),
         AutoOffsetReset::Latest => partition.known_high_watermark(),
         AutoOffsetReset::ByDuration(age) => {
-            let subscribed_at_version =
-                now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));
-            let found = partition.list_offset(OffsetSpec::Timestamp(subscribed_at_version))?;
+            let since = now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));
+            let found = partition.list_offset(OffsetSpec::Timestamp(since))?;
             found.map_or_else(|| partition.high_watermark(), |found| Ok(found.offset))
         }
     }

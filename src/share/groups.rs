@@ -287,7 +287,7 @@ impl ShareGroups {
         for (partition, offset) in offsets {
             let partition = self.context.topics.partition(partition)?;
             if group.find(&partition).is_none() {
-                let key = group.state_key(&partition);
+                let key = StateKey::new(&group.name, &partition);
                 self.context.state_log.allow_overwrite_despite_corruption(&key); // in case its state was corrupt
                 group.add_share_partitions(&[Arc::clone(&partition)], 0)?;
                 self.context.state_log.clear_lost_states(|lost, _| *lost == key);
@@ -326,12 +326,7 @@ impl ShareGroups {
     ///
     /// The corruption that has destroyed the state, until the group's offsets are reset or deleted.
     pub(crate) fn check_state_not_lost(&self, name: &str, partition: &Partition) -> Result<()> {
-        let (group, topic_id) = (name.to_owned(), partition.topic_id());
-        self.context.state_log.check_state_not_lost(&StateKey {
-            group,
-            topic_id,
-            partition: partition.name().partition(),
-        })
+        self.context.state_log.check_state_not_lost(&StateKey::new(name, partition))
     }
 
     /// Returns the group's start offset in each of its partitions, or 0 where its state is lost.

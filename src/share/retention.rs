@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
+use super::redrive_tracking_group_id;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
@@ -293,7 +294,7 @@ impl ShareGroups {
             let mut writer = share.writer.lock();
             match share.lock_state_if_open().map(drop) {
                 Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-                usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer, false))?,
+                usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer))?,
             }
         }
         self.context.state_log.rewrite_states_of_unreadable_topics(partition, now)?;
@@ -352,7 +353,7 @@ impl GroupsByTopic {
             return None;
         }
         if retains_dead_letters_until_handled(&queue.log().ok()?.config())
-            && !groups.contains(&*format!("redrive.{}", name.topic()))
+            && !groups.contains(&*redrive_tracking_group_id(name.topic()))
         {
             return None;
         }

@@ -87,7 +87,7 @@ impl SharePartition {
                     return Ok(());
                 };
                 let failed = |offset| {
-                    let reason = SharePartition::failure_reason(&state, offset);
+                    let reason = state.in_flight.annotations().failure_reason(offset);
                     let reason =
                         reason.unwrap_or_else(|| format!("the process ended during delivery {delivery_count}"));
                     FailedRecord { offset, delivery_count, reason }

@@ -150,13 +150,13 @@ impl InFlightRecords {
 
     /// Makes a deferred record available before its delay has ended. Returns whether it did.
     pub(in crate::share) fn end_deferral(&mut self, offset: Offset) -> bool {
-        let until = self.delayed.find(offset).filter(|_| self.marks.deferred.contains(&offset));
+        let until = self.delayed.find(offset).filter(|_| self.is_deferred(offset));
         until.is_some_and(|(_, run)| self.make_deferred_record_available(offset, run.available_at))
     }
 
     /// Returns the state of the record at `offset`, in logarithmic time.
     pub(in crate::share) fn progress_of(&self, offset: Offset, now: ClockReading) -> RecordProgress {
-        let reason = || self.annotations.failure_reason(offset).map(|reason| reason.to_string());
+        let reason = || self.annotations.failure_reason(offset);
         let wall_time = |at: Micros| match at.checked_sub(now.monotonic) {
             Some(ahead) => now.wall.saturating_add_unsigned(ahead / 1000),
             None => now.wall.saturating_sub_unsigned((now.monotonic - at) / 1000),
@@ -181,7 +181,7 @@ impl InFlightRecords {
         let attempts = self.delivery_count_of_waiting_record(offset).or_else(blocked).unwrap_or(0);
         let queued = || self.due_retries_and_unblocked.runs().find(offset).map(|(_, run)| run.due_at);
         let due_at = self.delayed.find(offset).map(|(_, run)| wall_time(run.available_at)).or_else(queued);
-        match due_at.filter(|due_at| 0 < *due_at && !self.marks.deferred.contains(&offset)) {
+        match due_at.filter(|due_at| 0 < *due_at && !self.is_deferred(offset)) {
             None if attempts == 0 => RecordProgress::Waiting,
             due_at => RecordProgress::Retrying { attempts, due_at: due_at.unwrap_or(now.wall), reason: reason() },
         }

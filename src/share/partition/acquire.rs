@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::reader::{consecutive_offset_runs, first_key_hash};
+use super::reader::consecutive_offset_runs;
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
@@ -206,8 +206,8 @@ impl SharePartition {
                 self.group.release_poison_delivery_permit();
                 return Ok(None);
             }
-            let key =
-                if rules.is_ordered_by_key { first_key_hash(&records, &self.group.record_key_hasher) } else { None };
+            let first_key_hash = || Some(self.group.hash_key(records.iter().next()?.key()?));
+            let key = if rules.is_ordered_by_key { first_key_hash() } else { None };
             let now = self.now();
             let until = now.saturating_add(micros(request.lock_duration));
             let lock = LockRequest {

@@ -246,22 +246,13 @@ impl SharePartition {
                 state.next_write = Arc::default();
                 let changes = std::mem::take(&mut state.unwritten_changes);
                 let start = state.in_flight.start_offset_after_pending_writes();
-                let done_count =
+                let delivery_complete_count =
                     Some(i32::try_from(state.in_flight.finished_count_after_pending_writes(start)).unwrap_or(i32::MAX));
                 let ranges = InFlightRecords::ranges_of_changes(&changes, start);
-                let start = Some(start);
-                let notes = state.in_flight.annotations_mut().take_unwritten();
-                (
-                    changes,
-                    Update {
-                        start,
-                        ranges,
-                        delivery_complete_count: done_count,
-                        annotations: notes,
-                        ..Update::default()
-                    },
-                    state.terminal_error.clone(),
-                )
+                let annotations = state.in_flight.annotations_mut().take_unwritten();
+                let update =
+                    Update { start: Some(start), ranges, delivery_complete_count, annotations, ..Update::default() };
+                (changes, update, state.terminal_error.clone())
             };
             // Do not write if the share-partition was closed or deleted. After a deletion, an update would follow the
             // tombstone and bring the state back.
@@ -299,7 +290,7 @@ impl SharePartition {
             };
             if outcome.is_ok() && writer.needs_snapshot() {
                 // Ignore a failure to write the snapshot. It is attempted again after the next state update.
-                let _ = self.write_snapshot(&mut writer, false);
+                let _ = self.write_snapshot(&mut writer);
             }
             let written =
                 |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.state_log.durability);
@@ -362,10 +353,10 @@ impl SharePartition {
     }
 
     /// Appends a snapshot of the whole state.
-    pub(super) fn write_snapshot(&self, writer: &mut StateWriter, is_reset: bool) -> Result<Offset> {
+    pub(super) fn write_snapshot(&self, writer: &mut StateWriter) -> Result<Offset> {
         let now = self.group.context.read_clocks();
         let content = SnapshotContent::capture(&self.state.lock().in_flight, now);
-        writer.append_snapshot(content, is_reset, now.wall)
+        writer.append_snapshot(content, false, now.wall)
     }
 
     /// Gives back the group's permit for delivering a suspected poison record, if this partition holds it and that
@@ -468,11 +459,6 @@ impl SharePartition {
     #[cold]
     pub(super) fn not_acquired_error(&self, offset: Offset) -> Error {
         Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(self.partition.name())
-    }
-
-    /// Returns the most recent failure reason of the record at `offset`.
-    pub(super) fn failure_reason(state: &SharePartitionState, offset: Offset) -> Option<String> {
-        state.in_flight.annotations().failure_reason(offset).map(|failure_reason| failure_reason.to_string())
     }
 
     /// Archives records whose dead letters are durable, and appends that change to the state log.

@@ -1,10 +1,7 @@
 //! Reading of the records in a read plan.
 
-use std::hash::BuildHasher;
-
 #[cfg(feature = "server")]
 use super::buffer_budget::{BufferBudget, BufferReservation};
-use crate::collections::RandomState;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{CompletedFetch, Records};
@@ -128,10 +125,4 @@ pub(in crate::share) fn consecutive_offset_runs(records: &Records, from: Offset)
         }
     }
     runs
-}
-
-/// Returns the hash of the first record's key, or `None` if it has no key. The hasher is randomly seeded, so producers
-/// cannot choose keys that collide.
-pub(in crate::share) fn first_key_hash(records: &Records, hasher: &RandomState) -> Option<u64> {
-    Some(hasher.hash_one(records.iter().next()?.key()?))
 }

@@ -84,9 +84,6 @@ impl GroupRules {
 
     /// Checks that a joining member's settings, `joining`, equal these settings.
     pub(in crate::share) fn check_joining_member_matches(&self, group: &str, joining: &GroupRules) -> Result<()> {
-        let differs = |((key, own), (_, other)): (&(&'static str, String), &(&'static str, String))| {
-            (own != other).then(|| (*key, own.clone(), other.clone()))
-        };
         let keys_of = |rules: &GroupRules| rules.settings_as_key_values.iter().map(|(key, _)| *key).collect::<Vec<_>>();
         let (own, other) = (keys_of(self), keys_of(joining));
         if own != other {
@@ -97,9 +94,10 @@ impl GroupRules {
                  use the same value"
             )));
         }
-        match self.settings_as_key_values.iter().zip(&joining.settings_as_key_values).find_map(differs) {
+        match self.settings_as_key_values.iter().zip(&joining.settings_as_key_values).find(|(own, other)| own != other)
+        {
             None => Ok(()),
-            Some((key, own, other)) => Err(Error::illegal_state(format!(
+            Some(((key, own), (_, other))) => Err(Error::illegal_state(format!(
                 "cannot join group {group}: its members have {key} {own}, and this one has {other}; all members \
                  must use the same value"
             ))),

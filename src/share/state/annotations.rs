@@ -83,27 +83,22 @@ impl AnnotationMap {
 
     /// Exempts the interrupted delivery number `delivery` from the delivery limit.
     pub(in crate::share) fn exempt_from_delivery_limit(&mut self, first: Offset, last: Offset, delivery: i16) {
-        let crashes = self.largest_exemption_within(first, last).exempted_delivery_count.saturating_add(1);
-        self.add(Annotation {
-            first,
-            last,
-            kind: AnnotationKind::DeliveryLimitExemption(DeliveryLimitExemption {
-                exempted_delivery_count: crashes,
-                last_exempted_delivery: delivery,
-            }),
-        });
+        let exempted_delivery_count =
+            self.largest_exemption_within(first, last).exempted_delivery_count.saturating_add(1);
+        let exemption = DeliveryLimitExemption { exempted_delivery_count, last_exempted_delivery: delivery };
+        self.add(Annotation { first, last, kind: AnnotationKind::DeliveryLimitExemption(exemption) });
     }
 
-    pub(in crate::share) fn failure_reason(&self, offset: Offset) -> Option<Arc<str>> {
-        self.reasons.find(offset).map(|(_, run)| run.value)
+    pub(in crate::share) fn failure_reason(&self, offset: Offset) -> Option<String> {
+        self.reasons.find(offset).map(|(_, run)| run.value.to_string())
     }
 
     /// Returns the largest delivery limit exemption among the records from `first` to `last`. Records that are
     /// delivered together share one delivery count, so this exemption is applied to all of them.
     pub(in crate::share) fn largest_exemption_within(&self, first: Offset, last: Offset) -> DeliveryLimitExemption {
-        let from = self.exemptions.find(first).map_or(first, |(from, _)| from);
-        let exemptions = self.exemptions.runs_starting_within(from, last).map(|(_, run)| run.value);
-        exemptions
+        self.exemptions
+            .runs_overlapping(first, last)
+            .map(|(_, run)| run.value)
             .max_by_key(|exemption| (exemption.exempted_delivery_count, exemption.last_exempted_delivery))
             .unwrap_or_default()
     }

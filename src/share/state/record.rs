@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationKind, DeliveryLimitExemption};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
+use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
 
 /// The key of a state record, which identifies a share-partition by group, topic and partition.
@@ -154,6 +155,10 @@ impl StateRange {
 }
 
 impl StateKey {
+    pub(in crate::share) fn new(group: &str, partition: &Partition) -> Self {
+        StateKey { group: group.to_owned(), topic_id: partition.topic_id(), partition: partition.name().partition() }
+    }
+
     /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
     pub(in crate::share) fn partitioning_key(&self) -> String {
         format!("{}:{}:{}", self.group, crate::topic::encode_topic_id(self.topic_id), self.partition)
