@@ -19,7 +19,7 @@ use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name};
+use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name, none_if_unknown};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
 
@@ -232,10 +232,7 @@ impl ShareGroups {
     }
 
     fn topic_backlog(&self, group: &ShareGroup, topic: &str) -> Result<u64> {
-        let topic = match self.context.topics.get(topic) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(0),
-            topic => topic?,
-        };
+        let Some(topic) = self.context.topics.find(topic)? else { return Ok(0) };
         let mut backlog = 0;
         for partition in topic.partitions() {
             let len = match group.find(partition) {
@@ -246,10 +243,7 @@ impl ShareGroups {
                     .check_state_not_lost(&group.name, partition)
                     .and_then(|()| Ok(partition.known_high_watermark()? - partition.log_start()?)),
             };
-            match len {
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-                len => backlog += len?.max(0).unsigned_abs(),
-            }
+            backlog += none_if_unknown(len)?.unwrap_or(0).max(0).unsigned_abs();
         }
         Ok(backlog)
     }

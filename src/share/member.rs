@@ -107,9 +107,9 @@ impl ShareMember {
         let seen = self.group.context.topics.topic_map_version();
         self.group.check_not_deleted()?;
         let mut share_partitions: Vec<Vec<_>> = Vec::new();
-        let resolve = |name: &str| match self.group.context.topics.get(name) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()), // not created yet
-            topic => self.group.ensure_share_partitions(&*topic?, subscribed_at_version),
+        let resolve = |name: &str| match self.group.context.topics.find(name)? {
+            None => Ok(Vec::new()), // not created yet
+            Some(topic) => self.group.ensure_share_partitions(&topic, subscribed_at_version),
         };
         for name in &topics {
             let found = resolve(name)?;

@@ -13,7 +13,7 @@ use super::in_flight::{ClockReading, InFlightRecords, RecordProgress, Unfinished
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
 use crate::collections::HashMap;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, Partition, SHARE_STATE_TOPIC, none_if_unknown, partition_for_group};
@@ -27,9 +27,9 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Result<ShareGroupDescription> {
     let recorded = GroupsSnapshot::read_one(layout, group)?;
     let shared = recorded.topics_with_share_state(group)?;
-    let mut states = StoredStates::read(layout, |key| key.group == group)?;
+    let states = StoredStates::read(layout, |key| key.group == group)?;
     states.check_state_not_lost(group, shared)?;
-    describe(layout, group, shared, states.take(group), &layout.topic_names_by_id()?)
+    describe(layout, group, shared, states.of_group(group), &layout.topic_names_by_id()?)
 }
 
 /// Describes all share groups with a single pass over the stored state.
@@ -39,11 +39,11 @@ pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Re
 /// Fails if the stored state of any group cannot be read.
 pub(crate) fn describe_all_stored_groups(layout: &DirectoryLayout) -> Result<Vec<ShareGroupDescription>> {
     let recorded = GroupsSnapshot::read_all(layout)?;
-    let (mut states, names) = (StoredStates::read(layout, |_| true)?, layout.topic_names_by_id()?);
+    let (states, names) = (StoredStates::read(layout, |_| true)?, layout.topic_names_by_id()?);
     let describe = |group: String| {
         let shared = recorded.topics_with_share_state(&group)?;
         states.check_state_not_lost(&group, shared)?;
-        describe(layout, &group, shared, states.take(&group), &names)
+        describe(layout, &group, shared, states.of_group(&group), &names)
     };
     recorded.share_groups().into_iter().map(describe).collect()
 }
@@ -52,7 +52,7 @@ fn describe(
     layout: &DirectoryLayout,
     group: &str,
     topics: &[TopicWithShareState],
-    states: Vec<(StateKey, StoredState)>,
+    states: &[(StateKey, StoredState)],
     names: &HashMap<Uuid, Arc<str>>,
 ) -> Result<ShareGroupDescription> {
     for topic in topics.iter().filter(|topic| !names.contains_key(&topic.topic_id)) {
@@ -61,9 +61,9 @@ fn describe(
     let mut partitions = Vec::new();
     for (key, stored) in states {
         let Some(topic) = names.get(&key.topic_id) else { continue }; // the topic was deleted
-        match layout.open_read_only(&TopicPartition::new(topic.as_ref(), key.partition)) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-            partition => partitions.push(describe_stored_partition(layout, &*partition?, &stored)?),
+        let partition = layout.open_read_only(&TopicPartition::new(topic.as_ref(), key.partition));
+        if let Some(partition) = none_if_unknown(partition)? {
+            partitions.push(describe_stored_partition(layout, &partition, stored)?);
         }
     }
     partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
@@ -92,14 +92,14 @@ impl UnfinishedRecords {
     /// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
     pub(crate) fn read(layout: &DirectoryLayout, group: &str, partition: &Partition) -> Result<Self> {
         let recorded = GroupsSnapshot::read_one(layout, group)?;
-        let mut states = StoredStates::read(layout, |key| key.group == group)?;
+        let states = StoredStates::read(layout, |key| key.group == group)?;
         states.check_state_not_lost(group, recorded.topics_with_share_state(group)?)?;
         let (names, name) = (layout.topic_names_by_id()?, partition.name());
         let is_for_partition = |key: &StateKey| {
             names.get(&key.topic_id).is_some_and(|topic| **topic == *name.topic()) && key.partition == name.partition()
         };
-        let stored = states.take(group).into_iter().find(|(key, _)| is_for_partition(key));
-        UnfinishedRecords::from_stored(layout, partition, stored.as_ref().map(|(_, stored)| stored))
+        let stored = states.of_group(group).iter().find(|(key, _)| is_for_partition(key));
+        UnfinishedRecords::from_stored(layout, partition, stored.map(|(_, stored)| stored))
     }
 
     fn from_stored(layout: &DirectoryLayout, partition: &Partition, stored: Option<&StoredState>) -> Result<Self> {
@@ -155,7 +155,7 @@ impl<'a> StoredShareGroups<'a> {
 
     /// Fails if `group` has state for the topic `name`, which does not exist. A deletion would have removed that state.
     pub(crate) fn check_topic_not_missing(&self, group: &str, name: &str) -> Result<()> {
-        let states = self.states.by_group.get(group).map_or(&[][..], Vec::as_slice);
+        let states = self.states.of_group(group);
         if states.is_empty() {
             return Ok(());
         }
@@ -180,12 +180,13 @@ impl<'a> StoredShareGroups<'a> {
         self.states.check_state_not_lost(group, self.recorded.topics_with_share_state(group).unwrap_or_default())?;
         let is_for_partition =
             |key: &StateKey| key.topic_id == topic_id && key.partition == partition.name().partition();
-        let stored = self.states.by_group.get(group).into_iter().flatten().find(|(key, _)| is_for_partition(key));
+        let stored = self.states.of_group(group).iter().find(|(key, _)| is_for_partition(key));
         UnfinishedRecords::from_stored(layout, partition, stored.map(|(_, stored)| stored))
     }
 }
 
 /// The share-partition states that were read from the state topic.
+#[derive(Default)]
 struct StoredStates {
     /// The states of each group's share-partitions.
     by_group: HashMap<String, Vec<(StateKey, StoredState)>>,
@@ -196,17 +197,10 @@ struct StoredStates {
 
 impl StoredStates {
     fn read(layout: &DirectoryLayout, filter: impl Fn(&StateKey) -> bool) -> Result<Self> {
-        let mut states = StoredStates {
-            by_group: HashMap::default(),
-            errors_by_corrupt_partition: BTreeMap::new(),
-            partition_count: 0,
-        };
-        states.partition_count = match layout.describe(SHARE_STATE_TOPIC) {
-            Ok(topic) => topic.partitions(),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(states),
-            Err(error) => return Err(error),
-        };
-        for number in 0..states.partition_count {
+        let partition_count =
+            none_if_unknown(layout.describe(SHARE_STATE_TOPIC))?.map_or(0, |topic| topic.partitions());
+        let mut states = StoredStates { partition_count, ..StoredStates::default() };
+        for number in 0..partition_count {
             let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number));
             let replayed = partition.and_then(|partition| replay(&partition));
             let (found, damage) = replayed.unwrap_or_else(|error| (BTreeMap::new(), Some(error)));
@@ -227,7 +221,7 @@ impl StoredStates {
         if self.errors_by_corrupt_partition.is_empty() {
             return Ok(());
         }
-        let known = self.by_group.get(group).map_or(&[][..], Vec::as_slice);
+        let known = self.of_group(group);
         let keys = topics_with_state.iter().flat_map(|topic| {
             let key =
                 |partition: &i32| StateKey { group: group.to_owned(), topic_id: topic.topic_id, partition: *partition };
@@ -240,8 +234,8 @@ impl StoredStates {
         damage.map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    fn take(&mut self, group: &str) -> Vec<(StateKey, StoredState)> {
-        self.by_group.remove(group).unwrap_or_default()
+    fn of_group(&self, group: &str) -> &[(StateKey, StoredState)] {
+        self.by_group.get(group).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -250,9 +244,7 @@ fn describe_stored_partition(
     partition: &Partition,
     stored: &StoredState,
 ) -> Result<SharePartitionDescription> {
-    let mut in_flight =
-        stored.to_in_flight_records(partition, Offset::MAX, ClockReading { monotonic: 0, wall: layout.clock.now() });
-    in_flight.advance_start(partition.log_start()?);
+    let in_flight = UnfinishedRecords::from_stored(layout, partition, Some(stored))?.in_flight;
     let acquired = in_flight.crash_interrupted_count();
     let oldest = oldest_record_timestamp(partition, in_flight.start());
     let waiting = in_flight.awaiting_delivery_count() - acquired;

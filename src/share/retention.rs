@@ -16,10 +16,10 @@ use super::partition::SharePartition;
 use super::redrive_tracking_group_id;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::log::{SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
-use crate::topic::Partition;
+use crate::topic::{Partition, none_if_unknown};
 use crate::types::Offset;
 use crate::wait::WakeDeferringMutex;
 
@@ -292,9 +292,8 @@ impl ShareGroups {
             self.share_partitions_by_state_partition().remove(&partition.name().partition()).unwrap_or_default()
         {
             let mut writer = share.writer.lock();
-            match share.lock_state_if_open().map(drop) {
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-                usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer))?,
+            if none_if_unknown(share.lock_state_if_open().map(drop))?.is_some() {
+                share.write_snapshot(&mut writer)?;
             }
         }
         self.context.state_log.rewrite_states_of_unreadable_topics(partition, now)?;

@@ -93,8 +93,7 @@ impl ShareGroups {
     /// so that until then they can still be redriven to another topic.
     pub(crate) fn discard_dead_letters_of_deleted_queue(&self, queue: &str) -> Result<()> {
         let topics = &self.context.topics;
-        let is_deleted =
-            || topics.get(queue).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+        let is_deleted = || matches!(topics.find(queue), Ok(None));
         let belongs_to_queue = |letter: &Record<'_>| {
             let has = |name, value: &str| {
                 let name = format!("{HEADER_PREFIX}errors.{name}");

@@ -26,14 +26,14 @@ fn dead_letter_settings() -> TopicConfig {
 pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
     let reserve = topics.disk_space_reserve();
-    let topic = match topics.get(name) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
+    let topic = match topics.find(name)? {
+        Some(topic) => topic,
+        None => {
             // Do not use `Topics::create` here. It can block until another topic change ends, and producers may be waiting
             // for this thread.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
             reserve.run_job_move_with_workspace(create, is_full)?
         }
-        known => known?,
     };
     // A creation that an earlier process could not complete may have left only the topic file.
     let first = topic.partition(0)?;

@@ -12,7 +12,7 @@ use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, GROUP_CONFIGS_TOPIC};
+use crate::topic::{DirectoryLayout, GROUP_CONFIGS_TOPIC, none_if_unknown};
 use crate::types::TopicPartition;
 
 pub(in crate::share) const QUEUE_SETTING_KEY_PREFIX: &str = "queue:";
@@ -35,12 +35,11 @@ impl ShareGroups {
         let _altering = self.context.settings.alter_lock.lock();
         let stored = self.context.settings.for_group(&self.context, name);
         let defaults = ShareConsumerConfig::new().group_id(name);
-        let is_missing = |kind: &ErrorKind| matches!(kind, ErrorKind::UnknownTopicOrPartition { .. });
         let config = match settings {
             Some(settings) => settings.group_id(name),
             None => {
                 let in_use = self.find(name).and_then(|group| group.queue_config());
-                if self.context.topics.get(name).is_err_and(|error| is_missing(error.kind())) {
+                if matches!(self.context.topics.find(name), Ok(None)) {
                     in_use.unwrap_or(defaults)
                 } else if let Some(config) = in_use {
                     return self.join_as(&config, MemberKind::Queue, &mut wakeups);
@@ -113,11 +112,10 @@ impl ShareGroups {
 
 /// Returns the stored settings of a queue, for a directory that another process may have open.
 pub(crate) fn read_queue_settings(layout: &DirectoryLayout, name: &str) -> Result<Option<ShareConsumerConfig>> {
+    let partition = layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0));
+    let Some(partition) = none_if_unknown(partition)? else { return Ok(None) };
     let mut cache = SettingsCache::default();
-    match layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(None),
-        partition => cache.read_to_end(&*partition?)?,
-    }
+    cache.read_to_end(&partition)?;
     decode(name, &cache.for_group(name)?)
 }
 
