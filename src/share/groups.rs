@@ -9,7 +9,6 @@ use super::member::ShareMember;
 use super::partition::SharePartition;
 use super::queue::{Priority, QueueRegistry, RateLimit};
 use super::retention::ShareRetention;
-use super::settings::queue::decode;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
 use super::state::record::{StateKey, Update};
@@ -141,8 +140,7 @@ impl ShareGroups {
             return;
         };
         if has_lost_writes || now < used_at {
-            let settings = self.context.settings.for_group(&self.context, &group.name);
-            let limit = settings.ok().and_then(|stored| RateLimit::of(&decode(&group.name, &stored).ok()??));
+            let limit = self.stored_queue_config(&group.name).ok().flatten().and_then(|config| RateLimit::of(&config));
             used_at = used_at.clamp(now.saturating_sub(limit.map_or(0, RateLimit::interval_ms)), now);
             if limit.is_some() {
                 // It needs no sync, because an open that has lost it writes it again. A full disk must not fail the open.
@@ -351,7 +349,7 @@ impl ShareGroups {
     pub(crate) fn dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
         match self.find(name).and_then(|group| group.rules()) {
             Some(rules) => Ok(rules.dead_letter_topic.clone()),
-            None => self.stored_dead_letter_topic(name),
+            None => Ok(self.stored_queue_config(name)?.and_then(|config| config.get_dead_letter_topic())),
         }
     }
 

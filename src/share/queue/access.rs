@@ -5,7 +5,6 @@ use crate::error::Result;
 use crate::share::groups::ShareGroups;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::partition::SharePartition;
-use crate::share::settings::queue::decode;
 use crate::share::settings::rules::JobLimits;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, Weak};
@@ -97,8 +96,7 @@ impl ShareGroups {
         if let Some(rules) = self.find(queue).and_then(|group| group.rules()) {
             return rules.job_limits;
         }
-        let stored = self.context.settings.for_group(&self.context, queue).and_then(|stored| decode(queue, &stored));
-        match stored {
+        match self.stored_queue_config(queue) {
             Ok(stored) => JobLimits::new(&stored.unwrap_or_default()),
             Err(_) => JobLimits { outcome_retention_ms: i64::MAX, ..JobLimits::new(&Default::default()) },
         }

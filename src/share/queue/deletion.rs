@@ -3,7 +3,6 @@
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::groups::ShareGroups;
 use crate::share::redrive_tracking_group_id;
-use crate::share::settings::queue::decode;
 use crate::topic::none_if_unknown;
 
 impl ShareGroups {
@@ -14,7 +13,7 @@ impl ShareGroups {
         let is_queue = match context.topics.find(name)? {
             // The topics of priorities and of dead letters have that setting too.
             Some(topic) => topic.config().get_retention_share_hold() && self.has_ever_had_queue(name),
-            None => !has_group || decode(name, &context.settings.for_group(context, name)?)?.is_some(),
+            None => !has_group || self.stored_queue_config(name)?.is_some(),
         };
         let topics = if has_group { context.coordinator.topics_with_share_state(name)? } else { Vec::new() };
         if !is_queue || topics.iter().any(|topic| super::Priority::split_topic(&topic.name).0 != name) {

@@ -94,19 +94,14 @@ impl ShareGroups {
     /// Returns whether this data directory has ever had a queue or share group called `name`. If it has not, any dead
     /// letters for that name must have been copied here from another data directory.
     pub(crate) fn has_ever_had_queue(&self, name: &str) -> bool {
-        let has_settings = || {
-            self.context
-                .settings
-                .for_group(&self.context, name)
-                .is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
-        };
-        self.context.coordinator.is_share_group(name) || has_settings()
+        let stored = || self.context.settings.for_group(&self.context, name);
+        self.context.coordinator.is_share_group(name)
+            || stored().is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
     }
 
-    /// Returns the dead-letter topic in the stored settings of a queue.
-    pub(in crate::share) fn stored_dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
-        let stored = decode(name, &self.context.settings.for_group(&self.context, name)?)?;
-        Ok(stored.and_then(|config| config.get_dead_letter_topic()))
+    /// Returns the settings of a queue, or `None` if none are stored.
+    pub(in crate::share) fn stored_queue_config(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
+        decode(name, &self.context.settings.for_group(&self.context, name)?)
     }
 }
 
