@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::held::{Attempt, Outcome};
+use super::held::Attempt;
 use super::job::unsupported;
 use super::pool::{ClusterPool, JobNumber};
 use crate::error::{Error, ErrorKind, Result};
@@ -57,22 +57,15 @@ impl ClusterDelivery {
 
     /// Ends the job. The acknowledgement resolves once the cluster has stored the outcome.
     pub(in crate::queue) fn end(self, end: End) -> ShareAck {
-        ShareAck::from_reply(self.lease.end(self.lease.outcome_of(end)))
+        ShareAck::from_reply(self.lease.end(Some(end)))
     }
 }
 
 impl ClusterLease {
-    fn outcome_of(&self, end: End) -> Outcome {
-        match effective_end(self, end) {
-            End::Accept => Outcome::Done,
-            End::Fail(reason) => Outcome::Failed(reason),
-            End::Reject(reason) => Outcome::Rejected(reason),
-            End::Postpone(delay) => Outcome::Postponed(delay),
-        }
-    }
-
-    fn end(&self, outcome: Outcome) -> Reply<()> {
-        if let Outcome::Failed(reason) | Outcome::Rejected(reason) = &outcome {
+    /// Ends the delivery. Without an `end`, the job is returned and uses no attempt.
+    fn end(&self, end: Option<End>) -> Reply<()> {
+        let outcome = end.map(|end| effective_end(self, end));
+        if let Some(End::Fail(reason) | End::Reject(reason)) = &outcome {
             self.log_failure(reason);
         }
         self.pool.end(self.number, outcome).unwrap_or_else(|| Reply::ready(Err(self.lost())))
@@ -131,11 +124,7 @@ impl Lease for ClusterLease {
 impl Drop for ClusterLease {
     fn drop(&mut self) {
         if self.pool.is_running(self.number) {
-            self.end(if self.is_released_on_drop {
-                Outcome::Returned
-            } else {
-                self.outcome_of(End::Fail(reason_for_drop()))
-            });
+            self.end((!self.is_released_on_drop).then(|| End::Fail(reason_for_drop())));
         }
         self.pool.gate().leave();
     }

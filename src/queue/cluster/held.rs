@@ -19,6 +19,7 @@ use super::writer::Writer;
 use crate::client::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
+use crate::queue::end::End;
 use crate::share::retry_backoff;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::types::Timestamp;
@@ -44,23 +45,13 @@ impl Attempt {
     }
 }
 
-/// How a delivery has ended.
-#[derive(Debug)]
-pub(super) enum Outcome {
-    Done,
-    Failed(String),
-    Rejected(String),
-    Postponed(Duration),
-    /// The job goes back to its place in the queue without using an attempt.
-    Returned,
-}
-
-pub(super) type EndReply = Arc<OneShot<Result<()>>>;
+type EndReply = Arc<OneShot<Result<()>>>;
 
 #[derive(Debug)]
 pub(super) struct Ending {
     pub(super) attempt: Arc<Attempt>,
-    pub(super) outcome: Outcome,
+    /// `None` if the job goes back to its place in the queue without using an attempt.
+    pub(super) outcome: Option<End>,
     /// Receives the result, if a worker has chosen the outcome.
     pub(super) reply: Option<EndReply>,
 }
@@ -188,7 +179,7 @@ impl HeldJobs {
         let (job, number, position) = (&attempt.job, attempt.number, attempt.job.position);
         let permit = self.running.remove(&position).filter(|job| job.was_alone).map(|job| job.permit);
         // A record that may be committed as alone must be finished, or a failed commit would bury its job.
-        let is_put_back = matches!(outcome, Outcome::Returned) && permit.is_none();
+        let is_put_back = outcome.is_none() && permit.is_none();
         self.lingering.extend(permit);
         if let Some(window) = assignment.window(position.0) {
             if is_put_back {
@@ -201,14 +192,14 @@ impl HeldJobs {
             SystemClock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
         };
         let successor = match outcome {
-            Outcome::Done => None,
-            Outcome::Returned => copy(number - 1, job.runnable_at),
-            Outcome::Postponed(delay) => copy(number - 1, after(delay)),
-            Outcome::Failed(_) if number < self.settings.max_attempts => {
+            None => copy(number - 1, job.runnable_at),
+            Some(End::Accept) => None,
+            Some(End::Postpone(delay)) => copy(number - 1, after(delay)),
+            Some(End::Fail(_)) if number < self.settings.max_attempts => {
                 let (first, longest) = self.settings.backoff;
                 copy(number, after(retry_backoff(first, longest, number, position.1.unsigned_abs())))
             }
-            Outcome::Failed(reason) | Outcome::Rejected(reason) => self.dead_letter(job, number, &reason),
+            Some(End::Fail(reason) | End::Reject(reason)) => self.dead_letter(job, number, &reason),
         };
         let crashes = Some(attempt.crashes);
         self.ended.insert(position, EndedJob { successor, reply, ended_at: SystemClock.instant(), crashes });

@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use super::assignment::Assignment;
-use super::held::{Ending, HeldJobs, Outcome};
+use super::held::{Ending, HeldJobs};
 use super::pool::{Demand, PoolCore};
 use super::reporter::Reporter;
 use super::session::{Session, SessionEvent};
@@ -169,7 +169,7 @@ impl Member<'_> {
         }
         if stored.is_err() {
             for attempt in claimed.drain(..) {
-                self.held.end(&mut self.assignment, Ending { attempt, outcome: Outcome::Returned, reply: None });
+                self.held.end(&mut self.assignment, Ending { attempt, outcome: None, reply: None });
             }
         }
         self.pool.offer(claimed, may_start && stored.is_ok() && self.assignment.has_due_jobs());

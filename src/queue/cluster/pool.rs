@@ -5,12 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::delivery::ClusterDelivery;
-use super::held::{Attempt, EndReply, Ending, Outcome};
+use super::held::{Attempt, Ending};
 use super::member::{self, TICK};
 use super::settings::ClusterQueueSettings;
 use super::topics::ClusterQueue;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
+use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
 use crate::share::TIMEOUT_REASON;
@@ -170,8 +171,9 @@ impl PoolState {
         Some(Arc::clone(waiter))
     }
 
-    fn end(&mut self, attempt: Arc<Attempt>, outcome: Outcome, reply: Option<EndReply>) {
-        self.endings.push(Ending { attempt, outcome, reply });
+    /// Returns a job to the queue without using an attempt.
+    fn return_job(&mut self, attempt: Arc<Attempt>) {
+        self.endings.push(Ending { attempt, outcome: None, reply: None });
     }
 
     /// Returns the running jobs to the queue, and their number to the caller.
@@ -179,7 +181,7 @@ impl PoolState {
         self.is_released = true;
         let running = std::mem::take(&mut self.running);
         let count = running.len() as u64;
-        running.into_values().for_each(|job| self.end(job.attempt, Outcome::Returned, None));
+        running.into_values().for_each(|job| self.return_job(job.attempt));
         count
     }
 }
@@ -255,11 +257,11 @@ impl ClusterPool {
     }
 
     /// Ends a delivery. Returns `None` if its job has already timed out or was returned to the queue.
-    pub(super) fn end(&self, number: JobNumber, outcome: Outcome) -> Option<Reply<()>> {
+    pub(super) fn end(&self, number: JobNumber, outcome: Option<End>) -> Option<Reply<()>> {
         let (reply, slot) = Reply::pending();
         let mut state = self.0.state.lock();
         let job = state.running.remove(&number)?;
-        state.end(job.attempt, outcome, Some(slot));
+        state.endings.push(Ending { attempt: job.attempt, outcome, reply: Some(slot) });
         drop(state);
         // A handler's worker asks for its next job at once, and one commit should serve both.
         if !job.is_for_handler {
@@ -313,11 +315,12 @@ impl PoolCore {
         let is_closing = self.gate.is_closing() || state.is_released;
         if withdraws_offers || is_closing || last_wanted + OFFER_TIME <= now {
             for attempt in std::mem::take(&mut state.offered) {
-                state.end(attempt, Outcome::Returned, None);
+                state.return_job(attempt);
             }
         }
         for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {
-            state.end(job.attempt, Outcome::Failed(TIMEOUT_REASON.to_owned()), None);
+            let outcome = Some(End::Fail(TIMEOUT_REASON.to_owned()));
+            state.endings.push(Ending { attempt: job.attempt, outcome, reply: None });
         }
         let mut overdue = Vec::new();
         for job in state.running.values_mut().filter(|job| job.deadline <= now && !job.is_overdue) {
