@@ -48,9 +48,9 @@ pub use browser::{BrowsedJob, JobBrowser, JobPage, JobPosition, JobState, QueueS
 pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
 pub(crate) use cluster::{
-    Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, DeadLetters, FetchEvent, Fetcher, GroupEvent,
-    GroupMember, PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, SharedRecord, TopicInfo,
-    cluster_error, delayed_record, is_retry_header, start_record_of_empty_queue,
+    Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember,
+    PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, SharedRecord, TopicInfo, cluster_error,
+    delayed_record, is_retry_header, start_record_of_empty_queue,
 };
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};

@@ -19,17 +19,11 @@ use crate::types::Offset;
 const BATCH_LETTERS: usize = 1000;
 const BATCH_BYTES: usize = 8 << 20;
 
-pub(crate) struct DeadLetters(ClusterQueue);
-
-impl DeadLetters {
-    pub(crate) fn of(queue: ClusterQueue) -> Self {
-        DeadLetters(queue)
-    }
-
+impl ClusterQueue {
     /// Returns up to `max` unhandled letters after a partition and offset.
-    pub(crate) fn page(&self, after: Option<(i32, Offset)>, max: usize) -> Result<Vec<DeadLetter>> {
+    pub(crate) fn dead_letters_page(&self, after: Option<(i32, Offset)>, max: usize) -> Result<Vec<DeadLetter>> {
         let mut letters = Vec::new();
-        self.for_each(after, |_, letter| {
+        self.for_each_letter(after, |_, letter| {
             letters.extend((0 < max).then_some(letter));
             Ok(if letters.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
@@ -37,7 +31,7 @@ impl DeadLetters {
     }
 
     pub(crate) fn redrive(&self, filter: &dyn Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
-        let ClusterQueue { topics, transport } = &self.0;
+        let ClusterQueue { topics, transport } = self;
         let target = to.unwrap_or(&topics.jobs);
         if QueueTopics::is_reserved(target) {
             return Err(Error::illegal_argument(format!(
@@ -47,7 +41,7 @@ impl DeadLetters {
         transport.describe(target)?;
         let max_job_bytes = (target == &*topics.jobs).then(|| transport.max_message_bytes(target)).transpose()?;
         let mut reader = None;
-        let (sent, missing) = self.handle(filter, |dead| {
+        let (sent, missing) = self.handle_letters(filter, |dead| {
             let (id, mut record) = if dead.contains_original_record() {
                 (dead.job_id(), dead.letter)
             } else if let Some(job) = self.read_original(&mut reader, &dead)? {
@@ -71,9 +65,9 @@ impl DeadLetters {
     fn read_original(&self, reader: &mut Option<QueueReader>, dead: &DeadLetter) -> Result<Option<PortableJob>> {
         let reader = match reader {
             Some(reader) => reader,
-            None => reader.insert(QueueReader::for_lookups(&self.0)?),
+            None => reader.insert(QueueReader::for_lookups(self)?),
         };
-        let topic = none_if_unknown(self.0.transport.describe(dead.origin.topic()))?;
+        let topic = none_if_unknown(self.transport.describe(dead.origin.topic()))?;
         let has_partition = topic.is_some_and(|topic| (0..topic.partitions).contains(&dead.origin.partition()));
         if !has_partition || !reader.extent(&dead.origin)?.contains(&dead.offset) {
             return Ok(None);
@@ -83,22 +77,22 @@ impl DeadLetters {
         let original = record.filter(|record| dead.may_match_original_timestamp(record.timestamp));
         // The time of a corrupt job is unknown, but a job that is newer than its letter belongs to a recreated topic.
         let original = original.filter(|record| 0 <= dead.timestamp || record.timestamp <= dead.letter.timestamp);
-        Ok(original.map(|record| PortableJob::decode(&self.0.topics, record)))
+        Ok(original.map(|record| PortableJob::decode(&self.topics, record)))
     }
 
     pub(crate) fn discard(&self, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
-        self.handle(filter, |_| Ok(None)).map(|(_, discarded)| discarded)
+        self.handle_letters(filter, |_| Ok(None)).map(|(_, discarded)| discarded)
     }
 
     /// Handles the letters that `filter` selects. Returns the numbers of those with and without a `successor`.
-    fn handle(
+    fn handle_letters(
         &self,
         filter: &dyn Fn(&DeadLetter) -> bool,
         mut successor: impl FnMut(DeadLetter) -> Result<Option<OwnedRecord>>,
     ) -> Result<(usize, usize)> {
-        let (mut writer, mut batch, mut bytes) = (Writer::new(&self.0)?, Vec::new(), 0);
+        let (mut writer, mut batch, mut bytes) = (Writer::new(self)?, Vec::new(), 0);
         let (mut counts, mut first_error) = ((0, 0), None);
-        let scanned = self.for_each(None, |id, dead| {
+        let scanned = self.for_each_letter(None, |id, dead| {
             if filter(&dead) {
                 match (dead.letter.offset, successor(dead)) {
                     (offset, Ok(record)) => {
@@ -121,14 +115,14 @@ impl DeadLetters {
     }
 
     /// Visits the unhandled letters that exist now. A corrupt one fails the call after the others were visited.
-    fn for_each(
+    fn for_each_letter(
         &self,
         after: Option<(i32, Offset)>,
         mut visit: impl FnMut(PartitionId, DeadLetter) -> Result<ControlFlow<()>>,
     ) -> Result<()> {
-        let Some(mut reader) = QueueReader::for_dead_letters(&self.0)? else { return Ok(()) };
+        let Some(mut reader) = QueueReader::for_dead_letters(self)? else { return Ok(()) };
         let name = reader.dead_letter_topic();
-        let Some(topic) = none_if_unknown(self.0.transport.describe(&name))? else { return Ok(()) };
+        let Some(topic) = none_if_unknown(self.transport.describe(&name))? else { return Ok(()) };
         let (partitions, (first, last_seen)) = (partitions_of(&name, topic.partitions), after.unwrap_or((0, -1)));
         let (mut flow, mut corruption) = (ControlFlow::Continue(()), None);
         for (partition, extent) in partitions.iter().zip(reader.extents(&partitions)?) {
@@ -145,7 +139,7 @@ impl DeadLetters {
             reader.scan(partition, next_unhandled(from)..extent.end, |record| {
                 let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
                 match record.map(DeadLetter::new) {
-                    Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.0.topics.jobs => {
+                    Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.topics.jobs => {
                         flow = visit(id, dead)?
                     }
                     Ok(_) => {}

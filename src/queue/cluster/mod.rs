@@ -57,7 +57,6 @@ pub(super) use pool::ClusterPool;
 #[cfg_attr(not(feature = "kafka"), allow(unused_imports, reason = "only a cluster implements the transport"))]
 pub(crate) use {
     backlog::Backlog,
-    dead_letters::DeadLetters,
     job::{PortableJob, delayed_record, is_retry_header},
     settings::ClusterQueueSettings,
     topics::{ClusterQueue, PartitionId, QueueTopics},

@@ -15,7 +15,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::ClusterFailure;
 use crate::queue::{
-    ClusterQueue, ClusterQueueSettings, DeadLetter, DeadLetters, Queue, QueueConfig, QueueTopics, Redriven,
+    ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven,
     start_record_of_empty_queue,
 };
 use crate::sync::Arc;
@@ -93,7 +93,7 @@ impl Cluster {
     ///
     /// The same as [`dead_letters`](Cluster::dead_letters).
     pub fn dead_letters_page(&self, queue: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
-        DeadLetters::of(self.queue_named(queue)).page(after.map(DeadLetter::position), max)
+        self.queue_named(queue).dead_letters_page(after.map(DeadLetter::position), max)
     }
 
     /// Resends the dead letters that `filter` selects, like [`Broker::redrive`]. The cluster has them when the call returns. A crash, or
@@ -104,7 +104,7 @@ impl Cluster {
     /// The errors of [`dead_letters`](Cluster::dead_letters), and that of the first job that could not be read or sent. Its letter
     /// is kept. A letter without a copy of its job needs the original record, so [`discard`](Cluster::discard) it if that stays corrupt.
     pub fn redrive(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
-        DeadLetters::of(self.queue_named(queue)).redrive(&filter, to)
+        self.queue_named(queue).redrive(&filter, to)
     }
 
     /// Discards the dead letters that `filter` selects, like [`Broker::discard`]. Their records stay in the topic.
@@ -113,7 +113,7 @@ impl Cluster {
     ///
     /// The same as [`dead_letters`](Cluster::dead_letters).
     pub fn discard(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
-        DeadLetters::of(self.queue_named(queue)).discard(&filter)
+        self.queue_named(queue).discard(&filter)
     }
 }
 
