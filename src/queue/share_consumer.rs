@@ -282,12 +282,8 @@ impl ShareConsumer {
         let unknown = || {
             Error::illegal_state(format!("the last poll did not return the record at offset {offset} of {partition}"))
         };
-        let found = self.last_polled_deliveries.iter_mut().filter(|polled| polled.records.partition() == partition);
-        let (polled, index) = found
-            .filter_map(|polled| Some((polled.index_of(offset)?, polled)))
-            .map(|(index, polled)| (polled, index))
-            .next()
-            .ok_or_else(unknown)?;
+        let mut found = self.last_polled_deliveries.iter_mut().filter(|polled| polled.records.partition() == partition);
+        let (index, polled) = found.find_map(|polled| Some((polled.index_of(offset)?, polled))).ok_or_else(unknown)?;
         if polled.ack_submission_number_by_record.get(index).is_some_and(|sent| 0 < *sent) {
             return Err(unknown());
         }
@@ -375,8 +371,7 @@ impl ShareConsumer {
             return None;
         }
         self.last_polled_deliveries = renewed;
-        let records = self.records();
-        Some(records)
+        Some(self.records())
     }
 
     /// Returns a handle with which another thread can interrupt a poll. The poll fails with
@@ -452,6 +447,11 @@ fn write_pending_acks(sent: Vec<PendingAcks>) -> Vec<(TopicPartition, AckWriteRe
     sent.into_iter().map(write).collect()
 }
 
+/// Returns the part of `delivery` that consists of the record at `offset`.
+fn single_record_range(delivery: DeliveryRange, offset: Offset) -> DeliveryRange {
+    DeliveryRange { first: offset, last: offset, record_count: 1, ..delivery }
+}
+
 impl PolledDelivery {
     fn new(acquired: AcquiredRecords) -> Self {
         let AcquiredRecords { share_partition, records, range, delivery_count, .. } = acquired;
@@ -480,7 +480,7 @@ impl PolledDelivery {
 
     fn range_at(&self, index: usize) -> Option<DeliveryRange> {
         let offset = self.records.iter().nth(index)?.offset();
-        Some(DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: self.range.delivery_id })
+        Some(single_record_range(self.range, offset))
     }
 
     /// Returns a copy that holds only the record at `index`.
@@ -507,11 +507,7 @@ impl PolledDelivery {
     fn take_unsubmitted_acks(&mut self, is_explicit: bool) -> Vec<(DeliveryRange, AckAction)> {
         self.ack_submission_count += 1;
         if !is_explicit {
-            if self
-                .ack_submission_number_by_record
-                .first()
-                .is_some_and(|ack_submission_number_by_record| 0 < *ack_submission_number_by_record)
-            {
+            if self.ack_submission_number_by_record.first().is_some_and(|submission| 0 < *submission) {
                 return Vec::new();
             }
             self.ack_submission_number_by_record.fill(self.ack_submission_count);
@@ -519,33 +515,23 @@ impl PolledDelivery {
         }
         let mut actions: Vec<(DeliveryRange, AckAction)> = Vec::new();
         let offsets = self.records.iter().map(|record| record.offset());
-        for ((offset, acks), ack_submission_number_by_record) in
-            offsets.zip(&self.acks).zip(&mut self.ack_submission_number_by_record)
-        {
-            let action = match acks {
+        for ((offset, ack), submission) in offsets.zip(&self.acks).zip(&mut self.ack_submission_number_by_record) {
+            let action = match ack {
                 Some(AcknowledgeType::Accept) => AckAction::Accept,
                 Some(AcknowledgeType::Release) => AckAction::Release,
                 Some(AcknowledgeType::Reject) => AckAction::Reject("the consumer rejected it".to_owned()),
                 Some(AcknowledgeType::Renew) | None => continue,
             };
-            if 0 < *ack_submission_number_by_record {
+            if 0 < *submission {
                 continue;
             }
-            *ack_submission_number_by_record = self.ack_submission_count;
+            *submission = self.ack_submission_count;
             match actions.last_mut() {
                 // Consecutive accepted records are merged into one range.
                 Some((last, AckAction::Accept)) if matches!(action, AckAction::Accept) && last.last + 1 == offset => {
                     (last.last, last.record_count) = (offset, last.record_count + 1);
                 }
-                _ => {
-                    let range = DeliveryRange {
-                        first: offset,
-                        last: offset,
-                        record_count: 1,
-                        delivery_id: self.range.delivery_id,
-                    };
-                    actions.push((range, action));
-                }
+                _ => actions.push((single_record_range(self.range, offset), action)),
             }
         }
         actions
