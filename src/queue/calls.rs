@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
-use super::control::JobInfo;
+use super::control::{JobInfo, copy_job};
 pub(crate) use super::remote::calls::{ClosePool, EndJob, RenewJob, SetJobProgress, TakeJob, WatchJobs};
 use crate::broker::Engine;
 use crate::client::{OwnedRecord, RecordMetadata};
@@ -166,8 +166,7 @@ fn copy_job_within_limit(job: ListedJob<'_>, total: &Cell<usize>) -> Result<JobI
         );
         return Err(Error::illegal_argument(reason));
     }
-    let value = job.value.to_vec();
-    let job = JobInfo::new(job, value);
+    let job = copy_job(job)?;
     let header_bytes: usize =
         job.headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, Vec::len)).sum();
     total.set(

@@ -287,7 +287,7 @@ impl Queue {
     }
 }
 
-fn copy_job(job: ListedJob<'_>) -> Result<JobInfo> {
+pub(super) fn copy_job(job: ListedJob<'_>) -> Result<JobInfo> {
     let value = job.value.to_vec();
     Ok(JobInfo::new(job, value))
 }

@@ -86,11 +86,13 @@ impl JobRecord {
     /// Returns an owned copy of the record, for example for
     /// [`ProducerRecord::forward`](crate::ProducerRecord::forward).
     pub fn to_consumed(&self) -> ConsumedRecord {
+        ConsumedRecord { headers: owned_headers(self.headers()), ..self.to_stored() }
+    }
+
+    /// Returns an owned copy of the record as it is stored, which includes the queue's own headers.
+    pub(super) fn to_stored(&self) -> ConsumedRecord {
         match self.record() {
-            Some(record) => ConsumedRecord {
-                headers: owned_headers(self.headers()),
-                ..to_consumed_record(self.topic_partition(), &record)
-            },
+            Some(record) => to_consumed_record(self.topic_partition(), &record),
             None => ConsumedRecord::new(self.topic_partition().clone(), -1),
         }
     }

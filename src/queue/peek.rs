@@ -6,7 +6,7 @@ use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
 use crate::schedule::read_overdue_records;
 use crate::share::{ShareRecordDescription, UnfinishedRecords, redrive_tracking_group_id};
-use crate::topic::{FetchOptions, Partition};
+use crate::topic::{FetchOptions, Partition, none_if_unknown};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 impl ReadOnlyBroker {
@@ -80,11 +80,8 @@ impl ReadOnlyBroker {
     ///
     /// The same as [`Broker::dead_letters`](crate::Broker::dead_letters).
     pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
-        let partitions = |name: &str| match self.topic(name) {
-            Ok(topic) => Ok(Some((name.to_owned(), topic.partitions()))),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-            Err(error) => Err(error),
-        };
+        let partitions =
+            |name: &str| none_if_unknown(self.topic(name).map(|topic| (name.to_owned(), topic.partitions())));
         let stored =
             crate::share::read_queue_settings(self.layout(), group)?.and_then(|config| config.get_dead_letter_topic());
         let mut found = stored.map(|name| partitions(&name)).transpose()?.flatten();

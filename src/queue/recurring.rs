@@ -85,10 +85,7 @@ impl Queue {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if there is no such entry, and the errors of [`pause`](Queue::pause).
     pub fn pause_recurring(&self, name: &str) -> Result<()> {
-        self.call(
-            "recurring jobs",
-            SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: true },
-        )
+        self.set_recurring_paused(name, true)
     }
 
     /// Resumes a recurring job with its next occurrence. Those during the pause do not count as missed.
@@ -97,10 +94,11 @@ impl Queue {
     ///
     /// The same as [`pause_recurring`](Queue::pause_recurring).
     pub fn resume_recurring(&self, name: &str) -> Result<()> {
-        self.call(
-            "recurring jobs",
-            SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: false },
-        )
+        self.set_recurring_paused(name, false)
+    }
+
+    fn set_recurring_paused(&self, name: &str, is_paused: bool) -> Result<()> {
+        self.call("recurring jobs", SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused })
     }
 
     /// Removes a recurring job, and returns whether it existed. Jobs that it has already pushed stay in the queue.

@@ -15,7 +15,7 @@ use super::member::sleep;
 use super::reader::QueueReader;
 use super::state::{StateChange, UpgradePhase, start_of};
 use super::topics::{ClusterQueue, partitions_of};
-use super::transport::{Boundary, cluster_error};
+use super::transport::{Boundary, SharedRecord, cluster_error};
 use super::writer::Writer;
 use crate::client::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
@@ -203,13 +203,13 @@ impl Mover {
     }
 
     /// Copies jobs. A failed write is repeated even beyond the record's lock, because Kafka may have discarded it by then.
-    fn copy(&self, writer: &mut Writer, records: Vec<(ConsumedRecord, Option<String>)>) -> Result<()> {
+    fn copy(&self, writer: &mut Writer, records: Vec<SharedRecord>) -> Result<()> {
         let (topics, now) = (&self.queue.topics, SystemClock.now());
         // The record stays in the topic, so a dead letter with its position is better than a copy that can never be written.
         let pointer = |at: &ConsumedRecord, reason: &str| {
             Some(dead_letter_of_corrupt(at, &topics.jobs, self.dead_letter_topic.as_ref()?, reason))
         };
-        let successor = |(record, corruption): (ConsumedRecord, Option<String>)| {
+        let successor = |(record, corruption): SharedRecord| {
             let mut position = ConsumedRecord::new(record.partition.clone(), record.offset);
             position.timestamp = record.timestamp; // a redrive recognizes the original by it
             let job = PortableJob::decode(topics, record);

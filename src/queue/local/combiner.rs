@@ -19,13 +19,13 @@ const ATTEMPTS_BEFORE_YIELD: u32 = 4;
 const ATTEMPTS_BEFORE_SLEEP: u32 = 24;
 
 /// A queue of requests of type `T`, which are served in rounds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Combiner<T> {
     state: Mutex<CombinerState<T>>,
     round_ended: Condvar,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CombinerState<T> {
     has_leader: bool,
     /// The requests that no round has taken yet.
@@ -50,13 +50,6 @@ pub(super) struct Round<'a, T> {
     slots: Vec<Arc<RequestSlot<T>>>,
     /// The index of the slot that `next_request` returns next.
     next_index: usize,
-}
-
-impl<T> Default for Combiner<T> {
-    fn default() -> Self {
-        let state = CombinerState { has_leader: false, queued: Vec::new(), spare: Vec::new() };
-        Combiner { state: Mutex::new(state), round_ended: Condvar::new() }
-    }
 }
 
 impl<T> RequestSlot<T> {

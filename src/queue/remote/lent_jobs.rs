@@ -11,14 +11,12 @@ use crate::broker::Engine;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::delivery::{check_progress_len, check_result_len};
-use crate::queue::job_record::to_consumed_record;
 use crate::queue::local::{LocalDelivery, WorkerPool};
 use crate::queue::source::{Lease, Pool};
 use crate::random::random_uuid;
 use crate::share::{AckAction, DeliveryStanding};
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
-use crate::types::ConsumedRecord;
 use crate::wait::Waiter;
 
 /// The largest number of open pools of a session.
@@ -96,9 +94,7 @@ impl LentJobs {
             cancel_grace: delivery.cancel_grace(),
             max_result_bytes: self.engine.share_groups.job_limits(delivery.pool().group_name()).max_result_bytes,
         };
-        let partition = delivery.record().topic_partition();
-        let record = delivery.record().record().map(|record| to_consumed_record(partition, &record));
-        let record = record.unwrap_or_else(|| ConsumedRecord::new(partition.clone(), -1));
+        let record = delivery.record().to_stored();
         self.deliveries
             .borrow_mut()
             .insert(terms.delivery, Lent { delivery, pool, reported: DeliveryStanding::Acquired });
