@@ -105,13 +105,8 @@ pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     let (first, mut from) = after.map_or((0, 0), |(partition, offset)| (partition, offset.saturating_add(1)));
     for number in first..partitions {
         let (partition, next_unhandled) = open_partition(number)?;
-        letters.extend(read_unfinished_records(
-            &partition,
-            next_unhandled,
-            from,
-            max - letters.len(),
-            DeadLetter::new,
-        )?);
+        let room = max - letters.len();
+        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, DeadLetter::new)?);
         from = 0;
     }
     Ok(letters)
@@ -185,10 +180,8 @@ impl Broker {
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(Vec::new()) };
         read_dead_letter_page(self.topic(&topic)?.partitions(), after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            self.engine()
-                .share_groups
-                .next_unhandled_offset_finder(&partition)
-                .map(|next_unhandled| (partition, next_unhandled))
+            let next_unhandled = self.engine().share_groups.next_unhandled_offset_finder(&partition)?;
+            Ok((partition, next_unhandled))
         })
     }
 

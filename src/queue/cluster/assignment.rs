@@ -43,16 +43,8 @@ impl Assignment {
         let open = |(name, commit): (&TopicPartition, _)| {
             let (id, progress) = (reader.id_of(name), reader.progress(name, commit)?);
             let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant());
-            Ok((
-                id,
-                AssignedPartition {
-                    name: name.clone(),
-                    window,
-                    is_fetching: false,
-                    expected: None,
-                    was_corrupt: false,
-                },
-            ))
+            let name = name.clone();
+            Ok((id, AssignedPartition { name, window, is_fetching: false, expected: None, was_corrupt: false }))
         };
         names.iter().zip(commits).map(open).collect::<Result<_>>().map(Assignment)
     }

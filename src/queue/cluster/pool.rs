@@ -214,13 +214,8 @@ impl ClusterPool {
             let timeout = match taker.attempt()? {
                 TakeAttempt::Job(job) => return Ok(Some(job)),
                 TakeAttempt::Closed => return Ok(None),
-                TakeAttempt::Waiting { has_due_jobs } => {
-                    if has_due_jobs {
-                        timeout.max(CLAIM_WAIT)
-                    } else {
-                        timeout
-                    }
-                }
+                TakeAttempt::Waiting { has_due_jobs: true } => timeout.max(CLAIM_WAIT),
+                TakeAttempt::Waiting { has_due_jobs: false } => timeout,
             };
             if !taker.waiter.wait_until(began.checked_add(timeout)) {
                 return Ok(None);

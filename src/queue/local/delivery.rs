@@ -220,10 +220,8 @@ impl Lease for LocalDelivery {
             Some((queue, location)) => (queue.topic_id(), location),
             None => {
                 let partition = self.record.topic_partition().partition();
-                (
-                    self.share_partition.topic_id(),
-                    JobLocation { priority: Priority::Normal, partition, offset: self.range.first },
-                )
+                let location = JobLocation { priority: Priority::Normal, partition, offset: self.range.first };
+                (self.share_partition.topic_id(), location)
             }
         };
         JobId::of_record_if_any(topic_id, location, self.record.record().as_ref())

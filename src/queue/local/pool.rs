@@ -126,11 +126,8 @@ impl WorkerPool {
         let waiter = Arc::<Waiter>::default();
         let idle_entry = self.idle_workers.register_idle_worker(&waiter);
         loop {
-            let _watch = if idle_entry.is_first_idle_worker() {
-                Some(self.share_member.watch_for_available_records(&waiter)?)
-            } else {
-                None
-            };
+            let must_watch = idle_entry.is_first_idle_worker();
+            let _watch = must_watch.then(|| self.share_member.watch_for_available_records(&waiter)).transpose()?;
             let taken = self.acquire(is_for_in_process_handler)?;
             let is_timed_out = || deadline.is_some_and(|deadline| deadline <= clock.instant());
             if taken.is_some() || self.gate.is_closing() || is_timed_out() {
