@@ -28,8 +28,8 @@ use paths::{BenchBroker, HotPath, Operation, PATHS};
 /// The maximum allowed ratio of a path's instruction count to its stored count.
 const LIMIT: f64 = 1.05;
 
-/// The maximum number of times that a path is measured.
-const RUNS: usize = 5;
+/// The number of times that a path is measured for the table.
+const RENEWAL_RUNS: usize = 5;
 
 /// The file with the stored counts, relative to the package's root.
 const TABLE: &str = "counts.txt";
@@ -59,23 +59,9 @@ fn main() -> ExitCode {
     let is_selected = |path: &&HotPath| words.is_empty() || words.iter().any(|word| path.name.contains(word.as_str()));
     let is_renewed = arguments.iter().any(|argument| argument == "--renew");
     let (counted_by, before) = read_table();
-    // Timing decides how often `send` reads the clock and how many batches share a write. The table therefore stores
-    // the maximum of several runs, and a path has grown only if every one of several runs exceeds the limit.
-    let measure = |path: &HotPath| {
-        let runs = (0..RUNS).map(|_| count(path));
-        if is_renewed {
-            return runs.fold(0.0, f64::max);
-        }
-        let limit = before.get(path.name).map_or(f64::INFINITY, |stored| stored * LIMIT);
-        let mut least = f64::INFINITY;
-        for count in runs {
-            least = least.min(count);
-            if least <= limit {
-                break;
-            }
-        }
-        least
-    };
+    // Timing decides how often `send` reads the clock and how many batches share a write, so the table stores the worst run.
+    let runs = if is_renewed { RENEWAL_RUNS } else { 1 };
+    let measure = |path: &HotPath| (0..runs).map(|_| count(path)).fold(0.0, f64::max);
     let counts: Counts = PATHS.iter().filter(is_selected).map(|path| (path.name.to_owned(), measure(path))).collect();
     if is_renewed {
         write_table(before.into_iter().chain(counts).collect());
