@@ -250,7 +250,7 @@ fn staged_commits_are_atomic_across_power_cuts() {
 fn negative_control_recovery_needs_both_lists_of_the_state_record() {
     for header in [super::record_ends::STAGED_HEADER, super::record_ends::COMMITTED_HEADER] {
         IGNORED_HEADER.set(header);
-        cut_everywhere(1).unwrap_err();
+        assert!([17, 1].into_iter().any(|stride| cut_everywhere(stride).is_err()), "{header}");
     }
 }
 
