@@ -121,7 +121,7 @@ impl Machine {
     }
 
     /// Leaves the directory as `ending` does, and tells the models what may have been lost.
-    fn end_process(&mut self, process: &Process, ending: Feature, is_closed: bool, needs_new_disk: bool) {
+    fn end_process(&mut self, process: &Process, ending: Feature, is_closed: bool, lacked_partition: bool) {
         let mut restart = Restart {
             at: process.now(),
             stopped: process.phase_start(),
@@ -130,16 +130,17 @@ impl Machine {
             may_lose_unsynced: self.has_had_io_errors,
             is_after_close: is_closed,
             was_faulty: process.is_faulty(),
+            lacked_partition,
         };
         if let Some((path, taken)) = process.backup().filter(|_| ending == Feature::Restores) {
             process.note("* restore the last backup");
             scheduler::reach("a backup is restored");
             (self.data, restart.keeps_changes_before, restart.undoes_changes_after) = (path, taken.start, taken.end);
             self.cut_power(process, Survival::Nothing);
-        } else if ending == Feature::PowerCuts || is_closed && !needs_new_disk && one_in(2) {
+        } else if ending == Feature::PowerCuts || is_closed && !lacked_partition && one_in(2) {
             restart.may_lose_unsynced |= !is_closed;
             self.cut_power(process, pick(Survival::ALL));
-        } else if needs_new_disk {
+        } else if lacked_partition {
             self.cut_power(process, Survival::Everything);
         }
         process.models().restart(&restart);

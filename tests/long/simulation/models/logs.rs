@@ -305,7 +305,7 @@ impl Logs {
     pub(super) fn restart(&mut self, restart: &Restart) {
         for record in &mut self.records {
             // A process that cannot open a partition does not sync what a killed one has left there.
-            let has_had_log = !restart.was_faulty || Some(self.process_start) < record.stored;
+            let has_had_log = !restart.lacked_partition || Some(self.process_start) < record.stored;
             let is_flushed = has_had_log
                 && self.plan.topic_durability[record.sent.place.0] == Durability::Interval
                 && self.plan.is_punctual()

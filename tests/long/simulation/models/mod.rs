@@ -33,6 +33,8 @@ pub(crate) struct Restart {
     pub(crate) is_after_close: bool,
     /// Whether a fault was injected into the process that has ended.
     pub(crate) was_faulty: bool,
+    /// Whether one of its partitions was unreadable.
+    pub(crate) lacked_partition: bool,
 }
 
 impl Restart {
