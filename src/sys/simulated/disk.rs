@@ -148,6 +148,12 @@ impl SimulatedDisk {
         result
     }
 
+    /// Returns the number of ranges that were written back ahead of a sync.
+    #[cfg(test)]
+    pub(crate) fn write_back_count(&self) -> usize {
+        self.state.lock().write_back_count
+    }
+
     /// Simulates a failed background write-back of a file. The next sync on each open descriptor of the file fails
     /// once.
     ///

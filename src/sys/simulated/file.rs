@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::change::{DiskChange, Inode, Operation};
@@ -85,6 +86,20 @@ impl SimulatedFile {
             state.record(DiskChange::Write { inode: self.inode, pos, bytes: written.into() }, operation);
         }
         outcome
+    }
+
+    /// Reports a failed write-back once to this descriptor, as Linux does.
+    fn take_write_back_error(&self, state: &mut DiskState) -> io::Result<()> {
+        match state.node(self.inode) {
+            Some(node)
+                if node.write_back_error_count
+                    != self.write_back_errors_seen.swap(node.write_back_error_count, Ordering::SeqCst) =>
+            {
+                node.is_error_reported = true;
+                Err(crate::sys::error_from_errno(EIO))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn update_modified_time(&self, state: &mut DiskState) {
@@ -177,16 +192,14 @@ impl DiskFile for SimulatedFile {
             return Ok(());
         }
         state.record(DiskChange::Sync { inode }, Operation::new("sync", &self.path).with_sync_point(point));
-        match state.node(inode) {
-            Some(node)
-                if node.write_back_error_count
-                    != self.write_back_errors_seen.swap(node.write_back_error_count, Ordering::SeqCst) =>
-            {
-                node.is_error_reported = true;
-                Err(crate::sys::error_from_errno(EIO))
-            }
-            _ => Ok(()),
-        }
+        self.take_write_back_error(&mut state)
+    }
+
+    /// Changes nothing on the device, because a power cut may keep any unsynced sector anyway.
+    fn write_back(&self, _range: Range<u64>) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.write_back_count += 1;
+        self.take_write_back_error(&mut state)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -43,6 +43,8 @@ pub(super) struct DiskState {
     pub(super) unreadable: BTreeSet<Inode>,
     pub(super) disabled_sync_points: BTreeSet<SyncPoint>,
     pub(super) sync_counts: BTreeMap<SyncPoint, usize>,
+    /// The number of ranges that were written back ahead of a sync.
+    pub(super) write_back_count: usize,
     /// For each running `assert_no_syncs`, its thread and the syncs that this thread has requested.
     pub(super) forbidden_syncs: HashMap<std::thread::ThreadId, Vec<SyncPoint>>,
     pub(super) ignores_drop_cache: bool,
@@ -127,6 +129,7 @@ impl DiskState {
             faults: PendingFaults::default(),
             disabled_sync_points: BTreeSet::new(),
             sync_counts: BTreeMap::new(),
+            write_back_count: 0,
             forbidden_syncs: HashMap::default(),
             ignores_drop_cache: false,
             has_page_cache_identity: true,

@@ -110,7 +110,7 @@ impl SyncThread {
         after: impl Fn(&Arc<Partition>, Result<()>) -> Result<()>,
     ) -> Vec<Result<()>> {
         Partition::try_sync_through_journal(targets, &after);
-        for targets in targets.chunks(self.max_partitions_per_sync).filter(|targets| targets.len() > 1) {
+        for targets in targets.chunks(self.max_partitions_per_sync) {
             let needs_sync =
                 |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable_offset() < target);
             let unsynced = targets.iter().filter(|(partition, target)| needs_sync(partition, *target));
