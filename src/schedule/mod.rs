@@ -59,7 +59,9 @@ pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
 pub(crate) use observer::{ScanReport, ScheduleObserver, SendDecision, StoredEntry};
-pub(crate) use overdue::{OverdueRecordStats, for_each_record, read_skipping_corruption};
+#[cfg(feature = "cron")]
+pub(crate) use overdue::for_each_record;
+pub(crate) use overdue::{OverdueRecordStats, read_skipping_corruption};
 pub(crate) use read_only::{
     EntryPosition, read_entry_at, read_overdue_counts, read_overdue_records, read_unsent_entries,
 };
