@@ -38,9 +38,9 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     /// Requests a topic's partition count. The result arrives asynchronously.
     fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>>;
 
-    /// Returns whether this producer belongs to a handle of the queue `topic`, which was deleted with its group.
-    fn is_own_queue_deleted(&self, _topic: &str) -> Reply<bool> {
-        Reply::ready(Ok(false))
+    /// Asks whether the queue `topic` was deleted with its group, if this producer belongs to a handle of that queue.
+    fn request_queue_deletion_status(&self, _topic: &str) -> Option<Arc<OneShot<bool>>> {
+        None
     }
 
     /// Returns a number that changes when the partition counts must be requested again. The default never changes.
@@ -432,7 +432,7 @@ impl RemoteProducer {
                 Ok(None) => {
                     let missing =
                         Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
-                    if matches!(CompletionFuture::new(self.transport.is_own_queue_deleted(name)).await, Ok(true)) {
+                    if self.is_own_queue_deleted(name, deadline).await {
                         return Err(missing);
                     }
                     missing
@@ -453,6 +453,12 @@ impl RemoteProducer {
 }
 
 impl RemoteProducer {
+    /// Returns false if there is no answer by `deadline`, or if the owner's release does not know the question.
+    async fn is_own_queue_deleted(&self, topic: &str, deadline: Option<Instant>) -> bool {
+        let Some(answer) = self.transport.request_queue_deletion_status(topic) else { return false };
+        answer.wait_async(self.transport.deadlines(), deadline).await == Some(true)
+    }
+
     /// Refreshes a topic's partition count in the background. The cached count stays in use until the response arrives.
     fn refresh_metadata(&self, name: &str, partitions: i32, generation: u64) {
         self.topics.insert(name, partitions, generation); // resets the age, so that other senders do not refresh too

@@ -26,7 +26,7 @@ use crate::serialization::Schemas;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crate::topic::TopicDescription;
 use crate::types::{Compression, Durability, Timestamp, TopicPartition};
-use crate::wait::{Deadlines, OneShot, Reply, check_may_wait_for_replies};
+use crate::wait::{Deadlines, OneShot, check_may_wait_for_replies};
 
 /// The bytes of a request that are reserved for what accompanies a batch: names, and the growth of incompressible data.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
@@ -290,11 +290,12 @@ impl ProducerTransport for SocketTransport {
         count
     }
 
-    fn is_own_queue_deleted(&self, topic: &str) -> Reply<bool> {
-        match self.0.queue.clone().filter(|queue| **queue == *topic) {
-            Some(queue) => self.0.client.start(&IsQueueDeleted { queue }),
-            None => Reply::ready(Ok(false)),
-        }
+    fn request_queue_deletion_status(&self, topic: &str) -> Option<Arc<OneShot<bool>>> {
+        let queue = self.0.queue.clone().filter(|queue| **queue == *topic)?;
+        let answer = Arc::<OneShot<bool>>::default();
+        let result = Arc::clone(&answer);
+        let on_response = move |is_deleted: Result<bool>| result.complete(is_deleted.unwrap_or(false));
+        self.0.client.submit(&IsQueueDeleted { queue }, on_response).ok().map(|_| answer)
     }
 
     fn metadata_generation(&self) -> u64 {
