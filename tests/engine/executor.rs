@@ -5,9 +5,9 @@ use std::time::Duration;
 use thalweg::queue::{JobStatus, Priority, Queue, ShareConsumerConfig};
 use thalweg::scheduler::{elapsed, thread};
 use thalweg::serialization::{StringDeserializer, StringSerializer};
-use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
 use thalweg::{
-    AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, GroupProtocol, ProducerConfig, ProducerRecord,
+    AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, Durability, GroupProtocol, ProducerConfig, ProducerRecord,
     StoreFullPolicy, TopicConfig,
 };
 
@@ -196,6 +196,22 @@ fn queue_on_a_full_disk_does_not_sync() {
         h.disk.set_capacity(None);
         h.run(async { h.q.job("job").push().await }).unwrap();
         h.run(h.q.close_async(SECOND)).unwrap();
+    });
+}
+
+#[test]
+fn sending_after_a_failed_write_does_not_sync() {
+    in_virtual_time(|| {
+        let h = Host::new();
+        h.broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        let producer = h.broker.producer(ProducerConfig::new().retries(0).batch_size(0)).unwrap();
+        producer.send(ProducerRecord::new("t", "first")).unwrap().wait().unwrap();
+        h.disk.fail(Fault::of(OperationKind::Write).errno(28));
+        producer.send(ProducerRecord::new("t", &[1; 100_000])).unwrap().wait().unwrap_err();
+        let syncs = h.disk.count(SyncPoint::Commit);
+        thread::sleep(2 * SYNC_TIME);
+        assert_eq!(h.disk.count(SyncPoint::Commit), syncs + 1);
+        h.run(async { producer.send_async(ProducerRecord::new("t", &[2; 100_000])).await?.await }).unwrap();
     });
 }
 

@@ -169,7 +169,10 @@ impl Log {
             }
             self.roll(&mut writer)?;
         }
-        let rolled = self.separate_from_failed_write(&mut writer, &batch)? || rolled;
+        if writer.failed_batch_crc.is_some_and(|crc| crc != batch.crc()) {
+            self.sync_undone_appends()?; // usually the background has done that already
+            self.check_not_failed()?;
+        }
         let FollowingBatches { bytes: following, error: following_error } = following;
         let following = self.prepare_following(&mut writer, batch, following, stamped, now);
         let LogWriter {
@@ -191,8 +194,9 @@ impl Log {
             written.map_err(|failure| {
                 let end = active.written_end().offset;
                 let failed = std::iter::once(&batch).chain(&following).find(|batch| batch.base_offset() == end);
-                *failed_batch_crc = failed.map(|batch| batch.crc());
-                self.handle_write_failure(active, must_roll, failure)
+                let error = self.handle_write_failure(active, must_roll, failure);
+                *failed_batch_crc = failed.filter(|_| !*must_roll).map(|batch| batch.crc());
+                error
             })
         };
         let written = if batch.is_transactional() {
@@ -268,19 +272,10 @@ impl Log {
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
     }
 
-    /// Ensures that no power cut mixes the sectors of `batch` with those of another batch whose write has failed at the same
-    /// position, which would look like corruption. Returns whether it rolled to a new segment for that.
-    ///
-    /// A roll is preferred to a sync, because the caller may be an async task. On a full disk it would use reserved space.
-    fn separate_from_failed_write(&self, writer: &mut LogWriter, batch: &Batch<'_>) -> Result<bool> {
-        if writer.failed_batch_crc.is_none_or(|crc| crc == batch.crc()) || !writer.active.has_unsynced_truncation() {
-            return Ok(false);
-        }
-        if 0 < writer.end().file_pos && !self.context.disk_space_reserve.is_disk_full() && self.roll(writer).is_ok() {
-            return Ok(true);
-        }
-        self.sync_undone_appends()?;
-        self.check_not_failed().map(|()| false)
+    /// Returns whether the next append of another batch than the one that has failed would have to call
+    /// [`sync_undone_appends`](Log::sync_undone_appends) first.
+    pub(crate) fn has_unsynced_failed_write(&self) -> bool {
+        self.view.load().active().has_unsynced_truncation() && self.writer.lock().failed_batch_crc.is_some()
     }
 
     /// Ensures that no power cut brings back an append that has failed and was undone. It rarely needs a sync.
@@ -333,7 +328,8 @@ impl Log {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
             WriteFailure::RolledBack(error) => {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
-                *must_roll = !error.is_retriable();
+                // A roll also keeps a later batch apart from the failed one, without a sync. A full disk has no room for it.
+                *must_roll = !error.is_retriable() || 0 < file_pos && *error.kind() != ErrorKind::StorageFull;
                 if *must_roll && file_pos == 0 {
                     // After this kind of write error, the log must roll to a new segment. That is impossible if the
                     // segment is empty, because the new one would have the same file name, so mark the log as failed.

@@ -44,7 +44,8 @@ pub(super) struct LogWriter {
     /// of space. Retrying at the same file position is unsafe, because some file systems then report success but read
     /// back zeros.
     must_roll: bool,
-    /// The checksum of the batch whose write has failed at the end of the active segment. Parts of it may be on the device.
+    /// The checksum of the batch whose write has failed where the next one goes. Until the truncation is durable, a power cut could
+    /// mix its sectors with those of a different batch, which would look like corruption.
     failed_batch_crc: Option<u32>,
     /// The state of the idempotent producers.
     producers: ProducerStateManager,

@@ -140,6 +140,7 @@ impl Log {
     ///
     /// The file is reused, because a failure to recreate it would leave the log without an active segment.
     fn enlarge_empty_segment(&self, writer: &mut LogWriter) -> Result<()> {
+        self.sync_undone_appends()?; // the reopened file would not know of them
         let active =
             Arc::new(Segment::open(self.new_segment_context(writer.active.base()), writer.active.written_end()));
         active.mark_dir_entry_unsynced(); // `Segment::open` assumes that the file's name is durable

@@ -90,10 +90,12 @@ impl Partition {
         }
     }
 
-    /// Seals the rolled segments. After an error, the flush thread retries that or wakes the waiters.
+    /// Syncs the truncation of a failed write, and seals the rolled segments. After an error, the flush thread retries that or
+    /// wakes the waiters.
     pub(in crate::topic) fn seal_rolled_segments(self: &Arc<Self>) {
         let Ok(log) = &self.log else { return };
-        if log.seal_rolled_segments().is_err() {
+        let synced = if log.has_unsynced_failed_write() { log.sync_undone_appends() } else { Ok(()) };
+        if synced.and_then(|()| log.seal_rolled_segments()).is_err() {
             let can_retry = log.check_not_failed().is_ok();
             if can_retry {
                 self.flush_state.request_segment_seal();

@@ -322,8 +322,8 @@ impl Partition {
         let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
-                if log.has_unsealed_rolled_segments() {
-                    // The append rolled a segment before it failed, and that segment still needs sealing.
+                if log.has_unsealed_rolled_segments() || log.has_unsynced_failed_write() {
+                    // The append rolled a segment before it failed, or has left a sync that the next one would wait for.
                     self.flush_state.request_segment_seal();
                     self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
                 }

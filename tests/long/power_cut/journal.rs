@@ -224,7 +224,8 @@ fn power_cut_after_a_failed_write_is_not_taken_for_corruption() {
         scenario.disk.heal();
         let failed = scenario.now();
         acknowledged.send(&scenario, &broker, 0, THIRD);
-        assert_eq!(scenario.data.join("t-0/00000000000000000001.log").exists(), !is_at_start);
+        let has_rolled = scenario.data.join("t-0/00000000000000000001.log").exists();
+        assert_eq!(has_rolled, errno == ENOMEM && !is_at_start);
         let check = |crashed: &CrashedDirectory| {
             acknowledged.check(crashed, crashed.at)?;
             crashed.open()?.recovery().possible_losses.first().map_or(Ok(()), |loss| Err(loss.to_string()))
