@@ -206,9 +206,9 @@ fn sending_after_a_failed_write_does_not_sync() {
         h.broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
         let producer = h.broker.producer(ProducerConfig::new().retries(0).batch_size(0)).unwrap();
         producer.send(ProducerRecord::new("t", "first")).unwrap().wait().unwrap();
+        let syncs = h.disk.count(SyncPoint::Commit);
         h.disk.fail(Fault::of(OperationKind::Write).errno(28));
         producer.send(ProducerRecord::new("t", &[1; 100_000])).unwrap().wait().unwrap_err();
-        let syncs = h.disk.count(SyncPoint::Commit);
         thread::sleep(2 * SYNC_TIME);
         assert_eq!(h.disk.count(SyncPoint::Commit), syncs + 1);
         h.run(async { producer.send_async(ProducerRecord::new("t", &[2; 100_000])).await?.await }).unwrap();

@@ -322,8 +322,11 @@ impl Partition {
         let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
-                if log.has_unsealed_rolled_segments() || log.has_unsynced_failed_write() {
-                    // The append rolled a segment before it failed, or has left a sync that the next one would wait for.
+                if log.has_unsynced_failed_write() {
+                    self.flush_state.request_segment_seal(); // or the next append would have to sync
+                    self.request_flush(FlushUrgency::Now, Duration::ZERO);
+                } else if log.has_unsealed_rolled_segments() {
+                    // The append rolled a segment before it failed, and that segment still needs sealing.
                     self.flush_state.request_segment_seal();
                     self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
                 }
