@@ -104,6 +104,7 @@ mod group;
 mod ipc;
 mod jobs;
 #[cfg(feature = "kafka")]
+#[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
 pub mod kafka;
 mod log;
 pub mod manual;
@@ -121,6 +122,7 @@ mod search_size;
 mod segment;
 pub mod serialization;
 #[cfg(feature = "server")]
+#[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
 pub mod server;
 mod share;
 #[cfg(feature = "simulation")]
@@ -130,6 +132,7 @@ mod store;
 mod sync;
 mod sys;
 #[cfg(feature = "server")]
+#[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
 pub mod testing;
 mod topic;
 mod transaction;

@@ -16,7 +16,7 @@ mod files;
 mod journal;
 mod ops;
 mod recover;
-/// Shared with the model tests in `tests/long/model`.
+// Shared with the model tests in `tests/long/model`.
 #[path = "../../tests/long/model/runner/mod.rs"]
 pub mod runner;
 

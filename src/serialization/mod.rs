@@ -21,6 +21,7 @@
 //! | `Avro`, with feature `avro` | `serde::Serialize` | `serde::de::DeserializeOwned` | Avro's binary encoding; [schemas may change](crate::manual::avro) |
 
 #[cfg(feature = "avro")]
+#[allow(clippy::disallowed_types, reason = "not simulated")]
 mod avro;
 mod deserializer;
 #[cfg(feature = "serde")]
