@@ -264,7 +264,7 @@ impl Log {
     /// Returns whether `offset` lies between the batches of two segments, as it does if its segment file is missing or empty.
     pub(crate) fn is_after_last_batch_of_its_segment(&self, offset: Offset) -> bool {
         self.view.load().segments_from(offset).first().is_none_or(|segment| {
-            segment.reader().map_or(true, |reader| matches!(reader.find_batch(offset, segment.written_end()), Ok(None)))
+            segment.reader_to_end().map_or(true, |(reader, end)| matches!(reader.find_batch(offset, end), Ok(None)))
         })
     }
 

@@ -1,7 +1,9 @@
-//! Tests that the range checked for page cache residency covers everything that a fetch reads.
+//! Tests that the range checked for page cache residency covers everything that a fetch reads, and that a reader sees its end.
 
 use super::*;
-use crate::record::{BatchBuilder, Compression};
+use crate::record::{Batch, BatchBuilder, Compression};
+use crate::scheduler::{Simulation, thread};
+use crate::segment::{AppendOptions, Segment};
 use crate::sys::{Disk, OpenFiles, RealDisk};
 use crate::types::ReadMode;
 
@@ -65,4 +67,39 @@ fn page_cache_check_covers_fetch_of_large_batches() {
 #[test]
 fn page_cache_check_covers_batch_larger_than_fetch_size() {
     assert_spans(6000, |_| 1);
+}
+
+/// Returns the first schedule that fails to read the last batch beside the segment's first append, which replaces its reader.
+fn failure_beside_first_append(open: fn(&Arc<Segment>) -> (Arc<SegmentReader>, SegmentEnd)) -> Option<u64> {
+    let race = move || {
+        let (_dir, stored) = reader(1, 100);
+        let segment = Arc::new(Segment::open(SegmentContext::clone(&stored.context), stored.end));
+        let mut builder = BatchBuilder::new();
+        builder.push(1000, None, Some(b"new"), std::iter::empty());
+        let bytes = builder.finish(Compression::None, None).unwrap();
+        crate::record::assign_offsets(bytes, stored.end.offset, 0);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let options = AppendOptions { capacity: 1 << 20, preallocate: false, requires_sync: false };
+                let batch = Batch::parse_first(bytes).unwrap().unwrap();
+                segment.append(&mut segment.writer(options).unwrap(), &batch, &[]).unwrap();
+            });
+            let (reader, end) = open(&segment);
+            assert!(matches!(reader.find_batch(end.offset - 1, end), Ok(Some(_))));
+        });
+    };
+    let stall_max = std::time::Duration::from_micros(200);
+    let fails =
+        |seed: &u64| Simulation { time_slice: 10, stall_max, ..Simulation::new(*seed) }.run(race).failure.is_some();
+    (0..1500).find(fails)
+}
+
+#[test]
+fn reader_sees_its_end_beside_the_first_append() {
+    assert_eq!(failure_beside_first_append(|segment| segment.reader_to_end().unwrap()), None);
+}
+
+#[test]
+fn negative_control_reader_must_be_opened_after_its_end_is_known() {
+    assert_ne!(failure_beside_first_append(|segment| (segment.reader().unwrap(), segment.written_end())), None);
 }

@@ -274,7 +274,8 @@ impl Segment {
         self.visible_end.advance_to(self.base(), end);
     }
 
-    /// Returns the segment's reader, and opens the segment if necessary.
+    /// Returns the segment's reader, and opens the segment if necessary. Get the end of a read first, or use
+    /// [`reader_to_end`](Segment::reader_to_end): a reader from before this process's first append does not see later batches.
     ///
     /// # Errors
     ///
@@ -290,6 +291,12 @@ impl Segment {
             }
             None => self.open_reader(),
         }
+    }
+
+    /// Returns the end of the batches that are written now, and a reader that sees all of them.
+    pub(crate) fn reader_to_end(self: &Arc<Self>) -> io::Result<(Arc<SegmentReader>, SegmentEnd)> {
+        let end = self.written_end();
+        Ok((self.reader()?, end))
     }
 
     /// Opens the `.log` file with a descriptor that is never evicted. Fails with `NotFound` if the segment was removed.

@@ -118,7 +118,7 @@ fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp
         return Ok(None);
     }
     let io_error = |error: io::Error| log.read_error(segment, segment.base(), SegmentReadError::Io(error));
-    Ok(segment.reader().map_err(io_error)?.first_timestamp(segment.written_end()))
+    segment.reader_to_end().map(|(reader, end)| reader.first_timestamp(end)).map_err(io_error)
 }
 
 /// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.

@@ -286,8 +286,7 @@ impl Cleaner<'_> {
         stats: &mut CleanerStats,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<(), CleanerAbort> {
-        let end = segment.written_end();
-        let reader = segment.reader().map_err(|error| self.abort_from_read_error(segment, error))?;
+        let (reader, end) = segment.reader_to_end().map_err(|error| self.abort_from_read_error(segment, error))?;
         let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
         while let Some(header) =
             headers.header_at(file_pos).map_err(|failure| self.abort_from_read_failure(segment, failure))?

@@ -315,8 +315,9 @@ impl FinishedJobRemoval<'_> {
         &self,
         segment: &Arc<Segment>,
     ) -> std::result::Result<SegmentRewriteEstimate, CleanerAbort> {
-        let reader = segment.reader().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
-        let (mut headers, mut file_pos) = (reader.headers(segment.written_end()), 0);
+        let (reader, end) =
+            segment.reader_to_end().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+        let (mut headers, mut file_pos) = (reader.headers(end), 0);
         let (mut estimate, mut decompressor) = (SegmentRewriteEstimate::default(), Decompressor::default());
         while let Some(header) =
             headers.header_at(file_pos).map_err(|failure| self.cleaner.abort_from_read_failure(segment, failure))?

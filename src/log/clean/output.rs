@@ -90,8 +90,9 @@ impl<'a> CleanerOutput<'a> {
     /// already been verified.
     fn copy_unchanged_prefix(&mut self, end: FilePos) -> Result<(), CleanerAbort> {
         let segment = self.first_input_segment;
-        let reader = segment.reader().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
-        let (mut headers, mut position) = (reader.headers(segment.written_end()), 0);
+        let (reader, written) =
+            segment.reader_to_end().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+        let (mut headers, mut position) = (reader.headers(written), 0);
         while position < end {
             let Some(header) = headers
                 .header_at(position)

@@ -32,7 +32,8 @@ impl Log {
     /// which only makes a waiting reader wake early.
     pub(in crate::log) fn byte_position_of(&self, view: &SegmentList, offset: Offset) -> Option<i64> {
         for segment in view.segments_from(offset) {
-            if let Some((file_pos, _)) = segment.reader().ok()?.find_batch(offset, segment.written_end()).ok()? {
+            let (reader, end) = segment.reader_to_end().ok()?;
+            if let Some((file_pos, _)) = reader.find_batch(offset, end).ok()? {
                 return Some(view.log_byte_position(segment.base(), file_pos));
             }
         }

@@ -628,7 +628,8 @@ fn snapshot_contradicts_log(states: &ProducerStates, view: &SegmentList) -> bool
         states.sorted_by_id().into_iter().filter_map(|(id, state)| Some((id, *state.recent_batches().last()?)));
     let Some((id, newest)) = last_batches.max_by_key(|(_, batch)| batch.last_offset) else { return false };
     let in_log = view.segments_from(newest.last_offset).first().and_then(|segment| {
-        let (_, header) = segment.reader().ok()?.find_batch(newest.last_offset, segment.written_end()).ok()??;
+        let (reader, end) = segment.reader_to_end().ok()?;
+        let (_, header) = reader.find_batch(newest.last_offset, end).ok()??;
         (header.base_offset() <= newest.last_offset).then_some(header)
     });
     in_log.is_some_and(|header| {
@@ -644,7 +645,7 @@ fn replay_segment(
     states: &mut ProducerStates,
     now: Timestamp,
 ) -> std::result::Result<(), ReadFailure> {
-    let (reader, end) = (segment.reader()?, segment.written_end());
+    let (reader, end) = segment.reader_to_end()?;
     let mut file_pos = 0;
     if segment.base() < from {
         match reader.find_batch(from, end) {
