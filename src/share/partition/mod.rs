@@ -418,7 +418,8 @@ impl SharePartition {
     pub(super) fn close(&self) -> Result<()> {
         self.reader.lock().close();
         self.stop_dead_letter_writes();
-        let released = self.release_all(None, false).map(drop);
+        // The release leaves out a delivery that another thread is ending, and that thread's write would come too late.
+        let released = self.release_all(None, false).and(self.write_pending_changes(&mut DeferredWakeups::default()));
         self.terminate(Error::new(ErrorKind::Closed));
         released
     }

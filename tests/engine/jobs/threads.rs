@@ -89,3 +89,28 @@ fn handler_that_succeeds_as_its_lock_expires_keeps_its_result() {
         });
     });
 }
+
+#[test]
+fn close_writes_a_postponement_that_arrives_while_it_waits_for_another_write() {
+    with_schedules(12, || {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let broker = disk.open_broker(dir.path(), broker_config()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        queue.push_all(["first", "second"]).unwrap().wait().unwrap();
+        let [first, second] = [(); 2].map(|()| queue.take(Duration::ZERO).unwrap().unwrap());
+        let held = disk.hold_writes();
+        thread::scope(|scope| {
+            scope.spawn(|| first.postpone(Duration::ZERO).detach());
+            thread::sleep(SECOND);
+            scope.spawn(|| broker.shutdown().unwrap());
+            thread::sleep(SECOND);
+            scope.spawn(|| second.postpone(Duration::ZERO).detach());
+            thread::sleep(SECOND);
+            drop(held);
+        });
+        let broker = disk.open_broker(dir.path(), broker_config()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        let jobs = [(); 2].map(|()| queue.take(Duration::ZERO).unwrap().unwrap());
+        assert_eq!(jobs.each_ref().map(Delivery::delivery_count), [1, 1]);
+    });
+}
