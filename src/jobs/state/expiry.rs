@@ -18,6 +18,9 @@ use crate::types::{Offset, Timestamp};
 const MARKED_RANGES_MAX: usize = 4096;
 const FORGOTTEN_RANGES_MAX: usize = 16_384;
 
+/// Nothing expires while the index is being built, so the maintenance looks again after this many milliseconds.
+const INDEX_CHECK_MS: u64 = 1000;
+
 #[derive(Debug, Default)]
 pub(super) struct Timing {
     /// A queue that no caller asks about stores nothing.
@@ -139,7 +142,8 @@ impl QueueState {
         let times =
             self.next_sweep().into_iter().chain([self.keys.next_window_check()]).filter(|at| *at < Timestamp::MAX);
         let delays = times.map(|at| at.saturating_sub(self.record.clock.now()).max(0).unsigned_abs());
-        delays.chain((!self.undecided.is_empty()).then_some(UNDECIDED_CHECK_MS)).min()
+        let index_check = (self.expiry.is_started && self.lacks_index()).then_some(INDEX_CHECK_MS);
+        delays.chain((!self.undecided.is_empty()).then_some(UNDECIDED_CHECK_MS)).chain(index_check).min()
     }
 
     pub(in crate::jobs) fn is_sweep_due(&self) -> bool {

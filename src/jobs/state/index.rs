@@ -153,7 +153,11 @@ impl QueueState {
         });
         // The schedule forgets its last sends in a crash, so an unread partition may show that such a job has run.
         let is_queue_read = index.unread.partition.is_none();
+        let was_incomplete = self.has_index() && self.check_index_is_complete().is_err();
         self.index = Some(index);
+        if was_incomplete && self.check_index_is_complete().is_ok() {
+            self.effects.push(Effect::Maintain(0)); // expiry resumes
+        }
         // Ordered insertion would leave the nodes of the B-tree half empty, so sort by bits that its order ignores at first.
         keyed.sort_unstable_by_key(|(key, id, _)| (key.hash.words()[2], key.hash, key.sequence, *id));
         self.release_keys(|_, _| true);
@@ -295,6 +299,21 @@ mod tests {
             state.finish_scan(scan);
             assert_eq!(state.replacements().count(), usize::from(is_read));
         }
+    }
+
+    #[test]
+    fn expiry_resumes_after_maintenance_has_found_the_index_missing_or_incomplete() {
+        let mut state = QueueState::new(QueueTag::of(uuid::Uuid::nil()));
+        state.start_expiry();
+        state.apply(state.declare_index(), 0);
+        assert!(!state.is_sweep_due() && state.next_timeout().is_some());
+
+        let partition = Some(Error::storage("unreadable"));
+        state.finish_scan(IndexScan::new(UnreadSources { partition, ..UnreadSources::default() }));
+        state.take_effects();
+        assert_eq!(state.next_timeout(), None);
+        state.finish_scan(IndexScan::default());
+        assert!(state.is_sweep_due() && state.take_effects().contains(&Effect::Maintain(0)));
     }
 
     #[test]
