@@ -460,6 +460,7 @@ impl Broker {
                  since their last commit will be delivered again; close consumers before the broker"
             );
         }
+        let _hurry = self.engine.topics.pacer().hurry();
         self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
         self.engine.deferred_appends.close();
         self.engine.schedule.close(); // while its progress can still be written

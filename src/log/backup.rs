@@ -25,7 +25,7 @@ use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_path};
-use crate::sys::{Disk, FileBytes, OpenMode, SyncPoint};
+use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint};
 use crate::types::FilePos;
 
 /// Bytes per write when a segment is copied.
@@ -66,7 +66,7 @@ impl Log {
                     stats.linked_segments += 1;
                     stats.linked_bytes += u64::from(len);
                 } else {
-                    copy_batches(disk, batches, &to)?;
+                    copy_batches(disk, &self.context.open_files.pacer, batches, &to)?;
                     stats.copied_segments += 1;
                     stats.copied_bytes += u64::from(len);
                 }
@@ -186,12 +186,13 @@ fn copy_indexes(disk: &dyn Disk, segment: &Segment, target: &Path) -> io::Result
 }
 
 /// Writes `batches` to a new file, which is durable once the directory is synced.
-fn copy_batches(disk: &dyn Disk, batches: &FileBytes, to: &Path) -> io::Result<()> {
+fn copy_batches(disk: &dyn Disk, pacer: &IoPacer, batches: &FileBytes, to: &Path) -> io::Result<()> {
     let (file, len) = (disk.open(to, OpenMode::Create)?, batches.published_len());
     let mut position = 0;
     while position < len {
         let end = len.min(position.saturating_add(COPY_CHUNK_BYTES));
         file.write_at(&batches.get(position..end)?, u64::from(position))?;
+        pacer.write_back(&*file, u64::from(position)..u64::from(end))?;
         position = end;
     }
     file.sync(SyncPoint::Backup)

@@ -100,7 +100,9 @@ impl ReplacementSegment {
     fn write_unbuffered(&mut self, bytes: &[u8]) -> io::Result<()> {
         let from = u64::from(self.written_bytes);
         self.disk_space_reserve.retry_io_releasing_up_to_half(|| self.file.write_at(bytes, from))?;
-        self.file.start_writeback(from..from + bytes.len() as u64); // overlap write-back with buffering the next batches
+        let written = from..from + bytes.len() as u64;
+        self.context.open_files.pacer.write_back(&*self.file, written.clone())?;
+        self.file.start_writeback(written); // overlap write-back with buffering the next batches
         self.written_bytes += bytes.len() as FilePos;
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
     AppendFile, AppendFileOptions, Disk, DiskFile, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint,
-    WriteFailure, WriteMap, replace_with_copy,
+    WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -553,6 +553,11 @@ impl Segment {
         self.files.lock().active.as_ref().is_some_and(|active| active.file.has_unsynced_truncation())
     }
 
+    /// See [`AppendFile::unsynced_len`].
+    pub(crate) fn unsynced_len(&self) -> FilePos {
+        self.files.lock().active.as_ref().map_or(0, |active| active.file.unsynced_len())
+    }
+
     /// See [`AppendFile::may_have_tail`]. A sealed segment has none.
     pub(crate) fn may_have_tail(&self) -> bool {
         let active = self.files.lock().active.clone();
@@ -684,7 +689,7 @@ impl Segment {
     pub(crate) fn remove_files(&self) -> io::Result<()> {
         let [offsets, times] = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| self.context.path(file));
         for path in [offsets, times, self.path()] {
-            match self.context.disk.remove_file(&path) {
+            match remove_file_paced(&*self.context.disk, &self.context.open_files, &path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }

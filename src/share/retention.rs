@@ -121,6 +121,7 @@ impl ShareGroups {
     pub(crate) fn reclaim_disk_space(&self) {
         let mut partitions_to_wake = Vec::new();
         {
+            let _hurry = self.context.topics.pacer().hurry();
             let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
             let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
             if std::mem::replace(&mut *last, appended) != appended {
@@ -141,6 +142,7 @@ impl ShareGroups {
     pub(crate) fn delete_finished_records(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
         let mut partitions_to_wake = Vec::new();
         let outcome = {
+            let _hurry = (urgency == SpaceReclaimUrgency::Full).then(|| self.context.topics.pacer().hurry());
             let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
             self.free_space(urgency, usize::MAX, &mut partitions_to_wake)
         };
@@ -173,6 +175,7 @@ impl ShareGroups {
         };
         let mut partitions_to_wake = Vec::new();
         if is_due() {
+            let _hurry = topics.pacer().hurry();
             let _pruning = space.state_prune_lock.lock();
             if is_due() {
                 self.prune_state_partitions(SpaceReclaimUrgency::Full, &mut partitions_to_wake);

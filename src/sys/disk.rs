@@ -172,6 +172,11 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
+    /// Truncates a file that was deleted, if it is certain that nobody else can still read it. Returns whether it has done so.
+    fn try_shorten_deleted(&self, _len: u64) -> bool {
+        false
+    }
+
     /// Preallocates disk space up to byte `len`, extending the file with zeros if it is shorter. Returns false and does
     /// nothing if the file system does not support preallocation. After an error the file may be longer than before.
     fn reserve(&self, len: u64) -> io::Result<bool>;

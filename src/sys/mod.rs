@@ -5,6 +5,7 @@
 //!   published bytes through a read-only map, or with `pread` where mapping is not safe.
 //! - [`SyncPoint`] names every sync of the engine and states why it is needed.
 //! - [`OpenFiles`] limits a broker's open descriptors and maps, and `map_count` limits the maps of the whole process.
+//! - [`IoPacer`] splits background I/O into pieces that run between commits.
 //! - [`write_atomically`] replaces a small file so that a power loss leaves either the old or the new content.
 //! - [`DiskSpaceReserve`] holds back disk space and inodes for use when the disk is full.
 //! - `SyncMany` syncs several files concurrently, and `FileSystemSync` replaces very many syncs with one `syncfs`.
@@ -57,8 +58,10 @@ pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
 pub(crate) use file::file_bytes::FileBytes;
 pub(crate) use file::followed_file::{FollowedFile, is_sync_denied};
 pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
+pub(crate) use file::pacer::IoPacer;
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;
+pub(crate) use file::removal::remove_file_paced;
 pub(crate) use file::replace::{
     SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, copy as copy_file_content,
     create_temporary, describe_unparsable_file, read_start, replace_via_temporary, replace_with_copy, rewrite_in_place,

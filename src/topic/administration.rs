@@ -286,7 +286,7 @@ impl Topics {
             admin.stray_partition_dirs.remove(name);
         }
         for dir in cleared.iter().filter_map(|(_, dir)| dir.as_ref()) {
-            let _ = self.layout.disk.remove_dir(dir); // the next open removes any remains
+            let _ = self.layout.remove_dir_paced(dir); // the next open removes any remains
         }
         Ok(cleared.into_iter().map(|(previous, _)| previous).collect())
     }

@@ -7,6 +7,7 @@ use super::JournalReplay;
 use super::background::clock_jump::ClockJumpDetector;
 use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
+use super::background::seal_thread::SealTask;
 use super::directory::layout::DirectoryLayout;
 use super::directory::load::TopicLoader;
 use super::directory::report::RecoveryReport;
@@ -19,7 +20,7 @@ use crate::collections::{HashMap, HashSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss, RetentionStats};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
-use crate::sys::{SyncMethod, SyncStats};
+use crate::sys::{IoPacer, SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Waiters, WakeDeferringMutex};
 
@@ -328,6 +329,25 @@ impl Topics {
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
         }
+    }
+
+    /// Returns the pacer of the broker's background I/O.
+    pub(crate) fn pacer(&self) -> &IoPacer {
+        &self.layout.open_files.pacer
+    }
+
+    /// Advances the pacer's time, and has logs with much unsynced data checkpointed while there are commits. The kernel would write
+    /// that data in one burst. Call it about once a second.
+    pub(crate) fn pace_write_back(&self) {
+        let seal_thread = &self.flusher().seal_thread;
+        if self.pacer().is_pacing() && seal_thread.is_idle() {
+            for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
+                if partition.log().is_ok_and(Log::has_much_unsynced_data) {
+                    seal_thread.request(partition, SealTask::Checkpoint);
+                }
+            }
+        }
+        self.pacer().tick();
     }
 
     /// Returns the partitions with data that a killed process wrote and that may not have reached the device.

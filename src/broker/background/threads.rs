@@ -1,9 +1,9 @@
 //! The broker's background threads.
 //!
 //! - `thalweg-flush` syncs appends that no caller waits for.
-//! - `thalweg-seal` syncs rolled segments, and writes their indexes and checkpoints.
+//! - `thalweg-seal` syncs rolled segments and large unsynced tails, and writes their indexes and checkpoints.
 //! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
-//! - `thalweg-journal` grows the journal, syncs the segments that it covers, and removes it when it is idle.
+//! - `thalweg-journal` creates and grows the journal, syncs the segments that it covers, and removes it when it is idle.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
 //! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
 //!   and the timed work of groups, transactions and scheduled records. A spare one starts with the first task, and more while tasks are slow.
@@ -290,6 +290,7 @@ impl PeriodicTasks {
         if due.directory_check {
             self.topics.check_directory_not_replaced();
             self.topics.flusher().journal.tick();
+            self.topics.pace_write_back();
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
             self.panic_counter().catch("share state pruning", || self.shares.prune_superseded_state());

@@ -26,7 +26,7 @@ use crate::segment::{
     CLEANED_SUFFIX, ReplacementSegment, SWAP_SUFFIX, Segment, SegmentFile, segment_path, with_suffix,
 };
 use crate::sync::Arc;
-use crate::sys::{OpenMode, SyncPoint};
+use crate::sys::{OpenMode, SyncPoint, remove_file_paced};
 use crate::types::{Offset, Timestamp};
 
 /// The size above which a deleted file is closed in the background.
@@ -198,6 +198,10 @@ pub(in crate::log) fn complete_segment_swaps(log: &Log) -> Result<()> {
         let ranges: Vec<_> = swapped.iter().map(|segment| segment.base()..segment.written_end().offset).collect();
         for name in segment_files_in_ranges(&disk.names(dir)?, &ranges) {
             let path = dir.join(name);
+            if log.context.open_files.pacer.is_pacing() {
+                remove_file_paced(disk, &log.context.open_files, &path)?;
+                continue;
+            }
             // Closing the last handle of a deleted file blocks until its disk blocks are freed, which takes a second
             // per gigabyte on some disks. Open the file before deleting it, so that the close can happen in the
             // background.

@@ -178,6 +178,7 @@ impl GroupCommit {
         log.unverified_tail.verify_on_disk(log)?;
         let view = log.view.load_full();
         if !log.checkpointer.are_rolled_segments_sealed(&view) {
+            let _hurry = log.context.open_files.pacer.hurry();
             let sealed = log.seal_rolled_segments();
             log.check_not_failed()?;
             if log.unverified_tail.is_damaged() {

@@ -36,6 +36,13 @@ pub(in crate::log) struct RecoveryPointPosition {
 /// new one. For fewer bytes, scanning them in recovery is cheaper than the fsyncs of a checkpoint.
 const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
 
+impl Log {
+    /// Returns whether enough of the active segment is unsynced for a checkpoint to be due.
+    pub(crate) fn has_much_unsynced_data(&self) -> bool {
+        CHECKPOINT_INTERVAL_BYTES <= self.view.load().active().unsynced_len()
+    }
+}
+
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
 #[derive(Debug)]
 pub(in crate::log) struct Checkpointer {
@@ -92,6 +99,8 @@ impl Checkpointer {
     /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
     /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
     pub(in crate::log) fn seal_rolled_segments(&self, log: &Log) -> Result<()> {
+        let is_behind = log.view.load().segments().iter().rev().nth(2).is_some_and(|older| !older.is_sealed());
+        let _hurry = is_behind.then(|| log.context.open_files.pacer.hurry());
         self.seal_and_checkpoint(log, SegmentSealScope::Rolled)
     }
 

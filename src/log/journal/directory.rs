@@ -23,7 +23,7 @@ use super::inventory::{Inventory, JournalScope};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BlockBuffer, Disk, DiskFile, OpenMode, SyncPoint};
+use crate::sys::{BlockBuffer, Disk, DiskFile, IoPacer, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
 const JOURNAL_DIRECTORY: &str = "thalweg.journal";
@@ -247,14 +247,19 @@ impl JournalDirectory {
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
     ///
     /// The file bypasses the page cache if it can, because it is rarely read. `len` must be a multiple of the block size.
-    pub(super) fn add_file(&self, number: u32, len: usize) -> io::Result<Arc<dyn DiskFile>> {
+    pub(super) fn add_file(&self, number: u32, len: usize, pacer: &IoPacer) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.file_path(number);
         let create = || {
             let file = self.disk.open(&path, OpenMode::Create)?;
-            let piece_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
-            let zeros = BlockBuffer::zeroed(piece_len.min(len));
-            for position in (0..len).step_by(piece_len) {
-                file.write_at(zeros.bytes().get(..len - position).unwrap_or(zeros.bytes()), position as u64)?;
+            let write_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
+            let (zeros, mut start) = (BlockBuffer::zeroed(write_len.min(len)), 0);
+            while start < len {
+                let end = pacer.wait_for_turn().map_or(len, |piece| len.min(start.saturating_add(piece as usize)));
+                for position in (start..end).step_by(write_len) {
+                    file.write_at(zeros.bytes().get(..end - position).unwrap_or(zeros.bytes()), position as u64)?;
+                }
+                file.write_back(start as u64..end as u64)?; // for a file that uses the page cache
+                start = end;
             }
             file.sync(SyncPoint::Journal)?;
             self.disk.sync_dir(&self.path, SyncPoint::JournalName)?;

@@ -53,6 +53,8 @@ pub(crate) struct SharedJournal<O> {
     /// Held while the journal is created, grown, retired or removed.
     lifecycle: Mutex<Lifecycle>,
     demand: Demand,
+    /// Whether a thread calls [`maintain`](SharedJournal::maintain) when that is requested.
+    has_thread: AtomicBool,
     /// Whether [`maintain`](SharedJournal::maintain) has been requested and has not started.
     is_maintenance_due: AtomicBool,
     /// Whether the background thread must exit. The mutex also orders `maintenance_due` with `is_maintenance_due`.
@@ -117,6 +119,7 @@ impl<O: LogOwner> SharedJournal<O> {
             writer: ArcSwapOption::empty(),
             lifecycle: Mutex::default(),
             demand: Demand::default(),
+            has_thread: AtomicBool::new(false),
             is_maintenance_due: AtomicBool::new(false),
             is_stopped: Mutex::new(false),
             maintenance_due: Condvar::new(),
@@ -149,6 +152,14 @@ impl<O: LogOwner> SharedJournal<O> {
             if self.demand.saved_syncs.fetch_add(more, Ordering::Relaxed) + more < SAVED_SYNCS_TO_CREATE {
                 return;
             }
+            // A small commit is faster with direct syncs than with those that create the journal.
+            if more < SAVED_SYNCS_TO_CREATE && self.has_thread.load(Ordering::Relaxed) {
+                if self.may_create() {
+                    self.request_maintenance();
+                }
+                return;
+            }
+            let _hurry = self.context.open_files.pacer.hurry();
             self.try_create();
         }
         match owners {
@@ -173,7 +184,7 @@ impl<O: LogOwner> SharedJournal<O> {
 
     /// Creates the journal, unless it exists, is disabled, has no space, or another thread is creating it.
     pub(crate) fn try_create(&self) {
-        if self.limit_bytes == 0 || self.is_disk_full() || self.demand.backoff_ticks.load(Ordering::Relaxed) > 0 {
+        if !self.may_create() {
             return;
         }
         let Some(mut lifecycle) = self.lifecycle.try_lock() else { return };
@@ -195,6 +206,10 @@ impl<O: LogOwner> SharedJournal<O> {
                 let _ = self.remove(&mut lifecycle, &mut Vec::new()); // retried when the broker closes
             }
         }
+    }
+
+    fn may_create(&self) -> bool {
+        self.limit_bytes > 0 && !self.is_disk_full() && self.demand.backoff_ticks.load(Ordering::Relaxed) == 0
     }
 
     fn is_disk_full(&self) -> bool {
@@ -250,6 +265,7 @@ impl<O: LogOwner> SharedJournal<O> {
 
     /// Blocks until [`maintain`](SharedJournal::maintain) has work. Returns false after [`stop`](SharedJournal::stop).
     pub(crate) fn wait_for_maintenance(&self) -> bool {
+        self.has_thread.store(true, Ordering::Relaxed);
         let mut is_stopped = self.is_stopped.lock();
         while !*is_stopped && !self.is_maintenance_due.swap(false, Ordering::AcqRel) {
             self.maintenance_due.wait(&mut is_stopped);
@@ -262,9 +278,16 @@ impl<O: LogOwner> SharedJournal<O> {
         self.maintenance_due.notify_all();
     }
 
-    /// Grows, retires or removes the journal, as its use requires. Returns the owners of the logs that it has synced or
+    /// Creates, grows, retires or removes the journal, as its use requires. Returns the owners of the logs that it has synced or
     /// tried to sync.
     pub(crate) fn maintain(&self) -> Vec<Arc<O>> {
+        let saved_syncs = self.demand.saved_syncs.load(Ordering::Relaxed);
+        if self.has_thread.load(Ordering::Relaxed)
+            && self.writer.load().is_none()
+            && SAVED_SYNCS_TO_CREATE <= saved_syncs
+        {
+            self.try_create();
+        }
         let (mut lifecycle, mut synced) = (self.lifecycle.lock(), Vec::new());
         let Some(writer) = self.writer.load_full().filter(|_| !lifecycle.is_closed) else { return synced };
         let has_failed = writer.is_finished() || self.is_disk_full();

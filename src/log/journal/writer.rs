@@ -153,7 +153,7 @@ impl<O: LogOwner> JournalWriter<O> {
     /// Adds a file of `len` bytes. Only one thread at a time may call this or [`retire`](JournalWriter::retire).
     pub(super) fn add_file(&self, len: usize) -> io::Result<()> {
         let number = self.state.lock().space.file_count() as u32;
-        let file = self.directory.add_file(number, len)?;
+        let file = self.directory.add_file(number, len, &self.open_files.pacer)?;
         let entry = [Inventory::file_entry(number, len as u64)];
         // The first frame lists its topic anyway, so the first file shares that sync. A frame also retries a failure.
         let is_listed = number > 0 && self.directory.add_to_inventory(&entry).is_ok();
@@ -256,7 +256,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let synced = file.sync(SyncPoint::Journal);
         let time = watch.elapsed(); // includes the write, because a direct write does a part of the sync's work
         self.open_files.sync_times.record(time);
-        self.open_files.commits.increment();
+        self.open_files.pacer.on_commit_ended(buffer.len() as u64);
         if let Err(error) = synced {
             let _ = self.failure.set(JournalFailure::Sync(sync_failure_error(self.directory.path(), error)));
             return;

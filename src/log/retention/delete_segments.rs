@@ -201,6 +201,7 @@ impl Retention {
         now: Timestamp,
     ) -> Result<RetentionStats> {
         log.check_not_failed()?;
+        let _hurry = log.context.open_files.pacer.hurry(); // an append may be waiting for the space
         let _removing = self.lock_for_deletion(log)?;
         let is_first = log.view.load().segments().first().is_some_and(|first| first.base() == oldest.base);
         if is_first { remove_first_segments(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }

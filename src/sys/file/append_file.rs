@@ -1,13 +1,13 @@
 //! An append-only file.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use super::file_bytes::{FileBytes, PreadFile};
 use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
-use super::writeback::write_back_in_pieces;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
@@ -42,8 +42,6 @@ pub(crate) struct AppendFile {
     len_at_last_sync: AtomicU32,
     /// Number of bytes that the last sync covered. It predicts the size of the next one, for the same decision.
     bytes_in_last_sync: AtomicU32,
-    /// The broker's [number of commits](super::writeback::CommitCounter) when the file was opened or last synced.
-    commits_at_last_sync: AtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -190,7 +188,6 @@ impl AppendFile {
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
-            commits_at_last_sync: AtomicU32::new(open_files.commits.get()),
             writes_zeros_ahead: requires_sync,
             journal_tail: JournalTail::default(),
         })
@@ -453,27 +450,46 @@ impl AppendFile {
     /// Makes all earlier appends durable. Once the sync itself has failed, every later call fails too, and the file
     /// must not be appended to. A failure to reopen the descriptor can be retried.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
-        let mut failed = self.handle.sync_failed.lock();
+        let (open_files, is_commit) = (&self.handle.open_files, point == SyncPoint::Commit);
+        let mut failed = self.handle.sync_failed.try_lock().unwrap_or_else(|| {
+            let _hurry = is_commit.then(|| open_files.pacer.hurry()); // the running sync may be paced
+            self.handle.sync_failed.lock()
+        });
         if *failed {
             return Err(earlier_sync_error());
         }
         let file = self.handle.get()?; // failing to reopen does not count as a failed sync
         let unsynced = u64::from(self.len_at_last_sync.load(Ordering::Relaxed))..u64::from(self.published_len());
-        let (open_files, started) = (&self.handle.open_files, self.on_sync_started(point));
-        let commits = open_files.commits.get();
-        let is_beside_commits = self.commits_at_last_sync.swap(commits, Ordering::Relaxed) != commits;
-        let written = if is_beside_commits && point != SyncPoint::Commit {
-            write_back_in_pieces(&*file, unsynced)
-        } else {
-            Ok(())
-        };
+        let started = self.on_sync_started(point);
+        let written = if is_commit { Ok(()) } else { self.write_back(&*file, unsynced) };
         let synced = written.and_then(|()| open_files.sync_times.measure(|| file.sync(point)));
-        self.on_sync_finished(synced, started, &mut failed)
+        self.on_sync_finished(synced, point, started, &mut failed)
+    }
+
+    /// Writes `unsynced` back at the pacer's speed, and then what was appended meanwhile, which the sync would write at once.
+    fn write_back(&self, file: &dyn DiskFile, unsynced: Range<u64>) -> io::Result<()> {
+        let pacer = &self.handle.open_files.pacer;
+        pacer.write_back(file, unsynced.clone())?;
+        pacer.write_back(file, unsynced.end..u64::from(self.published_len()))
+    }
+
+    /// Returns the number of bytes that were appended since the last sync started.
+    pub(crate) fn unsynced_len(&self) -> FilePos {
+        self.published_len().saturating_sub(self.len_at_last_sync.load(Ordering::Relaxed))
     }
 
     /// Records and returns the result of a sync. After a failure, the page cache may hold data that is not on the device,
     /// so this removes the `RunningMarker` file, which would let the next broker trust the page cache.
-    fn on_sync_finished(&self, synced: io::Result<()>, started: StartedSync, failed: &mut bool) -> io::Result<()> {
+    fn on_sync_finished(
+        &self,
+        synced: io::Result<()>,
+        point: SyncPoint,
+        started: StartedSync,
+        failed: &mut bool,
+    ) -> io::Result<()> {
+        if point == SyncPoint::Commit {
+            self.handle.open_files.pacer.on_commit_ended(self.bytes_in_last_sync.load(Ordering::Relaxed).into());
+        }
         if synced.is_ok() {
             self.journal_tail.on_sync_succeeded(started);
         } else {
@@ -512,15 +528,12 @@ impl AppendFile {
             let outcome = synced
                 .next()
                 .unwrap_or_else(|| Err(io::Error::other("the disk returned no result for the sync of this file")));
-            file.on_sync_finished(outcome, started, &mut failed)
+            file.on_sync_finished(outcome, point, started, &mut failed)
         };
         files.iter().zip(begun).map(|(file, begun)| begun.map(|begun| end(file, begun))).collect()
     }
 
     fn on_sync_started(&self, point: SyncPoint) -> StartedSync {
-        if point == SyncPoint::Commit {
-            self.handle.open_files.commits.increment();
-        }
         self.handle.dirty.store(false, Ordering::Release);
         let len = self.published_len();
         let synced_before = self.len_at_last_sync.swap(len, Ordering::Relaxed);

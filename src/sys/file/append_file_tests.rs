@@ -62,7 +62,7 @@ fn only_a_background_sync_beside_commits_is_paced() {
         let (file, disk, _dir) = simulated_file();
         file.append(&vec![7; 1 << 20]).unwrap();
         if is_beside_commits {
-            file.handle.open_files.commits.increment();
+            file.handle.open_files.pacer.on_commit_ended(0);
         }
         file.sync(point).unwrap();
         assert_eq!((disk.write_back_count(), disk.count(point)), (pieces, 1), "{point}, {is_beside_commits}");
@@ -73,7 +73,7 @@ fn only_a_background_sync_beside_commits_is_paced() {
 fn error_that_only_a_paced_write_back_sees_fails_every_later_sync() {
     let (file, disk, dir) = simulated_file();
     file.append(&vec![7; 1 << 20]).unwrap();
-    file.handle.open_files.commits.increment();
+    file.handle.open_files.pacer.on_commit_ended(0);
     disk.fail_writeback(dir.path().join("x.log")).unwrap();
     file.sync(SyncPoint::SealedSegment).unwrap_err();
     assert_eq!((disk.write_back_count(), disk.count(SyncPoint::SealedSegment)), (1, 0));

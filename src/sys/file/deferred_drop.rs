@@ -11,6 +11,8 @@ use crate::sync::{Arc, Condvar, Mutex};
 pub(crate) struct DropQueue {
     state: Mutex<DropQueueState>,
     changed: Condvar,
+    /// Held while values that have left the queue are dropped.
+    dropping: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -39,20 +41,22 @@ impl DropQueue {
 
     /// Drops queued values until [`stop`](DropQueue::stop) is called.
     pub(crate) fn run(&self) {
-        let mut state = self.state.lock();
         loop {
-            let pending = std::mem::take(&mut state.pending);
-            if pending.is_empty() {
-                if !state.is_running {
-                    return;
-                }
-                self.changed.wait(&mut state);
-                continue;
+            let mut state = self.state.lock();
+            self.changed.wait_while(&mut state, |state| state.is_running && state.pending.is_empty());
+            if state.pending.is_empty() {
+                return;
             }
             drop(state);
-            drop(pending);
-            state = self.state.lock();
+            self.drop_pending();
         }
+    }
+
+    /// Returns once all values that were queued before the call are dropped.
+    pub(super) fn drop_pending(&self) {
+        let _dropping = self.dropping.lock();
+        let pending = std::mem::take(&mut self.state.lock().pending);
+        drop(pending);
     }
 
     /// Makes [`run`](DropQueue::run) return once the queue is empty.

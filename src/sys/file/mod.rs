@@ -4,7 +4,7 @@
 //! - `file_bytes` gives readers the published prefix of either, through a memory map or `pread`.
 //! - `open_files` limits the open descriptors and maps. A `handle` reopens its file after an eviction.
 //! - `journal_tail` keeps the newest appends to a file until the journal has copied them.
-//! - `writeback` keeps a large background sync from delaying commits.
+//! - `pacer` keeps background I/O from delaying commits, and `removal` deletes a large file at that pace.
 //! - `replace` replaces a small file so that a power loss leaves either the old or the new content.
 //! - `block_buffer` is aligned memory for direct I/O.
 //! - `deferred_drop` postpones slow drops, and `full_io` retries short reads and writes.
@@ -18,7 +18,8 @@ pub(super) mod full_io;
 mod handle;
 mod journal_tail;
 pub(super) mod open_files;
+pub(super) mod pacer;
 #[cfg(test)]
 pub(super) mod positional_io;
+pub(super) mod removal;
 pub(super) mod replace;
-mod writeback;

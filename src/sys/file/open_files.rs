@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use super::deferred_drop::DropQueue;
-use super::writeback::CommitCounter;
+use super::pacer::IoPacer;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::sys::file_system::maps_allowed;
 use crate::sys::running_mark::RunningMarker;
@@ -104,7 +104,8 @@ pub(crate) struct OpenFiles {
     pub(crate) running_marker: RunningMarker,
     /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,
-    pub(crate) commits: CommitCounter,
+    /// Keeps background I/O from delaying commits.
+    pub(crate) pacer: IoPacer,
     /// Whether the broker has closed, after which it must not open files: another broker may have put other files at
     /// their paths. Set once, before the lock on the data directory is released.
     closed: AtomicBool,
@@ -140,7 +141,7 @@ impl OpenFiles {
             active_segment_maps,
             drop_queue: DropQueue::default(),
             running_marker: RunningMarker::default(),
-            commits: CommitCounter::default(),
+            pacer: IoPacer::default(),
             sync_times: SyncTimes::default(),
             closed: AtomicBool::new(false),
         })

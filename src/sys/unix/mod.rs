@@ -9,6 +9,9 @@ mod directory_lock;
 mod directory_scope;
 mod file_system_sync;
 mod held_directory;
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment")]
+mod lease;
 mod map_count;
 #[allow(unsafe_code, reason = "mmap and sync_file_range; see the SAFETY comments")]
 mod mapping;

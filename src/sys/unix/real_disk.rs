@@ -408,6 +408,11 @@ impl DiskFile for RealFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn try_shorten_deleted(&self, len: u64) -> bool {
+        super::lease::try_become_last_user(&self.file) && self.set_len(len).is_ok()
+    }
+
+    #[cfg(target_os = "linux")]
     fn reserve(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
         use std::os::unix::fs::MetadataExt;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::cleaner_signal::CleanerSignal;
-use super::seal_thread::SealThread;
+use super::seal_thread::{SealTask, SealThread};
 use super::sync_thread::SyncThread;
 use crate::log::{JournalContext, SharedJournal};
 use crate::sync::{Arc, Condvar, Mutex};
@@ -137,9 +137,12 @@ impl Flusher {
 
     /// Seals rolled segments until [`stop`](Flusher::stop) is called.
     pub(crate) fn run_seal_thread(&self) {
-        while let Some(partition) = self.seal_thread.wait_for_request() {
-            if self.sync_thread.panics.catch("the sealing of a segment", || partition.seal_rolled_segments()).is_none()
-            {
+        while let Some((partition, task)) = self.seal_thread.wait_for_request() {
+            let run = || match task {
+                SealTask::SealRolledSegments => partition.seal_rolled_segments(),
+                SealTask::Checkpoint => partition.checkpoint_if_due(),
+            };
+            if self.sync_thread.panics.catch("the sealing of a segment", run).is_none() {
                 partition.fail("sealing a segment panicked, so the partition rejects appends; reopen the broker");
             }
         }
@@ -149,7 +152,7 @@ impl Flusher {
     pub(crate) fn maintain_journal(&self) {
         self.sync_thread.panics.catch("journal maintenance", || {
             for partition in self.journal.maintain() {
-                partition.on_journaled_segment_synced();
+                partition.checkpoint_if_due(); // keeps the recovery after a crash in proportion to the journal
             }
         });
     }

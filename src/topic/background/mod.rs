@@ -24,5 +24,5 @@ pub(super) mod clock_jump;
 pub(super) mod compaction;
 mod eviction;
 pub(super) mod flusher;
-mod seal_thread;
+pub(super) mod seal_thread;
 mod sync_thread;

@@ -5,11 +5,19 @@ use std::collections::VecDeque;
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::topic::partition::Partition;
 
-/// The partitions whose rolled segments wait for the thread.
+/// What the thread does for a partition.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::topic) enum SealTask {
+    SealRolledSegments,
+    /// Syncs the active segment too.
+    Checkpoint,
+}
+
+/// The partitions that wait for the thread.
 #[derive(Debug, Default)]
 pub(crate) struct SealThread {
     /// `None` unless the thread is running.
-    queue: Mutex<Option<VecDeque<Arc<Partition>>>>,
+    queue: Mutex<Option<VecDeque<(Arc<Partition>, SealTask)>>>,
     changed: Condvar,
 }
 
@@ -19,19 +27,25 @@ impl SealThread {
         *self.queue.lock() = Some(VecDeque::new());
     }
 
-    /// Asks the thread to seal the rolled segments of `partition`. Returns false if it is not running.
-    pub(in crate::topic) fn request(&self, partition: &Arc<Partition>) -> bool {
-        let is_queued = self.queue.lock().as_mut().map(|queue| queue.push_back(Arc::clone(partition))).is_some();
+    /// Asks the thread to do `task` for `partition`. Returns false if it is not running.
+    pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, task: SealTask) -> bool {
+        let is_queued =
+            self.queue.lock().as_mut().map(|queue| queue.push_back((Arc::clone(partition), task))).is_some();
         self.changed.notify_one();
         is_queued
     }
 
+    /// Returns whether the thread is running, and no request is waiting for it.
+    pub(in crate::topic) fn is_idle(&self) -> bool {
+        self.queue.lock().as_ref().is_some_and(VecDeque::is_empty)
+    }
+
     /// Blocks until there is a request. Returns `None` after [`stop`](SealThread::stop).
-    pub(super) fn wait_for_request(&self) -> Option<Arc<Partition>> {
+    pub(super) fn wait_for_request(&self) -> Option<(Arc<Partition>, SealTask)> {
         let mut queue = self.queue.lock();
         loop {
-            if let Some(partition) = queue.as_mut()?.pop_front() {
-                return Some(partition);
+            if let Some(request) = queue.as_mut()?.pop_front() {
+                return Some(request);
             }
             self.changed.wait(&mut queue);
         }

@@ -23,8 +23,8 @@ use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, write_redundant_copy,
-    write_via_temporary,
+    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, remove_file_paced,
+    write_redundant_copy, write_via_temporary,
 };
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
@@ -202,6 +202,17 @@ impl DirectoryLayout {
     /// Removes directories recursively.
     pub(in crate::topic) fn remove_dirs(&self, dirs: &[PathBuf]) -> Result<()> {
         dirs.iter().try_for_each(|dir| self.disk.remove_dir(dir).map_err(|error| Error::io("remove", dir, error)))
+    }
+
+    /// Removes the directory of a deleted partition without stalling commits.
+    pub(in crate::topic) fn remove_dir_paced(&self, dir: &Path) -> io::Result<()> {
+        // Of a symbolic link, only the link is removed.
+        if self.open_files.pacer.is_pacing() && dir.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            for name in self.disk.names(dir)?.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some()) {
+                remove_file_paced(&*self.disk, &self.open_files, &dir.join(name))?;
+            }
+        }
+        self.disk.remove_dir(dir)
     }
 
     /// Rolls back a failed topic creation. `file` is the topic file with state `creating`.

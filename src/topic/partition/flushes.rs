@@ -6,6 +6,7 @@ use super::{BACKGROUND_SYNC_DELAY, FLUSH_RETRY_DELAY, Partition};
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
+use crate::topic::background::seal_thread::SealTask;
 use crate::types::{Durability, Offset};
 
 impl Partition {
@@ -70,7 +71,8 @@ impl Partition {
     /// reported by the partition's next append or acknowledgement.
     pub(in crate::topic) fn end_flush(self: &Arc<Self>, synced: Result<()>) {
         let Ok(log) = &self.log else { return };
-        if self.flush_state.take_seal_request() && !self.flusher.seal_thread.request(self) {
+        if self.flush_state.take_seal_request() && !self.flusher.seal_thread.request(self, SealTask::SealRolledSegments)
+        {
             self.seal_rolled_segments();
         }
         if log.check_not_failed().is_ok() {
@@ -122,9 +124,8 @@ impl Partition {
         outcome
     }
 
-    /// Finishes a background sync of a segment that the journal covered. A checkpoint then keeps the recovery after a crash
-    /// in proportion to the journal.
-    pub(in crate::topic) fn on_journaled_segment_synced(self: &Arc<Self>) {
+    /// Writes a checkpoint if enough was appended since the last one. After an error, the flush thread wakes the waiters.
+    pub(in crate::topic) fn checkpoint_if_due(self: &Arc<Self>) {
         let Ok(log) = self.log() else { return };
         if let Err(error) = log.check_not_failed().and_then(|()| log.checkpoint_if_due()) {
             self.wake_waiters_on_flush_thread(Err(error));

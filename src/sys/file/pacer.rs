@@ -1,0 +1,200 @@
+//! Background I/O that leaves the device to commits.
+//!
+//! A sync queues all dirty pages of its file at once, and deleting a file frees all its blocks at once. A commit that arrives
+//! meanwhile waits behind that work. While there are commits, such work is therefore split into pieces, and each piece starts
+//! when a commit has just ended. A commit then waits for one piece at most.
+
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::sync::{Condvar, Mutex};
+use crate::sys::disk::DiskFile;
+
+/// The smallest piece takes about as long as a small commit.
+pub(super) const PIECE_BYTES_MIN: u64 = 64 << 10;
+const PIECE_BYTES_MAX: u64 = 64 << 20;
+
+/// Work on one file is split into at most this many pieces, which bounds its delay.
+pub(super) const PIECES_MAX: u64 = 1024;
+
+/// A file of 16 MiB or more gets pieces of at least this size, so that it can use the device's bandwidth.
+const LARGE_FILE_PIECE_BYTES: u64 = 128 << 10;
+
+/// A piece has at least this many times the bytes of the last commit, so that background work keeps up with any load.
+const PIECE_BYTES_PER_COMMIT_BYTE: u64 = 8;
+
+/// A piece starts after this time, even if no commit has ended.
+const TURN_TIMEOUT: Duration = Duration::from_millis(1);
+
+/// After this many timeouts in a row, pieces stop waiting until the next commit.
+const TIMEOUTS_MAX: u32 = 16;
+
+/// Work is no longer split after this many [ticks](IoPacer::tick) without a commit.
+const IDLE_TICKS: u32 = 2;
+
+/// Decides when a broker's background I/O may use the device, and how much of it at a time.
+#[derive(Debug, Default)]
+pub(crate) struct IoPacer {
+    state: Mutex<PacerState>,
+    turn: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct PacerState {
+    last_commit_bytes: u64,
+    ticks_left: u32,
+    timeouts_left: u32,
+    /// The number of live [`Hurry`] guards.
+    hurries: usize,
+}
+
+impl PacerState {
+    fn is_pacing(&self) -> bool {
+        self.ticks_left > 0 && self.hurries == 0
+    }
+}
+
+/// A guard that lets all background I/O run at full speed.
+#[derive(Debug)]
+#[must_use = "pacing resumes when the guard is dropped"]
+pub(crate) struct Hurry<'a>(&'a IoPacer);
+
+impl Drop for Hurry<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().hurries -= 1;
+    }
+}
+
+impl IoPacer {
+    /// Records the end of a sync that has made `bytes` durable for a waiting caller.
+    pub(crate) fn on_commit_ended(&self, bytes: u64) {
+        let mut state = self.state.lock();
+        (state.last_commit_bytes, state.ticks_left, state.timeouts_left) = (bytes, IDLE_TICKS, TIMEOUTS_MAX);
+        drop(state);
+        self.turn.notify_one();
+    }
+
+    /// Advances the pacer's notion of time. Call it about once a second.
+    pub(crate) fn tick(&self) {
+        let mut state = self.state.lock();
+        state.ticks_left = state.ticks_left.saturating_sub(1);
+    }
+
+    /// Suspends pacing, because a caller waits for background work, or that work has fallen behind.
+    pub(crate) fn hurry(&self) -> Hurry<'_> {
+        self.state.lock().hurries += 1;
+        self.turn.notify_all();
+        Hurry(self)
+    }
+
+    /// Returns whether background I/O should be split into pieces.
+    pub(crate) fn is_pacing(&self) -> bool {
+        self.state.lock().is_pacing()
+    }
+
+    /// Waits until the next piece may start, and returns its length, which is a multiple of [`PIECE_BYTES_MIN`]. Returns `None` if
+    /// all remaining work may start at once.
+    pub(crate) fn wait_for_turn(&self) -> Option<u64> {
+        let mut state = self.state.lock();
+        if state.is_pacing() && state.timeouts_left > 0 && self.turn.wait_for(&mut state, TURN_TIMEOUT).timed_out() {
+            state.timeouts_left = state.timeouts_left.saturating_sub(1);
+        }
+        let len = (state.last_commit_bytes * PIECE_BYTES_PER_COMMIT_BYTE)
+            .clamp(1, PIECE_BYTES_MAX)
+            .next_multiple_of(PIECE_BYTES_MIN);
+        state.is_pacing().then_some(len)
+    }
+
+    /// Writes all but the last piece of `range` to the device, ahead of a sync. An error counts as one of that sync.
+    pub(crate) fn write_back(&self, file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+        self.for_leading_pieces(range, |piece| file.write_back(piece))
+    }
+
+    fn for_leading_pieces(
+        &self,
+        range: Range<u64>,
+        mut write: impl FnMut(Range<u64>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let len = range.end.saturating_sub(range.start);
+        if len <= PIECE_BYTES_MIN {
+            return Ok(());
+        }
+        let len_min = (len / 128).min(LARGE_FILE_PIECE_BYTES).max(len / PIECES_MAX).next_multiple_of(PIECE_BYTES_MIN);
+        let mut start = range.start / PIECE_BYTES_MIN * PIECE_BYTES_MIN;
+        while let Some(end) = self.wait_for_turn().map(|len| start + len.max(len_min)).filter(|end| *end < range.end) {
+            write(start..end)?;
+            start = end;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scheduler::{self, Simulation};
+    use crate::sync::{Arc, thread};
+
+    fn pieces(pacer: &IoPacer, range: Range<u64>) -> Vec<Range<u64>> {
+        let mut pieces = Vec::new();
+        pacer.for_leading_pieces(range, |piece| Ok(()).map(|()| pieces.push(piece))).unwrap();
+        pieces
+    }
+
+    #[test]
+    fn pieces_are_contiguous_and_leave_at_most_one_to_the_sync() {
+        let pacer = IoPacer::default();
+        for (commit, range, len) in [
+            (4096, 70_000..1 << 20, 64 << 10),
+            (4096, 0..64 << 20, 128 << 10),
+            (4096, 0..1 << 30, 1 << 20),
+            (1 << 20, 0..1 << 30, 8 << 20),
+        ] {
+            pacer.on_commit_ended(commit);
+            let pieces = pieces(&pacer, range.clone());
+            assert!(pieces.windows(2).all(|pair| pair[0].end == pair[1].start && pair[0].end - pair[0].start == len));
+            assert!(pieces[0].contains(&range.start) && (1..=len).contains(&(range.end - pieces.last().unwrap().end)));
+        }
+        assert_eq!(pieces(&pacer, 100..60_000), []);
+    }
+
+    #[test]
+    fn work_is_split_only_soon_after_a_commit_and_while_nobody_hurries() {
+        let pacer = IoPacer::default();
+        let is_split = || !pieces(&pacer, 0..200_000).is_empty();
+        assert!(!is_split());
+        pacer.on_commit_ended(0);
+        let hurry = pacer.hurry();
+        assert!(!is_split());
+        drop(hurry);
+        for _ in 0..IDLE_TICKS {
+            assert!(is_split());
+            pacer.tick();
+        }
+        assert!(!is_split());
+    }
+
+    #[test]
+    fn each_commit_gives_one_turn_and_waiting_ends_soon_after_the_last() {
+        let gap = TURN_TIMEOUT / 4;
+        let outcome = Simulation::new(1).run(move || {
+            let pacer = Arc::new(IoPacer::default());
+            pacer.on_commit_ended(0);
+            let committer = Arc::clone(&pacer);
+            let commit = move || {
+                for _ in 0..5 {
+                    thread::sleep(gap);
+                    committer.on_commit_ended(0);
+                }
+            };
+            let (began, committer) = (scheduler::elapsed(), thread::Builder::new().spawn(commit).unwrap());
+            let turn = |_| pacer.wait_for_turn().map(|_| scheduler::elapsed() - began).unwrap();
+            let turns: Vec<_> = (0..100).map(turn).collect();
+            committer.join().unwrap();
+            assert_eq!(turns[..5], [1, 2, 3, 4, 5].map(|commits| commits * gap));
+            assert_eq!(turns[99], 5 * gap + TIMEOUTS_MAX * TURN_TIMEOUT);
+        });
+        assert!(outcome.failure.is_none(), "{outcome:?}");
+    }
+}
