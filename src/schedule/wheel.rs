@@ -73,6 +73,8 @@ pub(super) struct TimingWheel {
     max_entries_in_memory: usize,
     /// Whether the error that currently blocks the wheel has been logged.
     has_logged_error: bool,
+    /// Whether the progress cannot be committed until the next open. The sent records then show that open what was sent.
+    has_progress_failed: bool,
 }
 
 /// The sending of the entries of a left slot whose hour the wheel has already reached.
@@ -115,6 +117,7 @@ impl TimingWheel {
             send_count: 0,
             max_entries_in_memory: MAX_ENTRIES_IN_MEMORY,
             has_logged_error: false,
+            has_progress_failed: false,
         }
     }
 
@@ -153,7 +156,7 @@ impl TimingWheel {
         if *error.kind() == ErrorKind::Closed {
             return None;
         }
-        if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) {
+        if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) && !self.has_progress_failed {
             schedule.observer().inspect(|observer| observer.release_sent_records()); // the wheel may be waiting for their space
         }
         if !std::mem::replace(&mut self.has_logged_error, true) {
@@ -554,12 +557,14 @@ impl TimingWheel {
         schedule.store_clamps()?;
         self.sync_moved_entries(schedule)?;
         let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
-        if self.progress.heading_for.is_some() || schedule.position.read().unannounced.is_some() {
-            schedule.commit_and_sync(&offsets)?;
-            schedule.position.write().unannounced = None;
+        let committed = if self.progress.heading_for.is_some() || schedule.position.read().unannounced.is_some() {
+            schedule.commit_and_sync(&offsets).map(|()| schedule.position.write().unannounced = None)
         } else {
-            schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
-        }
+            schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)
+        };
+        self.has_progress_failed =
+            committed.as_ref().is_err_and(|error| FailureAction::for_error(error) == FailureAction::Defer);
+        committed?;
         schedule.left_slots.lock().mark_committed();
         if let Some(observer) = schedule.observer().filter(|_| !self.is_sending()) {
             observer.release_sent_records();

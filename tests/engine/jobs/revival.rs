@@ -219,6 +219,29 @@ fn finished_job_is_kept_until_the_schedule_has_committed_that_it_was_sent() {
 }
 
 #[test]
+fn full_disk_does_not_free_a_finished_job_after_the_progress_has_failed() {
+    const ENOSPC: i32 = 28;
+    let w = World::with(QueueConfig::new().topic(thalweg::TopicConfig::new().retention(Some(Duration::ZERO))));
+    for (job, seconds) in [("first", 2), ("second", 5)] {
+        w.q.job(job).delay(seconds * SECOND).push().wait().unwrap();
+    }
+    w.advance(SECOND);
+    w.disk.fail(Fault::of(OperationKind::Sync).for_ever());
+    let partition = TopicPartition::new("q", 0);
+    w.broker.reset_group_offsets("fails the offsets", &[partition], OffsetReset::Earliest).unwrap_err();
+    w.disk.heal();
+    (0..3).for_each(|_| w.advance(SECOND));
+    assert_eq!(w.run_all(), ["first"]);
+    w.disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).for_ever());
+    w.advance(SECOND);
+    w.disk.heal();
+    w.broker.enforce_retention().unwrap_err(); // for the offsets only
+    let w = w.restart(Restart::Kill);
+    w.advance(SECOND);
+    assert_eq!(w.run_all(), ["second"]);
+}
+
+#[test]
 fn finished_job_is_not_scheduled_again_while_its_partition_is_unreadable() {
     let w = World::new();
     let [_, id] = ["committed at once", "committed a second later"].map(|job| {
