@@ -94,6 +94,7 @@ impl Broker {
         let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
+        open_files.pacer.adapt_to(&*disk);
         let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
         let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
         let replay = replay_journals(&disk, path, &reserve, OnMissingFiles::Wait, clock.now())?;
@@ -445,6 +446,7 @@ impl Broker {
         if is_closing.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
+        let _hurry = self.engine.topics.pacer().hurry();
         let service = service.lock().take();
         drop(service);
         let Some(BrokerResources { threads, disk_space_reserve: reserve, directory }) = self.open.write().take() else {
@@ -460,7 +462,6 @@ impl Broker {
                  since their last commit will be delivered again; close consumers before the broker"
             );
         }
-        let _hurry = self.engine.topics.pacer().hurry();
         self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
         self.engine.deferred_appends.close();
         self.engine.schedule.close(); // while its progress can still be written

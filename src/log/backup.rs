@@ -192,7 +192,7 @@ fn copy_batches(disk: &dyn Disk, pacer: &IoPacer, batches: &FileBytes, to: &Path
     while position < len {
         let end = len.min(position.saturating_add(COPY_CHUNK_BYTES));
         file.write_at(&batches.get(position..end)?, u64::from(position))?;
-        pacer.write_back(&*file, u64::from(position)..u64::from(end))?;
+        pacer.write_back(&*file, position.into()..end.into(), len.into())?;
         position = end;
     }
     file.sync(SyncPoint::Backup)

@@ -101,7 +101,7 @@ impl ReplacementSegment {
         let from = u64::from(self.written_bytes);
         self.disk_space_reserve.retry_io_releasing_up_to_half(|| self.file.write_at(bytes, from))?;
         let written = from..from + bytes.len() as u64;
-        self.context.open_files.pacer.write_back(&*self.file, written.clone())?;
+        self.context.open_files.pacer.write_back(&*self.file, written.clone(), written.end)?;
         self.file.start_writeback(written); // overlap write-back with buffering the next batches
         self.written_bytes += bytes.len() as FilePos;
         Ok(())

@@ -96,7 +96,8 @@ impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped.
     #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
-        let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
+        let freeing = &self.retention.bytes_appended_at_last_reclaim;
+        let _freeing = self.context.topics.pacer().lock_hurrying(|| freeing.try_lock(), || freeing.lock());
         self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
         RetainRecordsGuard(&self.retention)
     }

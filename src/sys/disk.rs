@@ -48,6 +48,16 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         1
     }
 
+    /// Returns whether [`DiskFile::write_back`] does anything. Otherwise pacing would only delay background work.
+    fn can_write_back(&self) -> bool {
+        false
+    }
+
+    /// Returns the power of two by which a simulation divides the sizes that trigger and split background work.
+    fn background_size_divisor(&self) -> u32 {
+        1
+    }
+
     /// Creates `dir`, and succeeds if it already exists. Missing parents are created too, except inside a data
     /// directory that is pinned on Unix.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
@@ -172,7 +182,8 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Truncates a file that was deleted, if it is certain that nobody else can still read it. Returns whether it has done so.
+    /// Truncates a file that was deleted, if it is certain that nobody else can still read it. Returns whether it has done so. `len` must
+    /// lie between two folios of the page cache.
     fn try_shorten_deleted(&self, _len: u64) -> bool {
         false
     }

@@ -309,7 +309,7 @@ impl Topics {
 
     /// Takes the lock that serializes topic changes and cuts. Fails with `Closed` after shutdown.
     pub(super) fn lock_admin(&self) -> Result<impl std::ops::DerefMut<Target = TopicAdminState> + '_> {
-        let admin = self.admin.lock();
+        let admin = self.pacer().lock_hurrying(|| self.admin.try_lock(), || self.admin.lock());
         if admin.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(admin) }
     }
 }

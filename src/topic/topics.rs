@@ -7,7 +7,6 @@ use super::JournalReplay;
 use super::background::clock_jump::ClockJumpDetector;
 use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
-use super::background::seal_thread::SealTask;
 use super::directory::layout::DirectoryLayout;
 use super::directory::load::TopicLoader;
 use super::directory::report::RecoveryReport;
@@ -339,11 +338,10 @@ impl Topics {
     /// Advances the pacer's time, and has logs with much unsynced data checkpointed while there are commits. The kernel would write
     /// that data in one burst. Call it about once a second.
     pub(crate) fn pace_write_back(&self) {
-        let seal_thread = &self.flusher().seal_thread;
-        if self.pacer().is_pacing() && seal_thread.is_idle() {
+        if self.pacer().is_pacing() {
             for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
                 if partition.log().is_ok_and(Log::has_much_unsynced_data) {
-                    seal_thread.request(partition, SealTask::Checkpoint);
+                    partition.request_checkpoint();
                 }
             }
         }

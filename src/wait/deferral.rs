@@ -39,7 +39,6 @@ impl<T> WakeDeferringMutex<T> {
         WakeDeferringGuard { content: self.0.lock(), _deferral: Deferral::begin() }
     }
 
-    #[cfg_attr(not(any(test, feature = "server")), expect(dead_code, reason = "only the server uses it"))]
     pub(crate) fn try_lock(&self) -> Option<WakeDeferringGuard<'_, T>> {
         Some(WakeDeferringGuard { content: self.0.try_lock()?, _deferral: Deferral::begin() })
     }

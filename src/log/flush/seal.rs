@@ -34,12 +34,16 @@ pub(in crate::log) struct RecoveryPointPosition {
 
 /// Number of bytes that must be appended to the active segment after a checkpoint before `checkpoint_if_due` writes a
 /// new one. For fewer bytes, scanning them in recovery is cheaper than the fsyncs of a checkpoint.
-const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
+const CHECKPOINT_INTERVAL_BYTES: u64 = 4 << 20;
 
 impl Log {
     /// Returns whether enough of the active segment is unsynced for a checkpoint to be due.
     pub(crate) fn has_much_unsynced_data(&self) -> bool {
-        CHECKPOINT_INTERVAL_BYTES <= self.view.load().active().unsynced_len()
+        self.is_worth_a_checkpoint(self.view.load().active().unsynced_len())
+    }
+
+    fn is_worth_a_checkpoint(&self, bytes: FilePos) -> bool {
+        self.context.open_files.pacer.scaled(CHECKPOINT_INTERVAL_BYTES) <= u64::from(bytes)
     }
 }
 
@@ -136,7 +140,7 @@ impl Checkpointer {
                 sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
             active.written_end().file_pos.saturating_sub(from)
         };
-        if bytes_since_checkpoint < CHECKPOINT_INTERVAL_BYTES || log.fatal_error.get().is_some() || log.is_closed() {
+        if !log.is_worth_a_checkpoint(bytes_since_checkpoint) || log.fatal_error.get().is_some() || log.is_closed() {
             return Ok(());
         }
         self.seal_and_checkpoint(log, SegmentSealScope::Synced)

@@ -23,7 +23,7 @@ use super::inventory::{Inventory, JournalScope};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BlockBuffer, Disk, DiskFile, IoPacer, OpenMode, SyncPoint};
+use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, IoPacer, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
 const JOURNAL_DIRECTORY: &str = "thalweg.journal";
@@ -254,7 +254,9 @@ impl JournalDirectory {
             let write_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
             let (zeros, mut start) = (BlockBuffer::zeroed(write_len.min(len)), 0);
             while start < len {
-                let end = pacer.wait_for_turn().map_or(len, |piece| len.min(start.saturating_add(piece as usize)));
+                let end = pacer
+                    .wait_for_turn()
+                    .map_or(len, |piece| len.min(start + (piece as usize).next_multiple_of(BLOCK_BYTES)));
                 for position in (start..end).step_by(write_len) {
                     file.write_at(zeros.bytes().get(..end - position).unwrap_or(zeros.bytes()), position as u64)?;
                 }

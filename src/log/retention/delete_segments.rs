@@ -397,6 +397,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
     remove_snapshots_below(log, first_base);
     log.retire_segments(&deleted, now);
     drop(sealing);
+    let _hurry = log.context.disk_space_reserve.is_disk_full().then(|| log.context.open_files.pacer.hurry());
     let mut removed = RetentionStats::default();
     for segment in deleted {
         remove_txn_index(&log.context, segment.base());

@@ -11,6 +11,10 @@ use crate::segment::Segment;
 use crate::sys::{WriteFailure, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TimestampType};
 
+/// With durability `fsync`, an open after a kill reads everything after the checkpoint from the device. So a checkpoint follows
+/// whenever the segment has grown by this many bytes, which take about 50 ms to read.
+const FSYNC_CHECKPOINT_BYTES: u64 = 32 << 20;
+
 /// The result of appending a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppendInfo {
@@ -23,6 +27,8 @@ pub(crate) struct AppendInfo {
     pub(crate) log_append_time: Option<Timestamp>,
     /// Whether the append rolled to a new segment. If so, [`Log::seal_rolled_segments`] should be called later.
     pub(crate) has_rolled_segment: bool,
+    /// Whether [`Log::checkpoint_if_due`] should be called soon, to keep the recovery after a kill short.
+    pub(crate) wants_checkpoint: bool,
     /// Whether the batch duplicates an earlier one of its producer. Nothing was written then, and the offsets and
     /// timestamp are those of the original.
     pub(crate) is_duplicate: bool,
@@ -152,6 +158,7 @@ impl Log {
                 end_offset: original.end_offset(),
                 log_append_time: stamped.then_some(original.timestamp),
                 has_rolled_segment: false,
+                wants_checkpoint: false,
                 is_duplicate: true,
             });
         }
@@ -218,15 +225,20 @@ impl Log {
         self.context.disk_usage.add_appended(size as u64);
         first_append.get_or_insert(now);
         drop(guard);
-        if !self.exposes_only_durable_records() {
+        let wants_checkpoint = if self.exposes_only_durable_records() {
+            u64::from(active.written_end().file_pos) % self.context.open_files.pacer.scaled(FSYNC_CHECKPOINT_BYTES)
+                < size as u64
+        } else {
             active.advance_visible_end(active.written_end());
-        }
+            false
+        };
         self.on_batch_written_with_pwrite(&mut writer, size);
         Ok(AppendInfo {
             base_offset,
             end_offset: end,
             log_append_time: stamped.then_some(now),
             has_rolled_segment: rolled || rolled_on_open,
+            wants_checkpoint,
             is_duplicate: false,
         })
     }

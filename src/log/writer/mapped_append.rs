@@ -72,6 +72,7 @@ impl Log {
             end_offset: end,
             log_append_time: uses_log_append_time.then_some(now),
             has_rolled_segment: false,
+            wants_checkpoint: false,
             is_duplicate: false,
         })
     }

@@ -451,10 +451,9 @@ impl AppendFile {
     /// must not be appended to. A failure to reopen the descriptor can be retried.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
         let (open_files, is_commit) = (&self.handle.open_files, point == SyncPoint::Commit);
-        let mut failed = self.handle.sync_failed.try_lock().unwrap_or_else(|| {
-            let _hurry = is_commit.then(|| open_files.pacer.hurry()); // the running sync may be paced
-            self.handle.sync_failed.lock()
-        });
+        let lock = &self.handle.sync_failed;
+        let mut failed =
+            if is_commit { open_files.pacer.lock_hurrying(|| lock.try_lock(), || lock.lock()) } else { lock.lock() };
         if *failed {
             return Err(earlier_sync_error());
         }
@@ -468,9 +467,9 @@ impl AppendFile {
 
     /// Writes `unsynced` back at the pacer's speed, and then what was appended meanwhile, which the sync would write at once.
     fn write_back(&self, file: &dyn DiskFile, unsynced: Range<u64>) -> io::Result<()> {
-        let pacer = &self.handle.open_files.pacer;
-        pacer.write_back(file, unsynced.clone())?;
-        pacer.write_back(file, unsynced.end..u64::from(self.published_len()))
+        let (pacer, total) = (&self.handle.open_files.pacer, unsynced.end.saturating_sub(unsynced.start));
+        pacer.write_back(file, unsynced.clone(), total)?;
+        pacer.write_back(file, unsynced.end..u64::from(self.published_len()), total)
     }
 
     /// Returns the number of bytes that were appended since the last sync started.

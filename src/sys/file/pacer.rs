@@ -8,15 +8,15 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::sync::{Condvar, Mutex};
-use crate::sys::disk::DiskFile;
+use crate::sync::{Condvar, Mutex, Ordering, count_rare_path, native};
+use crate::sys::disk::{Disk, DiskFile};
 
 /// The smallest piece takes about as long as a small commit.
-pub(super) const PIECE_BYTES_MIN: u64 = 64 << 10;
+const PIECE_BYTES_MIN: u64 = 64 << 10;
 const PIECE_BYTES_MAX: u64 = 64 << 20;
 
-/// Work on one file is split into at most this many pieces, which bounds its delay.
-pub(super) const PIECES_MAX: u64 = 1024;
+/// A file is written in at most this many pieces, which bounds its delay.
+const PIECES_MAX: u64 = 1024;
 
 /// A file of 16 MiB or more gets pieces of at least this size, so that it can use the device's bandwidth.
 const LARGE_FILE_PIECE_BYTES: u64 = 128 << 10;
@@ -38,6 +38,8 @@ const IDLE_TICKS: u32 = 2;
 pub(crate) struct IoPacer {
     state: Mutex<PacerState>,
     turn: Condvar,
+    /// See [`scaled`](IoPacer::scaled). It is set before any other use.
+    size_shift: native::AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +69,23 @@ impl Drop for Hurry<'_> {
 }
 
 impl IoPacer {
+    /// Adopts the [scale](IoPacer::scaled) of the broker's disk, and hurries for good if that cannot write in pieces.
+    pub(crate) fn adapt_to(&self, disk: &dyn Disk) {
+        self.state.lock().hurries += usize::from(!disk.can_write_back());
+        self.size_shift.store(disk.background_size_divisor().trailing_zeros(), Ordering::Relaxed);
+    }
+
+    /// Returns `bytes`, a size that triggers or splits background work. Only a simulation makes it smaller.
+    #[inline]
+    pub(crate) fn scaled(&self, bytes: u64) -> u64 {
+        bytes >> self.size_shift.load(Ordering::Relaxed)
+    }
+
+    /// Returns the length of the smallest piece in bytes.
+    pub(super) fn piece_len_min(&self) -> u64 {
+        self.scaled(PIECE_BYTES_MIN)
+    }
+
     /// Records the end of a sync that has made `bytes` durable for a waiting caller.
     pub(crate) fn on_commit_ended(&self, bytes: u64) {
         let mut state = self.state.lock();
@@ -88,13 +107,21 @@ impl IoPacer {
         Hurry(self)
     }
 
+    /// Takes a lock that paced work may hold, and hurries that work while it waits.
+    pub(crate) fn lock_hurrying<G>(&self, try_lock: impl FnOnce() -> Option<G>, lock: impl FnOnce() -> G) -> G {
+        try_lock().unwrap_or_else(|| {
+            let _hurry = self.hurry();
+            lock()
+        })
+    }
+
     /// Returns whether background I/O should be split into pieces.
     pub(crate) fn is_pacing(&self) -> bool {
         self.state.lock().is_pacing()
     }
 
-    /// Waits until the next piece may start, and returns its length, which is a multiple of [`PIECE_BYTES_MIN`]. Returns `None` if
-    /// all remaining work may start at once.
+    /// Waits until the next piece may start, and returns its length in bytes. Returns `None` if all remaining
+    /// work may start at once.
     pub(crate) fn wait_for_turn(&self) -> Option<u64> {
         let mut state = self.state.lock();
         if state.is_pacing() && state.timeouts_left > 0 && self.turn.wait_for(&mut state, TURN_TIMEOUT).timed_out() {
@@ -103,26 +130,30 @@ impl IoPacer {
         let len = (state.last_commit_bytes * PIECE_BYTES_PER_COMMIT_BYTE)
             .clamp(1, PIECE_BYTES_MAX)
             .next_multiple_of(PIECE_BYTES_MIN);
-        state.is_pacing().then_some(len)
+        state.is_pacing().then_some(self.scaled(len))
     }
 
-    /// Writes all but the last piece of `range` to the device, ahead of a sync. An error counts as one of that sync.
-    pub(crate) fn write_back(&self, file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-        self.for_leading_pieces(range, |piece| file.write_back(piece))
+    /// Writes all but the last piece of `range` to the device, ahead of a sync. An error counts as one of that sync. `total` is the
+    /// number of bytes that this and other calls write for that sync.
+    pub(crate) fn write_back(&self, file: &dyn DiskFile, range: Range<u64>, total: u64) -> io::Result<()> {
+        self.for_leading_pieces(range, total, |piece| file.write_back(piece))
     }
 
     fn for_leading_pieces(
         &self,
         range: Range<u64>,
+        total: u64,
         mut write: impl FnMut(Range<u64>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let len = range.end.saturating_sub(range.start);
-        if len <= PIECE_BYTES_MIN {
+        let unit = self.piece_len_min();
+        if range.end <= range.start + unit {
             return Ok(());
         }
-        let len_min = (len / 128).min(LARGE_FILE_PIECE_BYTES).max(len / PIECES_MAX).next_multiple_of(PIECE_BYTES_MIN);
-        let mut start = range.start / PIECE_BYTES_MIN * PIECE_BYTES_MIN;
+        let len_min =
+            (total / 128).min(self.scaled(LARGE_FILE_PIECE_BYTES)).max(total / PIECES_MAX).next_multiple_of(unit);
+        let mut start = range.start / unit * unit;
         while let Some(end) = self.wait_for_turn().map(|len| start + len.max(len_min)).filter(|end| *end < range.end) {
+            count_rare_path("a sync is split into pieces", || true);
             write(start..end)?;
             start = end;
         }
@@ -138,7 +169,9 @@ mod tests {
 
     fn pieces(pacer: &IoPacer, range: Range<u64>) -> Vec<Range<u64>> {
         let mut pieces = Vec::new();
-        pacer.for_leading_pieces(range, |piece| Ok(()).map(|()| pieces.push(piece))).unwrap();
+        pacer
+            .for_leading_pieces(range.clone(), range.end - range.start, |piece| Ok(()).map(|()| pieces.push(piece)))
+            .unwrap();
         pieces
     }
 
@@ -189,11 +222,13 @@ mod tests {
                 }
             };
             let (began, committer) = (scheduler::elapsed(), thread::Builder::new().spawn(commit).unwrap());
-            let turn = |_| pacer.wait_for_turn().map(|_| scheduler::elapsed() - began).unwrap();
+            let turn = |_| {
+                pacer.wait_for_turn().map(|_| (scheduler::elapsed() - began).div_duration_f64(gap).round()).unwrap()
+            };
             let turns: Vec<_> = (0..100).map(turn).collect();
             committer.join().unwrap();
-            assert_eq!(turns[..5], [1, 2, 3, 4, 5].map(|commits| commits * gap));
-            assert_eq!(turns[99], 5 * gap + TIMEOUTS_MAX * TURN_TIMEOUT);
+            assert_eq!(turns[..5], [1.0, 2.0, 3.0, 4.0, 5.0]);
+            assert_eq!(turns[99], f64::from(5 + TIMEOUTS_MAX * 4));
         });
         assert!(outcome.failure.is_none(), "{outcome:?}");
     }

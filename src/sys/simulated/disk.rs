@@ -219,6 +219,12 @@ impl SimulatedDisk {
         self.state.lock().parallelism = threads;
     }
 
+    /// Makes brokers that open later write checkpoints, and split background I/O, at sizes that are 2,048 times smaller. Logs of a few
+    /// KiB then reach those paths.
+    pub fn shrink_background_sizes(&self) {
+        self.state.lock().background_size_divisor = 2048;
+    }
+
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
     pub fn switch_off_cache_identity(&self) {
@@ -263,6 +269,14 @@ impl SimulatedDisk {
 }
 
 impl Disk for SimulatedDisk {
+    fn can_write_back(&self) -> bool {
+        true
+    }
+
+    fn background_size_divisor(&self) -> u32 {
+        self.state.lock().background_size_divisor
+    }
+
     fn parallelism(&self) -> usize {
         self.state.lock().parallelism
     }

@@ -210,6 +210,14 @@ impl DiskFile for SimulatedFile {
         Ok(())
     }
 
+    fn try_shorten_deleted(&self, len: u64) -> bool {
+        let mut state = self.state.lock();
+        let is_last_user =
+            state.node(self.inode).is_some_and(|node| (node.link_count, node.handles, node.is_mapped) == (0, 1, false));
+        drop(state);
+        is_last_user && self.set_len(len).is_ok()
+    }
+
     fn reserve(&self, len: u64) -> io::Result<bool> {
         if len == 0 {
             return Ok(false);

@@ -51,6 +51,7 @@ pub(super) struct DiskState {
     pub(super) has_page_cache_identity: bool,
     pub(super) is_page_cache_pinned: bool,
     pub(super) parallelism: usize,
+    pub(super) background_size_divisor: u32,
     /// How long each sync takes.
     pub(super) sync_time: Duration,
     /// Whether the process counts as killed, so that all its operations fail.
@@ -76,7 +77,7 @@ pub(super) struct InodeState {
     is_dir: bool,
     /// Whether all entries that this directory has on the real disk have been imported into the simulation.
     are_all_entries_registered: bool,
-    link_count: usize,
+    pub(super) link_count: usize,
     pub(super) handles: usize,
     /// Disk space allocated to the file, in bytes.
     allocated_bytes: u64,
@@ -135,6 +136,7 @@ impl DiskState {
             has_page_cache_identity: true,
             is_page_cache_pinned: false,
             parallelism: 1,
+            background_size_divisor: 1,
             sync_time: Duration::ZERO,
             is_process_killed: false,
             capacity: None,

@@ -90,20 +90,14 @@ fn are_on_file_system_of(dir: &File, mut members: impl Iterator<Item = io::Resul
 /// file systems.
 #[cfg(target_os = "linux")]
 fn syncfs_reports_errors(dir: &File) -> bool {
-    is_local_file_system(dir)
-        && fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| is_at_least_5_17(&release))
-}
-
-/// Returns whether `file` is on one of the common file systems that this kernel alone manages, without another one below it.
-#[cfg(target_os = "linux")]
-pub(super) fn is_local_file_system(file: &File) -> bool {
     const BTRFS: u32 = 0x9123_683e;
     const EXT4: u32 = 0xef53;
     const TMPFS: u32 = 0x0102_1994;
     const XFS: u32 = 0x5846_5342;
     #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    let kind = rustix::fs::fstatfs(file).map(|found| found.f_type as u32);
+    let kind = rustix::fs::fstatfs(dir).map(|found| found.f_type as u32);
     kind.is_ok_and(|kind| [BTRFS, EXT4, TMPFS, XFS].contains(&kind))
+        && fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| is_at_least_5_17(&release))
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -117,6 +117,10 @@ impl Disk for RealDisk {
         crate::sys::parallel::threads_for_real_files()
     }
 
+    fn can_write_back(&self) -> bool {
+        cfg!(target_os = "linux")
+    }
+
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let resolved = self.resolve_for_modification(dir)?;
         if resolved.is_outside_data_dir() {
@@ -409,7 +413,11 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn try_shorten_deleted(&self, len: u64) -> bool {
-        super::lease::try_become_last_user(&self.file) && self.set_len(len).is_ok()
+        // A truncation zeroes the rest of a folio in place, and a socket may still have to send that. A folio is at most a huge page.
+        let page = rustix::param::page_size() as u64;
+        len.is_multiple_of(page * (page / 8))
+            && super::lease::try_become_last_user(&self.file)
+            && self.set_len(len).is_ok()
     }
 
     #[cfg(target_os = "linux")]

@@ -35,11 +35,6 @@ impl SealThread {
         is_queued
     }
 
-    /// Returns whether the thread is running, and no request is waiting for it.
-    pub(in crate::topic) fn is_idle(&self) -> bool {
-        self.queue.lock().as_ref().is_some_and(VecDeque::is_empty)
-    }
-
     /// Blocks until there is a request. Returns `None` after [`stop`](SealThread::stop).
     pub(super) fn wait_for_request(&self) -> Option<(Arc<Partition>, SealTask)> {
         let mut queue = self.queue.lock();

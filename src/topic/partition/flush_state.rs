@@ -23,6 +23,8 @@ pub(super) struct FlushState {
     requested_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
     segment_seal_pending: AtomicBool,
+    /// Whether a checkpoint is requested and has not started.
+    checkpoint_pending: AtomicBool,
     /// Unwritten producer batches whose senders are waiting for an fsync. The batches keep accepting records until the
     /// thread that runs the next fsync writes them to the log, just before that fsync.
     batches_to_write: Mutex<Vec<Weak<dyn UnwrittenProducerBatches>>>,
@@ -43,6 +45,7 @@ impl FlushState {
             delayed_sync_end_offset: AtomicI64::new(0),
             requested_sync_end: AtomicI64::new(0),
             segment_seal_pending: AtomicBool::new(false),
+            checkpoint_pending: AtomicBool::new(false),
             batches_to_write: Mutex::default(),
             written_batches_to_notify: Mutex::default(),
             has_batches_to_notify: AtomicBool::new(false),
@@ -115,6 +118,11 @@ impl FlushState {
     /// Returns whether sealing was requested, and clears the request.
     pub(super) fn take_seal_request(&self) -> bool {
         self.segment_seal_pending.swap(false, Ordering::AcqRel)
+    }
+
+    /// Sets whether a checkpoint is pending, and returns whether one was.
+    pub(super) fn set_checkpoint_pending(&self, is_pending: bool) -> bool {
+        self.checkpoint_pending.swap(is_pending, Ordering::AcqRel)
     }
 
     /// Queues `batches` to be written before the next sync, unless they are already last in the queue.

@@ -124,8 +124,17 @@ impl Partition {
         outcome
     }
 
+    /// Has the seal thread call [`checkpoint_if_due`](Partition::checkpoint_if_due), unless that is pending already.
+    #[cold]
+    pub(in crate::topic) fn request_checkpoint(self: &Arc<Self>) {
+        if !self.flush_state.set_checkpoint_pending(true) {
+            self.flusher.seal_thread.request(self, SealTask::Checkpoint);
+        }
+    }
+
     /// Writes a checkpoint if enough was appended since the last one. After an error, the flush thread wakes the waiters.
     pub(in crate::topic) fn checkpoint_if_due(self: &Arc<Self>) {
+        self.flush_state.set_checkpoint_pending(false);
         let Ok(log) = self.log() else { return };
         if let Err(error) = log.check_not_failed().and_then(|()| log.checkpoint_if_due()) {
             self.wake_waiters_on_flush_thread(Err(error));

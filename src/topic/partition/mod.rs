@@ -335,6 +335,8 @@ impl Partition {
         };
         if appended.has_rolled_segment {
             self.flush_state.request_segment_seal();
+        } else if appended.wants_checkpoint {
+            self.request_checkpoint();
         }
         let config = log.config();
         if Durability::Os < requested {

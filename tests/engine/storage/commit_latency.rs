@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use tempfile::TempDir;
 use thalweg::scheduler::{elapsed, thread};
 use thalweg::simulation::{Background, SimulatedDisk, SyncPoint};
 use thalweg::{Ack, Broker, BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::support::{block_on, with_schedules};
+use crate::support::{block_on, in_virtual_time, no_fsync, tp, with_schedules};
+
+const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// Three records fill a segment, and overwrite the zeros that the first one adds.
 fn start(broker: &Broker) -> impl Fn(i32) -> Ack + use<> {
@@ -49,4 +52,70 @@ fn flush_uses_the_journal_if_only_one_of_its_partitions_is_unsynced() {
     Background::of(&broker).flush();
     unsynced.try_wait().unwrap().unwrap();
     assert_eq!(disk.count(SyncPoint::Commit), 0);
+}
+
+/// Opens a broker that writes a checkpoint after 2 KiB, or in mode `Fsync` unasked after 16 KiB. Each sync takes a millisecond.
+fn open_with_small_sizes(dir: &TempDir) -> (SimulatedDisk, Broker) {
+    let disk = SimulatedDisk::new();
+    disk.shrink_background_sizes();
+    let broker = disk.open_broker_with_threads(dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+    disk.set_sync_time(MILLISECOND);
+    (disk, broker)
+}
+
+#[test]
+fn small_commits_do_not_wait_for_the_creation_of_the_journal() {
+    in_virtual_time(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, broker) = open_with_small_sizes(&dir);
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for number in 0..120 {
+            let start = elapsed();
+            let acks =
+                [0, 1].map(|partition| producer.send(ProducerRecord::new("t", "x").partition(partition)).unwrap());
+            acks.into_iter().for_each(|ack| _ = ack.wait().unwrap());
+            assert!(elapsed() - start < 3 * MILLISECOND, "commit {number} took {:?}", elapsed() - start);
+        }
+        assert!(disk.count(SyncPoint::Journal) > 5);
+    });
+}
+
+#[test]
+fn unsynced_topic_is_written_back_only_while_there_are_commits() {
+    for has_commits in [false, true] {
+        in_virtual_time(move || {
+            let dir = tempfile::tempdir().unwrap();
+            let (disk, broker) = open_with_small_sizes(&dir);
+            broker.create_topic("stream", 1, no_fsync()).unwrap();
+            let producer = broker.producer(ProducerConfig::new()).unwrap();
+            producer.send(ProducerRecord::new("stream", &[7; 10_000])).unwrap().wait().unwrap();
+            if has_commits {
+                producer.send(ProducerRecord::new("t", "x")).unwrap().wait().unwrap();
+            }
+            thread::sleep(Duration::from_secs(5));
+            assert_eq!(disk.count(SyncPoint::CheckpointedSegment), usize::from(has_commits));
+        });
+    }
+}
+
+#[test]
+fn open_after_a_kill_reads_only_the_end_of_a_busy_segment() {
+    in_virtual_time(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, broker) = open_with_small_sizes(&dir);
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for _ in 0..100 {
+            let start = elapsed();
+            producer.send(ProducerRecord::new("t", &[7; 1000]).partition(0)).unwrap().wait().unwrap();
+            assert!(elapsed() - start < 3 * MILLISECOND, "a commit should wait for one other sync at most");
+            thread::sleep(MILLISECOND / 10); // simulated locks are not fair
+        }
+        disk.kill();
+        drop((producer, broker));
+        disk.restart();
+        let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+        assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), 100);
+        assert!(broker.recovery().scanned_bytes() < 20_000, "{}", broker.recovery().scanned_bytes());
+    });
 }

@@ -50,6 +50,8 @@ pub(crate) struct Plan {
     pub(crate) queue_durability: Durability,
     pub(crate) max_attempts: usize,
     pub(crate) jobs_per_key: usize,
+    /// Whether small logs already get checkpoints and paced I/O.
+    pub(crate) has_small_background_sizes: bool,
 }
 
 impl Plan {
@@ -112,6 +114,7 @@ impl Plan {
             queue_durability,
             max_attempts: pick(&[1, 2, 3]),
             jobs_per_key: pick(&[1, 1, 2]),
+            has_small_background_sizes: one_in(2),
         }
     }
 

@@ -30,6 +30,8 @@ const LONG_SEARCH_SEEDS: u64 = 5000;
 const RARE_PATHS: &[&str] = &[
     "a segment rolls during a sync",
     "a sync is taken over",
+    "a sync is split into pieces",
+    "a deleted file is shortened",
     "a batch is retried",
     "a record is rejected",
     "a failed sync stops a log",

@@ -110,6 +110,9 @@ pub(crate) fn stop(disk: &SimulatedDisk, plan: &Plan) {
     disk.heal();
     disk.set_capacity(None);
     disk.set_sync_time(plan.sync_time);
+    if plan.has_small_background_sizes {
+        disk.shrink_background_sizes();
+    }
 }
 
 pub(crate) fn make_partition_unreadable(process: &Process, data: &Path) {
