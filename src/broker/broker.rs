@@ -170,7 +170,7 @@ impl Broker {
             }
         }
         let schedule = Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
-        let (jobs, lost_job_state) = Jobs::open(&topics, &shares, &schedule, &clock, &linger_timer)?;
+        let (jobs, lost_job_state) = Jobs::open(&topics, &shares, &schedule, &clock, &linger_timer, &recovery)?;
         let is_reported = |log: Arc<Partition>| log.check_can_receive_records().is_err();
         let is_reported = topics.partition(&TopicPartition::new(JOBS_TOPIC, 0)).map_or(true, is_reported);
         recovery.failed.extend(lost_job_state.filter(|_| !is_reported));

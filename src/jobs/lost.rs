@@ -9,13 +9,13 @@ use std::path::Path;
 use super::id::{JobId, QueueTag};
 use super::state::QueueState;
 use crate::error::{Error, Result};
-use crate::log::{PossibleLoss, append_loss_line};
+use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
 use crate::sync::Arc;
 use crate::sys::Disk;
 use crate::topic::{
-    Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, RestoreHistory, SCHEDULE_TOPIC,
-    parse_partition_dir,
+    Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, RecoveryReport, RestoreHistory,
+    SCHEDULE_TOPIC, Topics, parse_partition_dir,
 };
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -43,6 +43,23 @@ pub(crate) fn record_dropped_jobs(
     now: Timestamp,
 ) -> Result<()> {
     append(disk, dir, &format!("{now}\t{partition}\t{end}\n"))
+}
+
+/// Records the logs of jobs that recovery has just emptied of an interrupted write, or they would pass for [reset
+/// ones](LostJobs::is_unrecorded_reset). The time 0 covers no job. After an error, finished jobs become unknown early.
+pub(super) fn record_interrupted_first_writes(
+    topics: &Topics,
+    recovery: &RecoveryReport,
+    is_queue: impl Fn(&str) -> bool,
+) {
+    for name in recovery.partitions.iter().filter(|found| found.cut.is_some()).map(|found| &found.partition) {
+        // A higher epoch shows an earlier truncation.
+        let was_first = |log: &Log| log.log_start() == log.log_end() && log.leader_epoch_at(log.log_end()) == Some(1);
+        let holds_jobs = name.topic() == JOBS_TOPIC || is_queue(Priority::split_topic(name.topic()).0);
+        if holds_jobs && topics.partition(name).is_ok_and(|partition| partition.log().is_ok_and(was_first)) {
+            let _ = record_dropped_jobs(&*topics.layout().disk, &topics.layout().dir, name, 0, 0);
+        }
+    }
 }
 
 /// Like [`record_dropped_jobs`], and also covers the jobs below `end` that a wrong clock has given a time after `now`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::id::QueueTag;
-use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs};
+use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs, record_interrupted_first_writes};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
@@ -22,7 +22,7 @@ use crate::share::{
     SharePartition,
 };
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
-use crate::topic::{DeletionObserver, Partition, Topic, Topics};
+use crate::topic::{DeletionObserver, Partition, RecoveryReport, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Offload, Timer};
 
@@ -101,7 +101,9 @@ impl Jobs {
         schedule: &Arc<Schedule>,
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
+        recovery: &RecoveryReport,
     ) -> Result<(Arc<Self>, Option<Error>)> {
+        record_interrupted_first_writes(topics, recovery, |topic| shares.is_share_group(topic));
         let (store, mut loaded) = JobStore::open(topics)?;
         let lost = LostJobs::read(topics.layout(), store.partition().ok())?;
         let context = Arc::new(JobsContext {

@@ -583,3 +583,20 @@ fn lost_job_does_not_inherit_the_success_of_the_job_at_its_offset() {
         assert_ne!(q.status(lost).unwrap(), DONE);
     });
 }
+
+#[test]
+fn interrupted_first_write_to_a_partition_leaves_finished_jobs_done() {
+    let w = World::new();
+    let id = w.push("job");
+    assert_eq!(w.run_all(), ["job"]);
+    w.advance(SECOND);
+    w.q.job([7; 3000]).priority(Priority::High).push().wait().unwrap();
+    let (disk, dir) = w.stop(Restart::Kill);
+    let segment = dir.path().join("data/__priority-high.q-0/00000000000000000000.log");
+    overwrite(&segment, 512, &[0; 512]); // a sector that has not reached the device
+    disk.clock().advance(SECOND);
+    let w = World::open(disk, dir);
+    assert!(w.broker.recovery().partitions.iter().any(|found| found.cut.is_some()));
+    assert_eq!(w.q.status(id).unwrap(), JobStatus::Done { result: None });
+    assert_eq!(w.restart(Restart::Close).q.status(id).unwrap(), JobStatus::Done { result: None });
+}
