@@ -21,8 +21,8 @@ const PIECES_MAX: u64 = 1024;
 /// A file of 16 MiB or more gets pieces of at least this size, so that it can use the device's bandwidth.
 const LARGE_FILE_PIECE_BYTES: u64 = 128 << 10;
 
-/// A piece has at least this many times the bytes of the last commit, so that background work keeps up with any load.
-const PIECE_BYTES_PER_COMMIT_BYTE: u64 = 8;
+/// A piece has at least the bytes of this many recent commits, so that background work keeps up with any load.
+const COMMITS_PER_PIECE: u64 = 8;
 
 /// A piece starts after this time, even if no commit has ended.
 const TURN_TIMEOUT: Duration = Duration::from_millis(1);
@@ -44,7 +44,9 @@ pub(crate) struct IoPacer {
 
 #[derive(Debug, Default)]
 struct PacerState {
-    last_commit_bytes: u64,
+    is_disabled: bool,
+    /// About the bytes of the last [`COMMITS_PER_PIECE`] commits, as a moving sum.
+    recent_commit_bytes: u64,
     ticks_left: u32,
     timeouts_left: u32,
     /// The number of live [`Hurry`] guards.
@@ -57,7 +59,7 @@ impl PacerState {
     }
 }
 
-/// A guard that lets all background I/O run at full speed.
+/// A guard that lets all background I/O continue without waiting for turns. Commits can still get in between its pieces.
 #[derive(Debug)]
 #[must_use = "pacing resumes when the guard is dropped"]
 pub(crate) struct Hurry<'a>(&'a IoPacer);
@@ -69,9 +71,9 @@ impl Drop for Hurry<'_> {
 }
 
 impl IoPacer {
-    /// Adopts the [scale](IoPacer::scaled) of the broker's disk, and hurries for good if that cannot write in pieces.
+    /// Adopts the [scale](IoPacer::scaled) of the broker's disk, and stays idle if that cannot write in pieces.
     pub(crate) fn adapt_to(&self, disk: &dyn Disk) {
-        self.state.lock().hurries += usize::from(!disk.can_write_back());
+        self.state.lock().is_disabled = !disk.can_write_back();
         self.size_shift.store(disk.background_size_divisor().trailing_zeros(), Ordering::Relaxed);
     }
 
@@ -89,7 +91,11 @@ impl IoPacer {
     /// Records the end of a sync that has made `bytes` durable for a waiting caller.
     pub(crate) fn on_commit_ended(&self, bytes: u64) {
         let mut state = self.state.lock();
-        (state.last_commit_bytes, state.ticks_left, state.timeouts_left) = (bytes, IDLE_TICKS, TIMEOUTS_MAX);
+        if !state.is_disabled {
+            state.recent_commit_bytes =
+                state.recent_commit_bytes - state.recent_commit_bytes / COMMITS_PER_PIECE + bytes;
+            (state.ticks_left, state.timeouts_left) = (IDLE_TICKS, TIMEOUTS_MAX);
+        }
         drop(state);
         self.turn.notify_one();
     }
@@ -115,7 +121,7 @@ impl IoPacer {
         })
     }
 
-    /// Returns whether background I/O should be split into pieces.
+    /// Returns whether background I/O waits for turns.
     pub(crate) fn is_pacing(&self) -> bool {
         self.state.lock().is_pacing()
     }
@@ -127,10 +133,8 @@ impl IoPacer {
         if state.is_pacing() && state.timeouts_left > 0 && self.turn.wait_for(&mut state, TURN_TIMEOUT).timed_out() {
             state.timeouts_left = state.timeouts_left.saturating_sub(1);
         }
-        let len = (state.last_commit_bytes * PIECE_BYTES_PER_COMMIT_BYTE)
-            .clamp(1, PIECE_BYTES_MAX)
-            .next_multiple_of(PIECE_BYTES_MIN);
-        state.is_pacing().then_some(self.scaled(len))
+        let len = state.recent_commit_bytes.clamp(1, PIECE_BYTES_MAX);
+        (state.ticks_left > 0).then(|| self.scaled(len.next_multiple_of(PIECE_BYTES_MIN)))
     }
 
     /// Writes all but the last piece of `range` to the device, ahead of a sync. An error counts as one of that sync. `total` is the
@@ -184,7 +188,7 @@ mod tests {
             (4096, 0..1 << 30, 1 << 20),
             (1 << 20, 0..1 << 30, 8 << 20),
         ] {
-            pacer.on_commit_ended(commit);
+            (0..200).for_each(|_| pacer.on_commit_ended(commit));
             let pieces = pieces(&pacer, range.clone());
             assert!(pieces.windows(2).all(|pair| pair[0].end == pair[1].start && pair[0].end - pair[0].start == len));
             assert!(pieces[0].contains(&range.start) && (1..=len).contains(&(range.end - pieces.last().unwrap().end)));
@@ -193,14 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn work_is_split_only_soon_after_a_commit_and_while_nobody_hurries() {
+    fn work_is_split_only_soon_after_a_commit() {
         let pacer = IoPacer::default();
         let is_split = || !pieces(&pacer, 0..200_000).is_empty();
         assert!(!is_split());
         pacer.on_commit_ended(0);
-        let hurry = pacer.hurry();
-        assert!(!is_split());
-        drop(hurry);
         for _ in 0..IDLE_TICKS {
             assert!(is_split());
             pacer.tick();
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn each_commit_gives_one_turn_and_waiting_ends_soon_after_the_last() {
+    fn each_commit_gives_one_turn_and_waiting_ends_soon_after_the_last_or_in_a_hurry() {
         let gap = TURN_TIMEOUT / 4;
         let outcome = Simulation::new(1).run(move || {
             let pacer = Arc::new(IoPacer::default());
@@ -228,6 +229,9 @@ mod tests {
             let turns: Vec<_> = (0..100).map(turn).collect();
             committer.join().unwrap();
             assert_eq!(turns[..5], [1.0, 2.0, 3.0, 4.0, 5.0]);
+            pacer.on_commit_ended(0);
+            let _hurry = pacer.hurry();
+            assert!((0..100).map(turn).all(|time| time == turns[99]));
             assert_eq!(turns[99], f64::from(5 + TIMEOUTS_MAX * 4));
         });
         assert!(outcome.failure.is_none(), "{outcome:?}");

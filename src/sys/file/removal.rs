@@ -13,6 +13,9 @@ use crate::sys::sync::sync_point::SyncPoint;
 /// Steps end at multiples of this size, the smallest that [`DiskFile::try_shorten_deleted`](crate::sys::DiskFile) accepts.
 const STEP_BYTES: u64 = 2 << 20;
 
+/// A step takes as long as several commits. It lets this many pass first, so that those which the last step has delayed can finish.
+const TURNS_PER_STEP: usize = 4;
+
 /// Like [`Disk::remove_file`], but paced. A file that anyone else still has open, mapped or linked keeps its content.
 pub(crate) fn remove_file_paced(disk: &dyn Disk, open_files: &OpenFiles, path: &Path) -> io::Result<()> {
     let pacer = &open_files.pacer;
@@ -25,7 +28,8 @@ pub(crate) fn remove_file_paced(disk: &dyn Disk, open_files: &OpenFiles, path: &
     disk.sync_dir(dir, SyncPoint::RemovedSegment)?; // no power cut may bring back a shortened file
     open_files.drop_queue.drop_pending(); // the file's own map may be among them
     let mut len = total.next_multiple_of(unit);
-    while let Some(shorter) = pacer.wait_for_turn().and_then(|piece| len.checked_sub(piece.next_multiple_of(unit)))
+    let wait = || (0..TURNS_PER_STEP).map(|_| pacer.wait_for_turn()).max().flatten();
+    while let Some(shorter) = wait().and_then(|piece| len.checked_sub(piece.next_multiple_of(unit)))
         && file.try_shorten_deleted(shorter)
     {
         crate::sync::count_rare_path("a deleted file is shortened", || true);

@@ -211,6 +211,7 @@ impl DirectoryLayout {
             for name in self.disk.names(dir)?.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some()) {
                 remove_file_paced(&*self.disk, &self.open_files, &dir.join(name))?;
             }
+            self.open_files.pacer.wait_for_turn(); // each small file costs a discard too
         }
         self.disk.remove_dir(dir)
     }
