@@ -15,13 +15,14 @@ use rustix::process::{Signal, getpid, kill_process};
 use crate::Result;
 use crate::engines::{Engine, Log, LogOptions};
 use crate::jobs::push_and_work;
+use crate::latency::push_at_fixed_rate;
 use crate::partitioned::{append_to_partitions, commit_transactions};
 use crate::report::Unit;
 
 type Workload = fn(&mut WorkloadRun<'_>) -> Result<()>;
 
 /// The workloads by name.
-pub(crate) const WORKLOADS: [(&str, Workload); 7] = [
+pub(crate) const WORKLOADS: [(&str, Workload); 8] = [
     ("append", append_and_read),
     ("batch", append_batches),
     ("durable", append_durably),
@@ -29,6 +30,7 @@ pub(crate) const WORKLOADS: [(&str, Workload); 7] = [
     ("transactions", commit_transactions),
     ("open", reopen),
     ("jobs", push_and_work),
+    ("latency", push_at_fixed_rate),
 ];
 
 /// The size of the workloads. An engine that has not written `bytes` when `time` is up ends with a smaller log.
@@ -37,6 +39,7 @@ pub(crate) struct Scale {
     pub(crate) name: &'static str,
     pub(crate) bytes: usize,
     pub(crate) time: Duration,
+    pub(crate) latency_time: Duration,
     opened_bytes: usize,
     point_reads: u64,
 }
@@ -45,11 +48,18 @@ pub(crate) const FULL: Scale = Scale {
     name: "full",
     bytes: 256 << 20,
     time: Duration::from_millis(500),
+    latency_time: Duration::from_secs(60),
     opened_bytes: 1 << 30,
     point_reads: 50_000,
 };
-pub(crate) const QUICK: Scale =
-    Scale { name: "quick", bytes: 1 << 18, time: Duration::from_millis(20), opened_bytes: 1 << 20, point_reads: 100 };
+pub(crate) const QUICK: Scale = Scale {
+    name: "quick",
+    bytes: 1 << 18,
+    time: Duration::from_millis(20),
+    latency_time: Duration::from_millis(20),
+    opened_bytes: 1 << 20,
+    point_reads: 100,
+};
 
 /// One run of a workload on one engine.
 pub(crate) struct WorkloadRun<'a> {
@@ -72,7 +82,7 @@ impl WorkloadRun<'_> {
         self.figures.push((what, Unit::ThousandsPerSecond, count as f64 / 1e3 / time.as_secs_f64()));
     }
 
-    fn millis(&mut self, what: &str, time: Duration) {
+    pub(crate) fn millis(&mut self, what: &str, time: Duration) {
         self.figures.push((what.to_owned(), Unit::Millis, time.as_secs_f64() * 1e3));
     }
 }

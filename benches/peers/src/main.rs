@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `--only` selects engines by parts of their names. thalweg and the bare loop always run. The workloads are `append`
-//! (which includes the reads), `batch`, `durable`, `partitions`, `transactions`, `open` and `jobs`. raft-engine runs
+//! (which includes the reads), `batch`, `durable`, `partitions`, `transactions`, `open`, `jobs` and `latency`. raft-engine runs
 //! only with the manifest in `raft`. `--quick` runs a small version of everything as a smoke test. The data, up to
 //! 3 GiB, is written next to the executable or in `THALWEG_BENCH_DIR`, which should be on the disk to be measured. It
 //! is removed afterwards.
@@ -29,6 +29,7 @@
 //! | `open` | the time until a log of 1 GiB (or what 2 seconds write) accepts appends, after a close and after its process was killed |
 //! | records that `kill -9` has left | the share of acknowledged records that survived |
 //! | `jobs` | threads push jobs of 100 bytes, and 8 workers take and acknowledge one at a time; both wait for a sync |
+//! | `latency` | 2,000 durable pushes of 1 KiB a second to four partitions, for a minute; each counts from the time at which it was due |
 //!
 //! The guarantees of the engines for non-durable appends:
 //!
@@ -44,7 +45,7 @@
 //! | SQLite | survives a process crash | of the write-ahead log, verified after a crash | key, or any indexed column |
 //! | raft-engine | survives a process crash | of every write, verified by every read | index |
 //!
-//! The `partitions` and `transactions` workloads compare thalweg with SQLite, fjall and raft-engine. The bare loop writes
+//! The `partitions`, `transactions` and `latency` workloads compare thalweg with SQLite, fjall and raft-engine. The bare loop writes
 //! all partitions to one file.
 //!
 //! The `jobs` workload compares a thalweg queue, an SQLite table with `synchronous = FULL`, and an in-memory list with
@@ -55,6 +56,7 @@
 mod engines;
 mod harness;
 mod jobs;
+mod latency;
 mod partitioned;
 mod report;
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::engines::ENGINES;
+use crate::latency;
 
 /// The unit of a measurement.
 #[derive(Clone, Copy, PartialEq)]
@@ -84,6 +85,7 @@ fn spread(mut figures: Vec<f64>) -> [f64; 3] {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|table| writeln!(f, "\n{table}"))?;
+        self.plot_latencies(f)?;
         self.summary(f)
     }
 }
@@ -101,7 +103,27 @@ impl fmt::Display for Table {
     }
 }
 
+/// The plot's axis is logarithmic. It starts at 0.1 ms, and has this many columns for each factor of ten.
+const COLUMNS_PER_DECADE: usize = 16;
+
 impl Report {
+    /// Draws the median of each latency percentile as a bar. Text can be shown wherever the manual is read.
+    fn plot_latencies(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tables = self.0.iter().filter_map(|table| Some((table.what.strip_prefix(latency::TITLE)?, table)));
+        for (index, (percentile, table)) in tables.enumerate() {
+            if index == 0 {
+                let ticks = ["0.1 ms", "1", "10", "100"].map(|tick| format!("▏{tick:<0$}", COLUMNS_PER_DECADE - 1));
+                write!(f, "\n{:20}{}", "", ticks.concat().trim_end())?;
+            }
+            writeln!(f)?;
+            for (index, (engine, figures)) in table.rows.iter().enumerate() {
+                let ([millis, ..], label) = (spread(figures.clone()), if index == 0 { percentile } else { "" });
+                writeln!(f, "{label:<8}{engine:<12}{} {}", bar(millis), number(millis))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes one line for each table that compares thalweg with the best other engine.
     fn summary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "\n{:<52}{:>10}   the best of the others", "in times the bare loop", "thalweg")?;
@@ -118,6 +140,12 @@ impl Report {
         }
         Ok(())
     }
+}
+
+/// Returns a bar from 0.1 ms to `millis`, in half columns.
+fn bar(millis: f64) -> String {
+    let halves = (((millis.log10() + 1.0) * 2.0 * COLUMNS_PER_DECADE as f64).round() as usize).max(1);
+    "█".repeat(halves / 2) + &"▌".repeat(halves % 2)
 }
 
 /// Formats a number with three significant digits and at most four decimals.
@@ -153,6 +181,14 @@ mod tests {
             ["redb", "thalweg", "bare loop"]
         );
         assert!(report.to_string().contains("BEHIND"), "{report}");
+    }
+
+    #[test]
+    fn bars_grow_by_the_same_length_for_each_factor_of_ten() {
+        assert_eq!(
+            [0.01, 1.0, 10.0].map(|millis| bar(millis).chars().count()),
+            [1, COLUMNS_PER_DECADE, 2 * COLUMNS_PER_DECADE]
+        );
     }
 
     #[test]

@@ -27,6 +27,7 @@ fn quick_run_reports_every_engine_in_each_table() {
         ("open after a close", 7),
         ("open after kill -9", 7),
         ("jobs by 8 workers, threads that push: 8", 3),
+        ("latency, p99.9 ", 4),
     ] {
         assert_eq!(engines_of(title), engines, "{title}:\n{tables}");
     }
