@@ -95,7 +95,9 @@ fn push_until_killed(load: usize, dir: &Path) -> ! {
         if has_worker {
             scope.spawn(|| {
                 loop {
-                    queue.take(Duration::from_secs(1)).unwrap().map(|job| job.accept().wait().unwrap());
+                    if let Some(job) = queue.take(Duration::from_secs(1)).unwrap() {
+                        job.accept().wait().unwrap();
+                    }
                 }
             });
         }

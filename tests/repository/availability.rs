@@ -20,6 +20,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("group/coordinator/progress.rs", 1, "a mirror has positions only in readable topics"),
     ("group/coordinator/start_offsets.rs", 1, "a topic that was just created is readable"),
     ("group/modern/topics_image.rs", 2, "the subscription reports the error"),
+    ("jobs/lost.rs", 2, "without the record, finished jobs become unknown"),
     ("jobs/registry.rs", 4, "the state of unreadable queues is kept, and calls on them fail"),
     ("kafka/mirror/config.rs", 1, "unreadable topics are reported separately"),
     ("kafka/mirror/groups.rs", 1, "mirrored topics are readable"),

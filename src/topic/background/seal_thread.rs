@@ -13,11 +13,13 @@ pub(in crate::topic) enum SealTask {
     Checkpoint,
 }
 
+type Request = (Arc<Partition>, SealTask);
+
 /// The partitions that wait for the thread.
 #[derive(Debug, Default)]
 pub(crate) struct SealThread {
     /// `None` unless the thread is running.
-    queue: Mutex<Option<VecDeque<(Arc<Partition>, SealTask)>>>,
+    queue: Mutex<Option<VecDeque<Request>>>,
     changed: Condvar,
 }
 
@@ -36,7 +38,7 @@ impl SealThread {
     }
 
     /// Blocks until there is a request. Returns `None` after [`stop`](SealThread::stop).
-    pub(super) fn wait_for_request(&self) -> Option<(Arc<Partition>, SealTask)> {
+    pub(super) fn wait_for_request(&self) -> Option<Request> {
         let mut queue = self.queue.lock();
         loop {
             if let Some(request) = queue.as_mut()?.pop_front() {
