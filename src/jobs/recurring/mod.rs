@@ -336,7 +336,7 @@ impl Tracker {
         let (context, bytes) = (&self.context, record.map(|record| encode(record, usize::MAX)).transpose()?);
         let record = (StoredKey::Recurring(name), bytes.as_deref().map(StoredValue::Recurring));
         wakeups.wake_partition(context.store.partition()?);
-        context.store.append(self.topic_id(), &[record], context.clock.now()).map(drop)
+        context.store.append(self.topic_id(), &[record], context.clock.now()).map(drop).map_err(|failure| failure.error)
     }
 
     fn sync_store(&self) -> Result<()> {

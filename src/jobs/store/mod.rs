@@ -84,6 +84,19 @@ impl Replay for Loaded {
 /// The maximum number of small changes in one batch.
 pub(super) const CHANGES_PER_BATCH: usize = 1000;
 
+/// The failure of [`JobStore::append`].
+pub(super) struct AppendFailure {
+    pub(super) error: Error,
+    /// The offset at which the next open may find the records after all, because the log has failed during their write.
+    pub(super) uncertain_at: Option<Offset>,
+}
+
+impl From<Error> for AppendFailure {
+    fn from(error: Error) -> Self {
+        AppendFailure { error, uncertain_at: None }
+    }
+}
+
 impl JobStore {
     /// Opens the log and reads it, if it exists. If that fails, the state is empty and the store is not
     /// [loaded](JobStore::check_loaded). A corrupt batch fails it too, because it may hold any cancellation.
@@ -152,21 +165,32 @@ impl JobStore {
 
     /// Appends records atomically, and returns the offset of the first. A value of `None` deletes its key. The caller
     /// must wake the partition's waiters after releasing its locks.
-    pub(super) fn append(&self, queue: Uuid, records: &[Change<'_>], now: Timestamp) -> Result<Offset> {
+    pub(super) fn append(
+        &self,
+        queue: Uuid,
+        records: &[Change<'_>],
+        now: Timestamp,
+    ) -> std::result::Result<Offset, AppendFailure> {
         let mut batch = BatchBuilder::new();
         for (key, value) in records {
             let value = value.as_ref().map(StoredValue::encode);
             batch.push(now, Some(&key.encode(queue)), value.as_deref(), std::iter::empty());
         }
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
-        Ok(self.partition()?.append(batch, Durability::Interval, false)?.base_offset)
+        let (partition, log) = self.partition().and_then(|partition| Ok((partition, partition.log()?)))?;
+        log.check_not_failed()?;
+        let appended = partition.append(batch, Durability::Interval, false).map(|appended| appended.base_offset);
+        appended
+            .map_err(|error| AppendFailure { error, uncertain_at: log.check_not_failed().err().map(|_| log.log_end()) })
     }
 
     /// Appends tombstones for any number of keys, like [`append`](JobStore::append) but not atomically.
     pub(super) fn delete(&self, queue: Uuid, keys: &[StoredKey<'_>], now: Timestamp) -> Result<()> {
         self.count_deleted(WINDOW_BYTES * keys.iter().filter(|key| matches!(key, StoredKey::Window(_))).count() as u64);
         keys.chunks(CHANGES_PER_BATCH).try_for_each(|keys| {
-            self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now).map(drop)
+            self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now)
+                .map(drop)
+                .map_err(|failure| failure.error)
         })
     }
 

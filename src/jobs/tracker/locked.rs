@@ -9,7 +9,8 @@ use crate::error::{Error, Result};
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
 use crate::jobs::state::{Effect, QueueState};
-use crate::jobs::store::record::{Change, StoredKey};
+use crate::jobs::store::AppendFailure;
+use crate::jobs::store::record::{Change, StoredKey, StoredValue};
 use crate::jobs::view::read_clocks;
 use crate::share::{DeferredWakeups, JobLocation, RecordProgress, RetainedRecords};
 use crate::sync::{Arc, MutexGuard};
@@ -120,8 +121,16 @@ impl Locked<'_> {
         }
         for batch in [Vec::from_iter(self.unwritten_record()), changes].into_iter().filter(|batch| !batch.is_empty()) {
             self.wakeups.wake_partition(store.partition()?);
-            let first = store.append(self.tracker.topic_id(), &batch, self.wall_time())?;
-            batch.into_iter().zip(first..).for_each(|(change, offset)| self.apply(change, offset));
+            match store.append(self.tracker.topic_id(), &batch, self.wall_time()) {
+                Ok(first) => batch.into_iter().zip(first..).for_each(|(change, offset)| self.apply(change, offset)),
+                Err(AppendFailure { error, uncertain_at: None }) => return Err(error),
+                Err(AppendFailure { error, uncertain_at: Some(offset) }) => {
+                    // As after a failed sync, these jobs must not end in another way without storing that.
+                    let is_cancellation = |(_, value): &Change<'_>| matches!(value, Some(StoredValue::Outcome(it)) if it.kind.is_cancellation());
+                    batch.into_iter().filter(is_cancellation).for_each(|change| self.apply(change, offset));
+                    return Err(error);
+                }
+            }
         }
         Ok(())
     }

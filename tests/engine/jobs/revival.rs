@@ -395,3 +395,17 @@ fn scheduled_job_whose_write_was_undone_does_not_return_after_the_deletion_of_it
         assert!(w.run_all().is_empty(), "seed {seed}");
     }
 }
+
+#[test]
+fn job_is_not_done_while_a_failed_write_may_have_cancelled_it() {
+    let w = World::new();
+    w.q.cancel(w.push("creates the store")).unwrap();
+    let (id, job) = (w.push("job"), w.take());
+    w.advance(SECOND);
+    w.disk.fail(Fault::of(OperationKind::Write).written(10_000));
+    w.disk.fail(Fault::of(OperationKind::SetLen));
+    assert!(w.q.cancel(id).unwrap_err().to_string().contains("could not be undone"));
+    job.accept().wait().unwrap_err();
+    assert_ne!(w.q.status(id).ok(), Some(DONE));
+    assert_eq!(w.restart(Restart::Kill).q.status(id).unwrap(), JobStatus::Cancelled);
+}
