@@ -91,6 +91,7 @@ impl Broker {
     /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
     /// - [`IllegalState`](crate::ErrorKind::IllegalState) if directories were added from outside for partitions that the topic
     ///   does not have.
+    /// - [`Closed`](crate::ErrorKind::Closed) if the broker closes before the call has ended.
     /// - A disk error.
     ///
     /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the
