@@ -32,6 +32,8 @@ pub(super) struct JobStore {
     load_error: Option<Error>,
     /// The size of the records that have got a tombstone since compaction was last requested.
     deleted_bytes: AtomicU64,
+    /// The error of a change that is applied, but is not in the log and will therefore never be known to be durable.
+    undecided_error: OnceLock<Error>,
 }
 
 /// What the log holds for one queue.
@@ -115,6 +117,7 @@ impl JobStore {
             replayed_end: 0,
             load_error: None,
             deleted_bytes: AtomicU64::new(0),
+            undecided_error: OnceLock::new(),
         };
         let mut loaded = Loaded::default();
         let Some(topic) = store.topic.get_if_exists().transpose() else { return Ok((store, loaded)) };
@@ -216,8 +219,14 @@ impl JobStore {
         self.end().map(|(partition, end)| PendingWrite::with_durability(partition, end, Durability::Fsync))
     }
 
-    /// Returns the log and its end offset.
+    /// Makes all later waits fail, as after a failed sync, because a change is applied although its append has failed.
+    pub(super) fn fail_waits(&self, error: &Error) {
+        let _ = self.undecided_error.set(error.clone());
+    }
+
+    /// Returns the log, and the offset up to which it must be synced for all applied changes to be durable.
     pub(super) fn end(&self) -> Result<(Arc<Partition>, Offset)> {
+        self.undecided_error.get().cloned().map_or(Ok(()), Err)?;
         let partition = self.partition()?;
         Ok((Arc::clone(partition), partition.log_end()?))
     }

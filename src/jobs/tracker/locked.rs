@@ -127,7 +127,10 @@ impl Locked<'_> {
                 Err(AppendFailure { error, uncertain_at: Some(offset) }) => {
                     // As after a failed sync, these jobs must not end in another way without storing that.
                     let is_cancellation = |(_, value): &Change<'_>| matches!(value, Some(StoredValue::Outcome(it)) if it.kind.is_cancellation());
-                    batch.into_iter().filter(is_cancellation).for_each(|change| self.apply(change, offset));
+                    for change in batch.into_iter().filter(is_cancellation) {
+                        store.fail_waits(&error);
+                        self.apply(change, offset);
+                    }
                     return Err(error);
                 }
             }

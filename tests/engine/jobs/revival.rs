@@ -404,7 +404,9 @@ fn job_is_not_done_while_a_failed_write_may_have_cancelled_it() {
     w.advance(SECOND);
     w.disk.fail(Fault::of(OperationKind::Write).written(10_000));
     w.disk.fail(Fault::of(OperationKind::SetLen));
-    assert!(w.q.cancel(id).unwrap_err().to_string().contains("could not be undone"));
+    for _ in 0..2 {
+        assert!(w.q.cancel(id).unwrap_err().to_string().contains("could not be undone"));
+    }
     job.accept().wait().unwrap_err();
     assert_ne!(w.q.status(id).ok(), Some(DONE));
     assert_eq!(w.restart(Restart::Kill).q.status(id).unwrap(), JobStatus::Cancelled);
