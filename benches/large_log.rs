@@ -2,7 +2,7 @@
 //!
 //! A queue grows to each size in `THALWEG_BENCH_LOG_GIB`, which is `1 10` by default. The arguments `restart` and `cold` select one part.
 //!
-//! - **restart** kills a process that pushes jobs as fast as it can, and measures the time from the start of the open to the first
+//! - **restart** kills a process that pushes jobs in a loop, and measures the time from the start of the open to the first
 //!   acknowledged push. With a worker, the process uses the journal.
 //! - **cold** evicts the log from the page cache. A consumer then reads it during 2,000 durable pushes a second to another queue. The
 //!   baseline is a sequential `read` of the same files during the same pushes.

@@ -182,8 +182,8 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Truncates a file that was deleted, if it is certain that nobody else can still read it. Returns whether it has done so. `len` must
-    /// lie between two folios of the page cache.
+    /// Truncates an unlinked file, if it is certain that no other link, descriptor or mapping refers to it. Returns whether it has done
+    /// so. `len` must lie between two folios of the page cache.
     fn try_shorten_deleted(&self, _len: u64) -> bool {
         false
     }

@@ -12,7 +12,7 @@ use crate::sys::{WriteFailure, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TimestampType};
 
 /// With durability `fsync`, an open after a kill reads everything after the checkpoint from the device. So a checkpoint follows
-/// whenever the segment has grown by this many bytes, which take about 50 ms to read.
+/// whenever the segment has grown by this many bytes.
 const FSYNC_CHECKPOINT_BYTES: u64 = 32 << 20;
 
 /// The result of appending a batch.

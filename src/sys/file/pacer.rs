@@ -30,7 +30,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(1);
 /// After this many timeouts in a row, pieces stop waiting until the next commit.
 const TIMEOUTS_MAX: u32 = 16;
 
-/// Work is no longer split after this many [ticks](IoPacer::tick) without a commit.
+/// Pacing is off after this many [ticks](IoPacer::tick) without a commit.
 const IDLE_TICKS: u32 = 2;
 
 /// Decides when a broker's background I/O may use the device, and how much of it at a time.
@@ -106,7 +106,7 @@ impl IoPacer {
         state.ticks_left = state.ticks_left.saturating_sub(1);
     }
 
-    /// Suspends pacing, because a caller waits for background work, or that work has fallen behind.
+    /// Suspends the waits between pieces, because a caller waits for background work, or that work has fallen behind.
     pub(crate) fn hurry(&self) -> Hurry<'_> {
         self.state.lock().hurries += 1;
         self.turn.notify_all();

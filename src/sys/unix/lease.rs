@@ -1,4 +1,4 @@
-//! File leases, which prove that nobody else has a file open.
+//! File leases, which prove that a file has no other open descriptor.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::topic::partition::Partition;
 
-/// What the thread does for a partition.
+/// A task in the seal thread's queue.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::topic) enum SealTask {
     SealRolledSegments,

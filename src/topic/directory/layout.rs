@@ -206,7 +206,7 @@ impl DirectoryLayout {
 
     /// Removes the directory of a deleted partition without stalling commits.
     pub(in crate::topic) fn remove_dir_paced(&self, dir: &Path) -> io::Result<()> {
-        // Of a symbolic link, only the link is removed.
+        // A symbolic link is unlinked, not followed.
         if self.open_files.pacer.is_pacing() && dir.symlink_metadata().is_ok_and(|found| found.is_dir()) {
             for name in self.disk.names(dir)?.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some()) {
                 remove_file_paced(&*self.disk, &self.open_files, &dir.join(name))?;

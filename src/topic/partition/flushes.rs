@@ -124,7 +124,7 @@ impl Partition {
         outcome
     }
 
-    /// Has the seal thread call [`checkpoint_if_due`](Partition::checkpoint_if_due), unless that is pending already.
+    /// Queues [`checkpoint_if_due`](Partition::checkpoint_if_due) on the seal thread, unless it is already queued.
     #[cold]
     pub(in crate::topic) fn request_checkpoint(self: &Arc<Self>) {
         if !self.flush_state.set_checkpoint_pending(true) {
