@@ -197,7 +197,7 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     fn drop_cache(&self) -> io::Result<bool>;
 
     /// Returns whether reads of `range` are known to match the bytes on the device. This reads the range twice, through
-    /// the page cache and with direct I/O, so use it only after [`drop_cache`](DiskFile::drop_cache) returned false.
+    /// the page cache and with direct I/O.
     fn page_cache_matches_disk(&self, _range: Range<u64>) -> bool {
         false
     }

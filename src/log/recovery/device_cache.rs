@@ -12,7 +12,7 @@ use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error, replac
 /// that may not be, up to the end of the file. `points` are the sync points for the file and for a copy of it.
 ///
 /// After a failed write, the page cache can hold data that the device lacks. This function therefore syncs the
-/// file, and then evicts its cached pages or compares them with the device. If that does not succeed, it replaces
+/// file, compares its cached pages with the device, and evicts them if they differ. If that does not help, it replaces
 /// the file with a synced copy. It rewrites the file in place only if it cannot be replaced, because some file
 /// systems report success for such a rewrite and then read back zeros.
 pub(in crate::log) fn open_with_cache_matching_device(
@@ -26,7 +26,9 @@ pub(in crate::log) fn open_with_cache_matching_device(
     // A failed sync is not fatal here. The unwritten pages may still be in the page cache, and copying the file can
     // then save them.
     let is_synced = erase_stale_bytes_past_eof(disk, &*file, path).is_ok() && file.sync(file_point).is_ok();
-    if is_synced && (file.drop_cache()? || file.page_cache_matches_disk(unverified)) {
+    // The first comparison saves reading a cached file from the device twice.
+    let matches_device = || file.page_cache_matches_disk(unverified.clone());
+    if is_synced && (matches_device() || file.drop_cache()? || matches_device()) {
         return Ok(file);
     }
     // Keep the file open during the copy, so that the kernel does not drop its unwritten pages. On Windows, close

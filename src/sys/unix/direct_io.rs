@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use memmap2::MmapMut;
 use rustix::fs::OFlags;
 
-use crate::sys::{BLOCK_BYTES, BlockBuffer};
+use crate::sys::BLOCK_BYTES;
 
 /// The open flag for direct reads.
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -38,7 +39,7 @@ const READ_LEN: usize = 2 << 20;
 /// An aligned read buffer for sequential direct reads of a file.
 #[derive(Debug, Default)]
 pub(super) struct DirectReader {
-    buffer: BlockBuffer,
+    buffer: Option<MmapMut>,
     /// The number of valid bytes at the start of `buffer`.
     valid_len: usize,
     /// The file position of the buffered data.
@@ -64,15 +65,15 @@ impl DirectReader {
     /// Returns the buffered bytes from file position `pos` onward.
     fn bytes(&self, pos: u64) -> Option<&[u8]> {
         let skip = usize::try_from(pos.checked_sub(self.file_pos)?).ok()?;
-        self.buffer.bytes().get(skip..self.valid_len)
+        self.buffer.as_ref()?.get(skip..self.valid_len)
     }
 
     fn fill(&mut self, file: &File, pos: u64, len: usize) -> io::Result<()> {
         let skip = (pos % BLOCK_BYTES as u64) as usize;
         let len = (skip + len).max(READ_LEN).next_multiple_of(BLOCK_BYTES);
-        self.buffer.grow_to(len);
         (self.valid_len, self.file_pos, self.reaches_eof) = (0, pos - skip as u64, false);
-        let blocks = self.buffer.bytes_mut().get_mut(..len).unwrap_or_default();
+        let buffer = self.buffer.take().filter(|buffer| len <= buffer.len()).map_or_else(|| allocate(file, len), Ok)?;
+        let blocks = self.buffer.insert(buffer).get_mut(..len).unwrap_or_default();
         let mut filled = 0;
         while let Some(rest) = blocks.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match file.read_at(rest, self.file_pos + filled as u64) {
@@ -91,6 +92,17 @@ impl DirectReader {
         self.valid_len = filled;
         Ok(())
     }
+}
+
+/// A read into a huge page is a single request to the device, which was three times as fast on a virtual disk.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "only Linux has the advice"))]
+fn allocate(file: &File, len: usize) -> io::Result<MmapMut> {
+    let buffer = MmapMut::map_anon(len.next_multiple_of(READ_LEN))?;
+    #[cfg(target_os = "linux")]
+    if READ_LEN as u64 <= file.metadata()?.len() {
+        let _ = buffer.advise(memmap2::Advice::HugePage); // only a hint
+    }
+    Ok(buffer)
 }
 
 #[cfg(test)]
