@@ -56,8 +56,11 @@ pub(super) fn record_interrupted_first_writes(
         // A higher epoch shows an earlier truncation.
         let was_first = |log: &Log| log.log_start() == log.log_end() && log.leader_epoch_at(log.log_end()) == Some(1);
         let holds_jobs = name.topic() == JOBS_TOPIC || is_queue(Priority::split_topic(name.topic()).0);
-        if holds_jobs && topics.partition(name).is_ok_and(|partition| partition.log().is_ok_and(was_first)) {
-            let _ = record_dropped_jobs(&*topics.layout().disk, &topics.layout().dir, name, 0, 0);
+        if holds_jobs
+            && topics.partition(name).is_ok_and(|partition| partition.log().is_ok_and(was_first))
+            && let Err(error) = record_dropped_jobs(&*topics.layout().disk, &topics.layout().dir, name, 0, 0)
+        {
+            tracing::warn!("{error}; the status of jobs that have finished in {name} may become unknown early");
         }
     }
 }

@@ -286,7 +286,9 @@ impl Topics {
             admin.stray_partition_dirs.remove(name);
         }
         for dir in cleared.iter().filter_map(|(_, dir)| dir.as_ref()) {
-            let _ = self.layout.remove_dir_paced(dir); // the next open removes any remains
+            if let Err(error) = self.layout.remove_dir_paced(dir) {
+                tracing::warn!("cannot remove {} ({error}); it uses disk space until the next open", dir.display());
+            }
         }
         Ok(cleared.into_iter().map(|(previous, _)| previous).collect())
     }

@@ -257,6 +257,7 @@ impl JournalDirectory {
                 let end = pacer
                     .wait_for_turn()
                     .map_or(len, |piece| len.min(start + (piece as usize).next_multiple_of(BLOCK_BYTES)));
+                crate::sync::count_rare_path("a sync is split into pieces", || end < len);
                 for position in (start..end).step_by(write_len) {
                     file.write_at(zeros.bytes().get(..end - position).unwrap_or(zeros.bytes()), position as u64)?;
                 }

@@ -208,8 +208,11 @@ impl DirectoryLayout {
     pub(in crate::topic) fn remove_dir_paced(&self, dir: &Path) -> io::Result<()> {
         // A symbolic link is unlinked, not followed.
         if self.open_files.pacer.is_pacing() && dir.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            for name in self.disk.names(dir)?.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some()) {
-                remove_file_paced(&*self.disk, &self.open_files, &dir.join(name))?;
+            // Whatever this loop fails to remove, `remove_dir` tries again and reports.
+            for name in self.disk.names(dir).iter().flatten() {
+                if SegmentFile::Log.parse_base_offset(name).is_some() {
+                    let _ = remove_file_paced(&*self.disk, &self.open_files, &dir.join(name));
+                }
             }
             self.open_files.pacer.wait_for_turn(); // each small file costs a discard too
         }

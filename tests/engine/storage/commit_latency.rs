@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tempfile::TempDir;
-use thalweg::scheduler::{elapsed, thread};
+use thalweg::scheduler::{Simulation, elapsed, thread};
 use thalweg::simulation::{Background, SimulatedDisk, SyncPoint};
 use thalweg::{Ack, Broker, BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig};
 
@@ -97,6 +97,60 @@ fn unsynced_topic_is_written_back_only_while_there_are_commits() {
             assert_eq!(disk.count(SyncPoint::CheckpointedSegment), usize::from(has_commits));
         });
     }
+}
+
+/// Returns how often `work` on the compacted topic `old` reaches the rare `path`.
+fn count_during(path: &'static str, has_commits: bool, work: fn(&Broker, &TempDir)) -> u64 {
+    let run = |has_work: bool| {
+        let outcome = Simulation::new(1).run(move || {
+            let ([dir, other], disk) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), SimulatedDisk::new());
+            disk.shrink_background_sizes();
+            let config = BrokerConfig::new().read_mode(thalweg::ReadMode::Pread); // the simulated disk never sees an unmapping
+            let broker = disk.open_broker(dir.path(), config.clone()).unwrap();
+            let settings = [("cleanup.policy", "compact,delete"), ("internal.segment.bytes", "10000")];
+            broker.create_topic("old", 1, no_fsync_with(settings)).unwrap();
+            broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
+            for key in 0..40 {
+                producer.send(ProducerRecord::new("old", &[7; 1000]).key(&[key / 2])).unwrap().detach();
+            }
+            drop(producer);
+            broker.close().unwrap();
+            let broker = disk.open_broker(dir.path(), config).unwrap();
+            if has_commits {
+                let producer = broker.producer(ProducerConfig::new()).unwrap();
+                producer.send(ProducerRecord::new("t", "x")).unwrap().wait().unwrap();
+            }
+            if has_work {
+                work(&broker, &other);
+            }
+            disk.kill();
+        });
+        assert_eq!(outcome.failure, None);
+        outcome.reached.get(path).copied().unwrap_or(0)
+    };
+    run(true) - run(false)
+}
+
+fn no_fsync_with(settings: [(&str, &str); 2]) -> TopicConfig {
+    TopicConfig::from_properties(settings).unwrap().durability(thalweg::Durability::Os)
+}
+
+#[test]
+fn each_kind_of_background_work_is_split_only_while_there_are_commits() {
+    let (writes, deletions) = ("a sync is split into pieces", "a deleted file is shortened");
+    let cases: [(&str, _, fn(&Broker, &TempDir)); 6] = [
+        ("compaction", writes, |broker, _| _ = broker.compact_now().unwrap()),
+        ("compaction", deletions, |broker, _| _ = broker.compact_now().unwrap()),
+        ("backup", writes, |broker, dir| _ = broker.checkpoint(dir.path().join("backup")).unwrap()),
+        ("journal", writes, |broker, _| Background::of(broker).start_journal()),
+        ("topic deletion", deletions, |broker, _| broker.delete_topic("old").unwrap()),
+        ("record deletion", deletions, |broker, _| {
+            broker.partition(&thalweg::TopicPartition::new("old", 0)).unwrap().delete_records(30).unwrap();
+        }),
+    ];
+    let counts = cases.map(|(name, path, work)| (name, path, [false, true].map(|busy| count_during(path, busy, work))));
+    assert!(counts.iter().all(|(.., [idle, busy])| *idle == 0 && *busy > 0), "{counts:#?}");
 }
 
 #[test]
