@@ -130,6 +130,7 @@ impl Broker {
                 may_span_segments: config.get_fetch_cross_segments(),
                 async_wait_deadlines: Some(Arc::clone(&deadlines)),
                 append_watch: None,
+                read_ahead: Arc::default(),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends: Arc::default(),

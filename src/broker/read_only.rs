@@ -110,6 +110,7 @@ impl ReadOnlyBroker {
                 may_span_segments: config.get_fetch_cross_segments(),
                 async_wait_deadlines: None,
                 append_watch: Some(Box::new(OwnerWatch::new(&path))),
+                read_ahead: Arc::default(),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends,

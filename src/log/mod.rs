@@ -89,7 +89,6 @@ pub(crate) use fetch::file_region::FileRegion;
 pub use fetch::list_offsets::{OffsetSpec, TimestampOffset};
 pub use fetch::read::Fetched;
 pub(crate) use fetch::read::{FetchBudget, FetchStopReason};
-pub(crate) use fetch::read_ahead::ReadAhead;
 pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint};
 pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA_FILE;

@@ -339,12 +339,11 @@ impl SegmentReader {
         (from..to, if target <= end.file_pos { 0 } else { len.saturating_sub((end.file_pos - latest) as usize) })
     }
 
-    /// Asks the kernel to read ahead from `from` to `to`, limited to the written bytes. Returns the end of the
-    /// requested range.
-    pub(crate) fn read_ahead(&self, from: FilePos, to: FilePos) -> FilePos {
-        let to = to.min(self.bytes.published_len());
-        self.bytes.read_ahead(from..to);
-        to
+    /// Returns whether a page in the written part of `range` may have been missing from the page cache. It tests the middle, because
+    /// opening a segment reads its end.
+    pub(crate) fn was_page_missing_within(&self, range: Range<FilePos>) -> bool {
+        let end = range.end.min(self.bytes.published_len());
+        range.start < end && self.bytes.was_page_missing(range.start.midpoint(end))
     }
 
     /// Converts `offset` to the relative offset that the index uses.

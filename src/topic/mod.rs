@@ -66,6 +66,7 @@ pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 pub use fetch::fetcher::{Fetcher, FetcherFuture};
 pub use fetch::future::FetchFuture;
 pub use fetch::options::FetchOptions;
+pub(crate) use fetch::read_ahead::ReadAhead;
 pub(crate) use internal::{ALL_PARTITIONS, InternalTopic, RecoveredEnds, Replay, partition_for_group, replay};
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;

@@ -48,6 +48,7 @@ const THREADS: &[&str] = &[
     "socket/listener.rs",
     "sys/sync/ring_thread.rs",
     "sys/sync/sync_pool.rs",
+    "topic/fetch/read_ahead.rs",
 ];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",

@@ -14,7 +14,7 @@
 //!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
 //! The threads `thalweg-files` are not among them: they [help one call](crate::sys::ParallelParts), and end with it. Nor is
-//! `thalweg-ring`, which belongs to the disk.
+//! `thalweg-ring`, which belongs to the disk, or `thalweg-read-ahead`, which ends when no reader needs it.
 //!
 //! If a task panics, the task fails but its thread keeps running. A partition that the task was working on rejects
 //! further appends. If the task that writes lingering producer batches panics, an unwritten batch waits until the timer

@@ -120,6 +120,7 @@ fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -
             may_span_segments: false,
             async_wait_deadlines: None,
             append_watch: None,
+            read_ahead: Arc::default(),
             resets_past_log_end_count: AtomicU64::new(0),
         }),
         journaled_ends: Arc::default(),

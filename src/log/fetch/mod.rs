@@ -6,7 +6,6 @@
 //! | [`slice`](mod@slice) | a run of batches from one segment, mapped or copied |
 //! | [`list_offsets`] | offsets by timestamp, as in Kafka's `ListOffsets` |
 //! | [`visible_end`] | the high watermark as a byte position, for fetches that wait for a minimum size |
-//! | [`read_ahead`] | read-ahead for sequential readers |
 //! | [`residency`] | whether a fetch would be served from the page cache |
 //! | `file_region` | the file and byte range of a slice, for the server |
 //!
@@ -25,7 +24,6 @@
 pub(super) mod file_region;
 pub(super) mod list_offsets;
 pub(super) mod read;
-pub(super) mod read_ahead;
 pub(super) mod residency;
 pub(super) mod slice;
 pub(super) mod visible_end;

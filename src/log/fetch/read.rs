@@ -17,7 +17,7 @@ use crate::log::log::Log;
 use crate::log::producer::aborted_txns::UncommittedTransactions;
 use crate::log::view::SegmentList;
 use crate::record::{Batch, Batches, HEADER_LEN};
-use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader};
+use crate::segment::{ReadFailure, Segment, SegmentEnd};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, TopicPartition};
 
@@ -176,11 +176,14 @@ impl Fetched {
         Some(first.base_offset())
     }
 
-    /// Returns the segment of the last slice and the file position at which the slice ends, if the segment is mapped.
-    pub(in crate::log) fn mapped_segment_and_end_position(&self) -> Option<(&SegmentReader, FilePos)> {
+    /// Returns whether a sample of the `distance` bytes after the last slice may be missing from the page cache.
+    /// Returns false if the segment is not mapped, because the kernel reads ahead of `pread` by itself.
+    pub(crate) fn is_page_missing_ahead(&self, distance: FilePos) -> bool {
         match self.slices.last() {
-            Some(SegmentSlice { segment: SliceSource::Mapped(segment), range }) => Some((segment, range.end)),
-            _ => None,
+            Some(SegmentSlice { segment: SliceSource::Mapped(segment), range }) => {
+                segment.was_page_missing_within(range.end..range.end.saturating_add(distance))
+            }
+            _ => false,
         }
     }
 

@@ -168,15 +168,9 @@ impl FileBytes {
         false
     }
 
-    /// Asks the kernel to read `range` ahead, unless the end of the range is already cached. Does nothing for an
-    /// unmapped file, because the kernel detects sequential `pread` calls by itself.
-    pub(crate) fn read_ahead(&self, range: Range<FilePos>) {
-        if let ByteSource::Mapped(map) = &self.0
-            && range.start < range.end
-            && (range.len() < PAGE_CACHE_PROBE_BYTES_MIN || !map.is_resident(range.end - 1..range.end))
-        {
-            map.will_need(range);
-        }
+    /// Returns whether the page at `position` of a mapped file may have been missing from the page cache. The query can load it.
+    pub(crate) fn was_page_missing(&self, position: FilePos) -> bool {
+        matches!(&self.0, ByteSource::Mapped(map) if map.was_page_missing(position))
     }
 
     /// Loads `range` into the page cache, and blocks until that is done.
@@ -224,10 +218,6 @@ impl FileBytes {
         }
     }
 }
-
-/// For ranges shorter than this many bytes, read-ahead is requested without first checking whether they are cached,
-/// because the check would cost more than a redundant request.
-const PAGE_CACHE_PROBE_BYTES_MIN: usize = 256 * 1024;
 
 /// Chunk size for reads whose only purpose is to fill the page cache.
 const PAGE_CACHE_LOAD_CHUNK_BYTES: FilePos = 256 * 1024;
@@ -292,7 +282,6 @@ mod tests {
             let bytes = FileBytes::with_fixed_len(mode, Arc::clone(&file), 3_000_000).unwrap();
             bytes.load_into_page_cache(100_000..2_900_000).unwrap();
             assert_eq!(bytes.is_cached(100_000..2_900_000), mode == ReadMode::Mmap && cfg!(target_os = "linux"));
-            bytes.read_ahead(2_900_000..3_000_000);
             assert!(!bytes.is_cached(0..3_000_001), "not published");
             assert!(bytes.load_into_page_cache(0..3_000_001).is_err());
             assert_eq!(*bytes.get(0..3_000_000).unwrap(), content);

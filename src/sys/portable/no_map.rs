@@ -41,7 +41,7 @@ impl Mapping {
         match *self {}
     }
 
-    pub(crate) fn will_need(&self, _range: Range<FilePos>) {
+    pub(crate) fn was_page_missing(&self, _position: FilePos) -> bool {
         match *self {}
     }
 

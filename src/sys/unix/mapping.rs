@@ -60,6 +60,28 @@ pub(crate) fn write_back(file: &File, range: Range<u64>, waits: bool) -> io::Res
     if succeeds(0) { Err(error) } else { Ok(()) }
 }
 
+/// Returns whether `probe` reports a missing page, or reads from a device. A non-blocking read of a missing page succeeds if the
+/// device finishes while the thread is preempted.
+pub(super) fn is_miss_or_reads_device(probe: impl FnOnce() -> bool) -> bool {
+    let before = blocks_read_by_thread();
+    probe() || before < blocks_read_by_thread()
+}
+
+#[cfg(target_os = "linux")]
+fn blocks_read_by_thread() -> libc::c_long {
+    // SAFETY: `rusage` has only integer fields, so zeros are a valid value, and the call writes only to that struct.
+    unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &mut usage);
+        usage.ru_inblock
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn blocks_read_by_thread() -> libc::c_long {
+    0
+}
+
 impl Mapping {
     /// Memory-maps `capacity` bytes of `file`. The first `published` bytes must already be written and must never
     /// change. The part of the map beyond the end of the file reserves address space for later appends and uses no
@@ -136,9 +158,9 @@ impl Mapping {
         self.slice(range).is_some_and(|bytes| self.page_cache_probe.are_samples_resident(bytes, start, step))
     }
 
-    /// Advises the kernel that `range` will be read soon. Does not wait for the read.
-    pub(crate) fn will_need(&self, range: Range<FilePos>) {
-        let _ = self.map.advise_range(Advice::WillNeed, range.start as usize, range.len()); // only a hint
+    /// Returns whether the page at `position` may have been missing from memory before this call, which starts to load it.
+    pub(crate) fn was_page_missing(&self, position: FilePos) -> bool {
+        is_miss_or_reads_device(|| !self.is_resident(position..position + 1))
     }
 
     /// Loads all pages of `range`, and blocks until they are in memory. Since Linux 5.14, a device error is returned
@@ -146,11 +168,28 @@ impl Mapping {
     pub(crate) fn populate(&self, range: Range<FilePos>) -> io::Result<()> {
         let bytes = self.slice(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
         #[cfg(target_os = "linux")]
-        match self.map.advise_range(Advice::PopulateRead, range.start as usize, range.len()) {
+        match self.populate_in_kernel(range.start as usize, range.len()) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {} // Linux before 5.14
             outcome => return outcome,
         }
+        let _ = self.map.advise_range(Advice::WillNeed, range.start as usize, range.len()); // only a hint
         bytes.iter().step_by(rustix::param::page_size()).for_each(|byte| _ = std::hint::black_box(*byte));
         Ok(())
+    }
+
+    /// A long range is read into large folios, which is twice as fast as the single pages of `MADV_WILLNEED`. The hints for that are
+    /// withdrawn afterwards, or each later point read would load megabytes.
+    #[cfg(target_os = "linux")]
+    fn populate_in_kernel(&self, start: usize, len: usize) -> io::Result<()> {
+        const HUGE_PAGE_BYTES: usize = 2 << 20;
+        let hint = |hints: [Advice; 2]| {
+            if HUGE_PAGE_BYTES <= len {
+                hints.into_iter().for_each(|advice| _ = self.map.advise(advice));
+            }
+        };
+        hint([Advice::Sequential, Advice::HugePage]);
+        let outcome = self.map.advise_range(Advice::PopulateRead, start, len);
+        hint([Advice::Normal, Advice::NoHugePage]);
+        outcome
     }
 }

@@ -145,19 +145,8 @@ pub(super) fn is_mostly_uncached(file: &File) -> bool {
 }
 
 /// Returns whether the page at `pos` was not cached before this call, which starts reading it.
-///
-/// A non-blocking read of such a page succeeds if the device finishes while the thread is preempted. So this also checks
-/// whether the thread has read from the device.
 fn is_page_missing(file: &File, pos: u64) -> bool {
-    let before = bytes_read_from_devices();
-    can_read_without_blocking(file, pos, 1) == Some(false)
-        || before.zip(bytes_read_from_devices()).is_some_and(|(before, after)| before < after)
-}
-
-/// Returns how many bytes the calling thread has requested from devices, if the kernel reports that.
-fn bytes_read_from_devices() -> Option<u64> {
-    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
+    super::mapping::is_miss_or_reads_device(|| can_read_without_blocking(file, pos, 1) == Some(false))
 }
 
 /// Returns whether the page cache and the device hold the same bytes in `range`. They can differ after a failed

@@ -8,8 +8,9 @@ use super::append_watch::wait_for_appends;
 use super::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
+use super::read_ahead::ReadAhead;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Fetched, ReadAhead};
+use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::topic::partition::Partition;
 use crate::types::{Offset, TopicPartition};
@@ -205,7 +206,7 @@ impl Fetcher {
     fn finish_fetch(&mut self, results: Vec<Result<Fetched>>) -> Vec<Result<Fetched>> {
         for (entry, result) in self.partitions.iter_mut().zip(&results) {
             if let Ok(fetched) = result {
-                entry.read_ahead.on_fetch(fetched);
+                entry.read_ahead.on_fetch(&entry.partition, fetched);
             }
         }
         let has_output: Vec<_> = results.iter().map(|result| !result.as_ref().is_ok_and(Fetched::is_empty)).collect();

@@ -1,7 +1,7 @@
 //! Fetches from one or several partitions, blocking or async.
 //!
 //! [`delayed_fetch`] holds the size limits and the wait that all of them share. [`future`] adds the async wait, and
-//! [`fetcher`] the fair order among several partitions.
+//! [`fetcher`] the fair order among several partitions. [`read_ahead`] serves readers that are far behind.
 //!
 //! # Invariants
 //!
@@ -20,5 +20,6 @@ pub(super) mod future;
 #[cfg(test)]
 mod lock_tests;
 pub(super) mod options;
+pub(super) mod read_ahead;
 #[cfg(test)]
 mod waiter_tests;

@@ -1,41 +1,95 @@
-//! Read-ahead for sequential readers that lag far behind the end of the log.
+//! Read-ahead for sequential readers that have fallen behind the page cache.
+//!
+//! The kernel's own read-ahead ends with each file, and waits while the reader decodes. So the thread `thalweg-read-ahead` loads the
+//! data instead, across segments. It exists only while a reader needs it.
 
-use super::read::{FetchStopReason, Fetched};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::log::{FetchStopReason, Fetched};
+use crate::sync::{Arc, Condvar, Mutex, Weak, thread};
+use crate::topic::partition::Partition;
 use crate::types::{FilePos, Offset};
 
-/// Asks the kernel to read ahead of a sequential reader that has not reached the end of the log. Otherwise each first
-/// access to an uncached page would wait for the device.
-///
-/// Costs one system call per [`READ_AHEAD_BYTES`] / 2 bytes to check whether they are cached, and a second one if they are not.
-/// It costs nothing at the end of the log.
+/// The number of bytes that are loaded ahead of a reader.
+const READ_AHEAD_BYTES: FilePos = 16 << 20;
+
+/// A reader makes one check or request per this many bytes.
+const STEP_BYTES: usize = 4 << 20;
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One reader's progress through one partition. It costs nothing at the end of the log.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// The offset after the previous fetch. The reader counts as sequential if its next fetch starts here.
+    /// The reader is sequential if its next fetch starts here.
     next_offset: Offset,
-    /// Base offset of the segment being read.
-    segment_base_offset: Offset,
-    /// The file position up to which read-ahead has been requested.
-    requested_end_position: FilePos,
+    bytes_until_step: usize,
+    /// Set by the first page that was missing, until the reader seeks or catches up. Later checks would only find loaded pages.
+    is_cold: bool,
 }
 
-/// Number of bytes to read ahead of a sequential reader. The fastest reader takes 0.3 ms to consume this much.
-const READ_AHEAD_BYTES: FilePos = 8 << 20;
-
 impl ReadAhead {
-    /// Records a fetch, and requests read-ahead of the bytes after it if the reader is sequential.
-    pub(crate) fn on_fetch(&mut self, fetched: &Fetched) {
-        let Some((segment, end)) = fetched.mapped_segment_and_end_position() else { return };
-        let is_sequential = fetched.offset() == self.next_offset;
-        self.next_offset = fetched.next_offset();
-        if !is_sequential || segment.base() != self.segment_base_offset {
-            (self.segment_base_offset, self.requested_end_position) = (segment.base(), end);
+    /// Records a fetch, and has the bytes after it loaded if the reader will need them.
+    pub(crate) fn on_fetch(&mut self, partition: &Arc<Partition>, fetched: &Fetched) {
+        if fetched.offset() != std::mem::replace(&mut self.next_offset, fetched.next_offset()) {
+            (self.bytes_until_step, self.is_cold) = (0, false);
+        } else if fetched.stop_reason() != FetchStopReason::Budget {
+            self.is_cold = false;
+        } else if let Some(left) = self.bytes_until_step.checked_sub(fetched.len()) {
+            self.bytes_until_step = left;
+        } else {
+            self.bytes_until_step = STEP_BYTES;
+            self.is_cold = self.is_cold || fetched.is_page_missing_ahead(READ_AHEAD_BYTES);
+            if self.is_cold {
+                partition.fetch_limits().read_ahead.request(partition, self.next_offset);
+            }
         }
-        if is_sequential
-            && fetched.stop_reason() == FetchStopReason::Budget
-            && self.requested_end_position.saturating_sub(end) < READ_AHEAD_BYTES / 2
-        {
-            self.requested_end_position =
-                segment.read_ahead(self.requested_end_position.max(end), end.saturating_add(READ_AHEAD_BYTES));
+    }
+}
+
+/// The loads that a broker's readers have requested.
+#[derive(Debug, Default)]
+pub(crate) struct ReadAheadQueue {
+    /// At most one request per partition. `None` while there is no thread.
+    requests: Mutex<Option<VecDeque<(Weak<Partition>, Offset)>>>,
+    requested: Condvar,
+}
+
+impl ReadAheadQueue {
+    fn request(self: &Arc<Self>, partition: &Arc<Partition>, offset: Offset) {
+        let (mut requests, partition) = (self.requests.lock(), Arc::downgrade(partition));
+        if requests.is_none() {
+            let queue = Arc::clone(self);
+            if thread::Builder::new().name("thalweg-read-ahead".to_owned()).spawn(move || queue.run()).is_err() {
+                return; // the reader loads the pages itself
+            }
         }
+        let requests = requests.get_or_insert_default();
+        match requests.iter_mut().find(|(queued, _)| queued.ptr_eq(&partition)) {
+            Some((_, outdated)) => *outdated = offset,
+            None => requests.push_back((partition, offset)),
+        }
+        self.requested.notify_one();
+    }
+
+    fn run(&self) {
+        while let Some((partition, offset)) = self.wait_for_request() {
+            if let Some(partition) = partition.upgrade() {
+                let _ = partition.warm_up(offset, READ_AHEAD_BYTES as usize); // the reader will meet the same error
+            }
+        }
+    }
+
+    fn wait_for_request(&self) -> Option<(Weak<Partition>, Offset)> {
+        let mut requests = self.requests.lock();
+        if requests.as_ref()?.is_empty() {
+            self.requested.wait_for(&mut requests, IDLE_TIMEOUT);
+        }
+        let request = requests.as_mut()?.pop_front();
+        if request.is_none() {
+            *requests = None;
+        }
+        request
     }
 }

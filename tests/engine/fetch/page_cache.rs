@@ -138,6 +138,22 @@ fn fetch_causes_no_disk_read_when_is_cached_returns_true() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+#[test]
+fn reader_of_an_uncached_log_has_the_next_segment_loaded_for_it() {
+    let dir = closed_log(100_000);
+    if !cache_only(&dir.path().join(SEGMENT), 0..1) || cfg!(thalweg_portable) {
+        return println!("skipped: segments are not mapped, or the page cache of this file system cannot be dropped");
+    }
+    let broker = Broker::open(dir.path()).unwrap();
+    let partition = broker.partition(&tp()).unwrap();
+    let is_loaded = || partition.is_cached(1200, 1 << 20).unwrap(); // in the second segment
+    let mut fetcher = thalweg::Fetcher::new(FetchOptions::new().max_bytes(1 << 20));
+    fetcher.add(partition.clone(), 0).unwrap();
+    assert!(!is_loaded());
+    assert!(fetcher.fetch().remove(0).unwrap().next_offset() < 200);
+    crate::support::eventually("the second segment is loaded", is_loaded);
+}
+
 /// Another broker has since opened the directory and recreated the topic under the same name.
 #[test]
 fn stale_partition_handle_never_returns_records_of_recreated_topic() {

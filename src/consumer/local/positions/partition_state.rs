@@ -6,9 +6,9 @@ use crate::config::{AutoOffsetReset, IsolationLevel};
 use crate::consumer::records::PartitionRecordsMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::is_placeholder_for_new_partition;
-use crate::log::{CompletedFetch, Fetched, OffsetSpec, ReadAhead, Records};
+use crate::log::{CompletedFetch, Fetched, OffsetSpec, Records};
 use crate::sync::Arc;
-use crate::topic::{ConsumerReadPosition, Partition};
+use crate::topic::{ConsumerReadPosition, Partition, ReadAhead};
 use crate::types::{Offset, Timestamp};
 
 /// The state of a partition that is assigned to a consumer.
@@ -109,7 +109,7 @@ impl PartitionState {
 
     /// Buffers the data that was fetched at the current position.
     pub(crate) fn set_buffer(&mut self, fetched: Fetched, checks_crcs: bool) {
-        self.read_ahead.on_fetch(&fetched);
+        self.read_ahead.on_fetch(&self.partition, &fetched);
         self.publish_read_progress(Some(fetched.next_offset()));
         self.buffer = Some(Box::new(CompletedFetch::new(fetched, checks_crcs)));
     }
