@@ -124,6 +124,7 @@ impl Machine {
     fn end_process(&mut self, process: &Process, ending: Feature, is_closed: bool, lacked_partition: bool) {
         let mut restart = Restart {
             at: process.now(),
+            started: process.start,
             stopped: process.phase_start(),
             keeps_changes_before: Moment::NEVER,
             undoes_changes_after: Moment::NEVER,
@@ -149,6 +150,9 @@ impl Machine {
     fn cut_power(&mut self, process: &Process, survival: Survival) {
         let cut = Cut { at: self.disk.operations(), survival, seed: below(1 << 20) as u64 };
         process.note(format!("* power {cut}"));
+        if cut.at == 0 {
+            return; // the disk has not seen the directory since the previous cut
+        }
         let (mut survived, data) = (self.disk.cut(&cut), process.new_directory("data"));
         assert!(survived.write(&self.data, &data).unwrap(), "the directory has not survived");
         (self.data, self.has_had_io_errors) = (data, false);

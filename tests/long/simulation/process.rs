@@ -52,6 +52,7 @@ pub(crate) struct Process {
     pub(crate) disk: SimulatedDisk,
     /// The wall-clock time before the broker was opened, in milliseconds.
     pub(crate) started_at: i64,
+    pub(crate) start: Moment,
     state: Mutex<State>,
     has_made_its_calls: Signal,
 }
@@ -83,7 +84,9 @@ impl Process {
     pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk) -> Arc<Self> {
         let (world, plan, disk) = (Arc::clone(world), Arc::clone(&world.plan), disk.clone());
         let started_at = scheduler::wall_clock().as_millis() as i64;
+        let start = lock(&world.history).now();
         Arc::new(Process {
+            start,
             world,
             plan,
             disk,

@@ -306,10 +306,12 @@ impl Logs {
         for record in &mut self.records {
             // A process that cannot open a partition does not sync what a killed one has left there.
             let has_had_log = !restart.lacked_partition || Some(self.process_start) < record.stored;
+            // Nothing is synced between a kill and the next open.
+            let is_due = |stored: Moment| stored.max(restart.started).time + 2 * FLUSH_INTERVAL < restart.stopped.time;
             let is_flushed = has_had_log
                 && self.plan.topic_durability[record.sent.place.0] == Durability::Interval
                 && self.plan.is_punctual()
-                && record.stored.is_some_and(|stored| stored.time + 2 * FLUSH_INTERVAL < restart.stopped.time);
+                && record.stored.is_some_and(is_due);
             record.stored = record.stored.or(record.written.take().filter(|_| !restart.is_restore()));
             record.is_durable |= record.stored.is_some() && (restart.is_after_close || is_flushed); // D2, D13
             record.stored = restart.keep(record.stored).filter(|_| record.is_durable || !restart.may_lose_unsynced);

@@ -23,6 +23,8 @@ pub(crate) struct Span {
 /// The effect that the end of a process has on earlier changes.
 pub(crate) struct Restart {
     pub(crate) at: Moment,
+    /// When the process has begun to open the broker.
+    pub(crate) started: Moment,
     /// When the process has crashed, or has begun to close.
     pub(crate) stopped: Moment,
     /// The start and the end of the backup that was restored, if there is one.
