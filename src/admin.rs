@@ -11,5 +11,6 @@ pub use crate::check::{
 pub use crate::group::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 pub use crate::log::{Cut, DamagedFile, PartitionRecovery, PossibleLoss};
 pub use crate::schedule::ScheduleStats;
+pub use crate::socket::OwnerKind;
 pub use crate::sys::{SyncMethod, SyncStats};
 pub use crate::topic::{CheckpointReport, CompactionStats, FailedCompaction, RecoveryReport, TopicDescription};

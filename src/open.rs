@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::broker::{BackgroundMode, Broker};
+use crate::broker::{BackgroundMode, Broker, store_settings};
 use crate::clock::SystemClock;
 use crate::config::{BrokerConfig, ConnectionConfig};
 use crate::error::{Error, Result};
 use crate::socket::{Connection, SocketListener};
 use crate::sync::Arc;
-use crate::sys::{BorrowMark, RealDisk};
+use crate::sys::{BorrowMark, Disk, RealDisk};
 
 impl Broker {
     /// Opens a data directory, and recovers it after a crash. A missing directory is created.
@@ -49,10 +49,16 @@ impl Broker {
         config.check()?;
         let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());
         #[cfg(feature = "_scheduler")]
-        let is_listening = is_listening && !crate::scheduler::is_active(); // the listener waits in the kernel
+        let is_listening = is_listening && !crate::scheduler::is_active(); // few simulations need its threads
         let disk = RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier());
         let broker =
             Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, BackgroundMode::Threads)?;
+        let config = &broker.engine().config;
+        if !config.is_for_tool()
+            && let Err(error) = store_settings(&*broker.engine().topics.layout().disk, &path, config)
+        {
+            tracing::warn!("{error}; while this process is not running, commands may not respect its limits");
+        }
         if is_listening && let Some(listener) = SocketListener::start(&broker, &path) {
             broker.attach(Box::new(listener));
         }
@@ -61,14 +67,19 @@ impl Broker {
 
     /// Opens a data directory for one short `change`, and closes it again. It is meant for tools.
     ///
-    /// An application that opens the directory meanwhile waits for up to two minutes instead of failing, except on Windows.
+    /// The broker has the [application's settings](BrokerConfig::for_tool), and runs no retention or compaction unless asked. Other
+    /// processes can connect to it, but their workers get no new jobs.
+    ///
+    /// An application that opens the directory meanwhile waits for up to two minutes instead of failing, except on Windows. A longer
+    /// `change` should return once the directory [is wanted](Broker::is_wanted).
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Broker::open) and [`close`](Broker::close).
+    /// The errors of [`open`](Broker::open), [`BrokerConfig::for_tool`] and [`close`](Broker::close).
     pub fn borrow<T>(directory: impl AsRef<Path>, change: impl FnOnce(&Connection) -> T) -> Result<T> {
-        let _mark = BorrowMark::set(directory.as_ref());
-        let connection = Connection::from(Broker::open_with(directory, BrokerConfig::for_borrowing())?);
+        let _ = RealDisk::default().create_dir(&absolute_path(directory.as_ref())?); // for the mark; the open reports an error
+        let (config, _mark) = (BrokerConfig::for_tool(&directory)?, BorrowMark::set(directory.as_ref()));
+        let connection = Connection::from(Broker::open_with(directory, config.into_borrowing_config())?);
         let result = change(&connection);
         connection.close().map(|()| result)
     }

@@ -29,6 +29,9 @@ use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
 use crate::wait::{Deadlines, Offload, Timer};
 
+/// How long the jobs of workers in other processes wait for these to connect to a new broker.
+const RECLAIM_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// An open data directory, with its topics, partitions, groups and background threads.
 ///
 /// Only one broker can have a directory open at a time, across all processes of the machine. Other processes can
@@ -205,6 +208,9 @@ impl Broker {
         recovery.clean = directory.clean;
         recovery.clamped_offsets = clamped + clamped_shares;
         recovery.elapsed = clock.instant().duration_since(started_at);
+        if !config.is_borrowing() {
+            shares.start_grace_period(config.get_local_socket_timeout().min(RECLAIM_GRACE), directory.clean);
+        }
         let closed = AtomicBool::new(false);
         let producer_ids = ProducerIds::new(Arc::clone(&directory.disk), path, Arc::clone(&reserve));
         recovery
@@ -232,6 +238,7 @@ impl Broker {
             mirror_metrics: Mutex::default(),
             auto_commit_consumer_refcount: Arc::default(),
             closed,
+            is_wanted: AtomicBool::new(false),
             fork_guard: ForkGuard::current(),
         });
         if engine.config.get_metrics_file() || cfg!(feature = "metrics") {
@@ -381,6 +388,15 @@ impl Broker {
     pub(crate) fn view(&self) -> Broker {
         let (engine, recovery, open) = (Arc::clone(&self.engine), Arc::clone(&self.recovery), Arc::clone(&self.open));
         Broker { engine, recovery, open, role: Role::View }
+    }
+
+    /// Returns whether this broker has [borrowed](Broker::borrow) its directory, and an application is waiting to open it.
+    pub fn is_wanted(&self) -> bool {
+        self.engine.is_wanted.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn mark_as_wanted(&self) {
+        self.engine.is_wanted.store(self.engine.config.is_borrowing(), Ordering::Release);
     }
 
     /// Keeps `attached` until the broker starts to close.

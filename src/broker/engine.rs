@@ -50,6 +50,8 @@ pub(crate) struct Engine {
     pub(crate) auto_commit_consumer_refcount: Arc<()>,
     /// Set once at the start of shutdown, before any component is closed.
     pub(super) closed: AtomicBool,
+    /// See [`Broker::is_wanted`](super::Broker::is_wanted). A stale `false` only delays the handover.
+    pub(super) is_wanted: AtomicBool,
     /// The process that opened the broker and runs its threads, for detecting use after a fork.
     pub(super) fork_guard: ForkGuard,
 }

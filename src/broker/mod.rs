@@ -36,6 +36,7 @@ pub use broker::Broker;
 pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
 pub(crate) use directory::backup_export::{BackupExport, ExportGuard};
 pub(crate) use directory::backup_target::BackupTarget;
+pub(crate) use directory::settings_file::store_settings;
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;

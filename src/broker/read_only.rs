@@ -10,6 +10,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
+use crate::jobs::subtract_cancelled_jobs;
 use crate::log::{JournalContext, JournalDirectory};
 use crate::schedule::read_overdue_counts;
 use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
@@ -238,10 +239,9 @@ impl ReadOnlyBroker {
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
         let overdue = read_overdue_counts(&self.layout)?;
-        Ok(describe_all_stored_groups(&self.layout)?
-            .into_iter()
-            .map(|group| add_overdue_records_to_backlog(group, &overdue))
-            .collect())
+        let mut groups = describe_all_stored_groups(&self.layout)?;
+        subtract_cancelled_jobs(&self.layout, &mut groups);
+        Ok(groups.into_iter().map(|group| add_overdue_records_to_backlog(group, &overdue)).collect())
     }
 
     /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
@@ -262,7 +262,8 @@ impl ReadOnlyBroker {
             Err(error) => return Err(error),
         };
         let plan = |name: &TopicPartition| {
-            let offset = known.iter().find(|offset| offset.partition == *name);
+            let offset =
+                known.binary_search_by(|offset| offset.partition.cmp(name)).ok().and_then(|index| known.get(index));
             let current = offset.and_then(|offset| Some(offset.committed.as_ref()?.offset()));
             Ok((name.clone(), to.resolve(&*self.partition(name)?, current, self.layout.clock.now())?))
         };
@@ -288,6 +289,8 @@ impl ReadOnlyBroker {
     /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         let overdue = read_overdue_counts(&self.layout)?;
-        Ok(add_overdue_records_to_backlog(describe_stored_group(&self.layout, group)?, &overdue))
+        let mut group = describe_stored_group(&self.layout, group)?;
+        subtract_cancelled_jobs(&self.layout, std::slice::from_mut(&mut group));
+        Ok(add_overdue_records_to_backlog(group, &overdue))
     }
 }

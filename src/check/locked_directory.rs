@@ -2,18 +2,20 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::OnMissingFiles;
 use crate::sync::Arc;
-use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker, SharedLock};
+use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker};
 use crate::topic::{
     CLEAN_SHUTDOWN, DataDirectoryLock, JournalReplay, identifies_data_directory, reject_incomplete_backup,
     replay_journals,
 };
 
-/// A data directory that is locked for the lifetime of this value, so that no broker can open it.
+/// A data directory that no broker has open. A repair locks it, and an application that starts waits for that. A preview lets the
+/// application start, and [fails](LockedDirectory::check_still_closed) instead.
 #[derive(Debug)]
 pub(super) struct LockedDirectory {
     pub(super) path: PathBuf,
@@ -24,7 +26,10 @@ pub(super) struct LockedDirectory {
     pub(super) may_have_lost_unsynced_writes: bool,
     /// The same disk as `disk`, if changes are only previewed.
     preview: Option<Arc<CopyOnWriteDisk>>,
-    _locks: (DataDirectoryLock, Option<SharedLock>),
+    /// When the directory's entries had last changed. Every open changes them.
+    changed_at: Option<SystemTime>,
+    _lock: DataDirectoryLock,
+    _mark: Option<BorrowMark>,
 }
 
 impl LockedDirectory {
@@ -40,11 +45,14 @@ impl LockedDirectory {
         }
         let directory_lock = DataDirectoryLock::open(path, &*disk)?;
         list_data_directory(&*disk, path)?;
+        let mark = BorrowMark::set(path);
         let shared_lock = is_preview.then(|| directory_lock.lock_shared()).transpose()?;
         if !is_preview {
             directory_lock.lock(Error::io)?;
         }
         let entries = list_data_directory(&*disk, path)?;
+        let changed_at = modification_time(path);
+        drop(shared_lock); // before the mark, without which an application would not wait for it
         let preview = is_preview.then(|| Arc::new(CopyOnWriteDisk::new(Arc::clone(&disk))));
         Ok(LockedDirectory {
             path: path.to_owned(),
@@ -52,8 +60,18 @@ impl LockedDirectory {
             disk: preview.clone().map_or(disk, |preview| preview),
             entries,
             preview,
-            _locks: (directory_lock, shared_lock),
+            changed_at,
+            _lock: directory_lock,
+            _mark: (!is_preview).then_some(mark),
         })
+    }
+
+    /// Fails with `DirectoryLocked` if a broker has opened the directory during a preview, whose findings then mean nothing.
+    pub(super) fn check_still_closed(&self) -> Result<()> {
+        if self.preview.is_none() || modification_time(&self.path) == self.changed_at {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::DirectoryLocked { directory: self.path.clone(), pid: None }))
     }
 
     /// Replays the journals as an open does. The result of a preview names the files as they are on the real disk.
@@ -76,6 +94,10 @@ impl LockedDirectory {
     pub(super) fn contains(&self, name: &str) -> bool {
         self.entries.iter().any(|entry| entry.name == name)
     }
+}
+
+fn modification_time(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|metadata| metadata.modified()).ok()
 }
 
 /// Lists the data directory at `path`. Fails with `NotADataDirectory` or an I/O error.
@@ -108,4 +130,22 @@ pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let read = file.read_at(&mut content, 0)?;
     content.truncate(read);
     Ok(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::Broker;
+    use crate::sys::RealDisk;
+
+    #[test]
+    fn preview_lets_an_application_start_and_notices_it() {
+        let dir = tempfile::tempdir().unwrap();
+        Broker::open(dir.path()).unwrap().close().unwrap();
+        let _ = std::fs::File::open(dir.path()).and_then(|dir| dir.set_modified(std::time::UNIX_EPOCH)); // the clock is coarse
+        let preview = LockedDirectory::lock(dir.path(), Arc::new(RealDisk::default()), true).unwrap();
+        preview.check_still_closed().unwrap();
+        Broker::open(dir.path()).unwrap().close().unwrap();
+        assert!(matches!(preview.check_still_closed().unwrap_err().kind(), ErrorKind::DirectoryLocked { .. }));
+    }
 }

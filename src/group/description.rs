@@ -129,6 +129,22 @@ impl GroupOffset {
     pub fn lag(&self) -> Option<i64> {
         Some((self.end? - self.committed.as_ref()?.offset().max(self.start?)).max(0))
     }
+
+    /// Returns the [lag](Self::lag), or the number of offsets in the log if the group has not committed there yet. This is the figure
+    /// of the metrics, the command and the web pages. `None` if the end is unknown.
+    pub fn unread(&self) -> Option<i64> {
+        self.lag().or_else(|| Some((self.end? - self.start?).max(0)))
+    }
+}
+
+impl GroupDescription {
+    /// Returns each topic with the sum of its [unread](GroupOffset::unread) offsets. It leaves out partitions whose end is unknown.
+    pub fn lag_by_topic(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()).filter_map(|of_topic| {
+            let lag = of_topic.iter().filter_map(GroupOffset::unread).map(i64::unsigned_abs).sum();
+            Some((of_topic.first()?.partition.topic(), lag))
+        })
+    }
 }
 
 /// Formats the group with one line for each partition, like Kafka's consumer group tool.

@@ -33,6 +33,15 @@ pub(crate) enum CallKind {
     Deduplicated,
     /// It reports that the outcome is unknown.
     AtMostOnce,
+    /// It drops the request, because a [`SessionHook`](super::SessionHook) submits a new one. These precede all others of a session.
+    Opening,
+}
+
+impl CallKind {
+    /// Returns whether closing the client waits for the response.
+    pub(super) fn is_awaited(self) -> bool {
+        !matches!(self, CallKind::LongPoll | CallKind::Opening)
+    }
 }
 
 /// Defines calls. Each entry has a key, a [`CallKind`], the request's fields, and the type of the response. An entry that
@@ -78,6 +87,8 @@ calls! {
     2 Idempotent Cancel { id: u64 } -> ();
     /// Releases the session's jobs without counting an attempt, because the client is closing.
     3 Idempotent Goodbye {} -> ();
+    /// Tells a tool that has borrowed the directory that an application waits for it.
+    4 Idempotent WantDirectory {} -> ();
 }
 
 /// The terms of a session.

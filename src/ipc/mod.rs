@@ -25,6 +25,9 @@
 //! stored in the header of its batch. The log's producer state therefore shows whether a repeated request was stored,
 //! also after a restart and after the records were deleted.
 //!
+//! A closing owner ends with a response of the id 0, which has the id of the last request that it has handled. The client may repeat
+//! any later one.
+//!
 //! The owner closes a connection only after it has stopped handling its requests, and the client reconnects only after
 //! that, or when the directory has another owner. A request and its repetition are thus never handled at the same time.
 //!
@@ -39,8 +42,10 @@ mod stamps;
 mod values;
 mod wire;
 
-pub(crate) use call::{Call, CallKind, Cancel, Goodbye, Heartbeat, Hello, PROTOCOL_VERSION, Run, Welcome, calls};
-pub(crate) use client::{CallId, Client};
+pub(crate) use call::{
+    Call, CallKind, Cancel, Goodbye, Heartbeat, Hello, PROTOCOL_VERSION, Run, WantDirectory, Welcome, calls,
+};
+pub(crate) use client::{CallId, Client, SessionHook, notify_owner};
 pub(crate) use frame::{FrameReader, FrameWriter, RequestHeader, encode_response};
 #[cfg(any(test, feature = "_fuzzing"))]
 pub(crate) use frame::{decode_response, encode_request};

@@ -100,6 +100,10 @@ impl JobId {
         (is_valid && (0..Offset::MAX).contains(&offset)).then_some(JobId { timestamp, source, offset, queue })
     }
 
+    pub(crate) fn in_same_log(self, timestamp: Timestamp, offset: Offset) -> Option<Self> {
+        JobId::from_parts(self.queue, timestamp, self.source, offset)
+    }
+
     /// Returns the timestamp, the source and the offset.
     pub(crate) fn parts(self) -> (Timestamp, u16, Offset) {
         (self.timestamp, self.source, self.offset)

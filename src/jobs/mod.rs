@@ -25,6 +25,7 @@
 mod completion;
 mod headers;
 mod id;
+mod listing;
 mod lost;
 mod push_ack;
 #[cfg(feature = "cron")]
@@ -42,6 +43,7 @@ pub use completion::JobCompletion;
 pub(crate) use headers::{ID_HEADER, Job, KeyMode, application_headers};
 pub use id::JobId;
 pub(crate) use id::QueueTag;
+pub(crate) use listing::{ListedJob, list_scheduled, list_unfinished};
 pub(crate) use lost::{keep_losses_for_jobs, record_dropped_jobs};
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
@@ -52,6 +54,6 @@ pub(crate) use registry::Jobs;
 pub use status::JobStatus;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use store::record::check_round_trip;
-pub(crate) use stored_view::{StoredQueueView, read_stored_queues};
-pub(crate) use tracker::{ListedJob, NewJob, RedriveDecision, Tracker};
-pub(crate) use view::QueueView;
+pub(crate) use stored_view::{StoredQueueView, read_stored_queues, subtract_cancelled_jobs};
+pub(crate) use tracker::{NewJob, RedriveDecision, Tracker};
+pub(crate) use view::{QueueView, scan_records};

@@ -16,8 +16,8 @@ use super::view::{QueueView, aborted_records, boot_of, read_clocks, read_job_rec
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
-    JobLimits, JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
-    has_job_headers, read_queue_settings, redrive_tracking_group_id,
+    JobLimits, JobLocation, Priority, RecordProgress, ShareGroupDescription, StoredShareGroups, UnfinishedOffsets,
+    UnfinishedRecords, has_job_headers, read_queue_settings, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
 use crate::topic::{
@@ -40,7 +40,8 @@ pub(crate) struct StoredQueueView {
     partitions: Vec<(JobLocation, StoredPartition)>,
     /// The errors of the other partitions, by priority and number. An unreadable topic has no number.
     errors: BTreeMap<(Priority, Option<i32>), Error>,
-    dead_letters: Result<Vec<StoredPartition>>,
+    /// The dead-letter topic, and its partitions.
+    dead_letters: Result<(String, Vec<StoredPartition>)>,
     scheduled: BTreeMap<JobId, EntryPosition>,
 }
 
@@ -98,7 +99,9 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
         let dead_letters = settings.and_then(|settings| {
             let letters =
                 settings.and_then(|settings| settings.get_dead_letter_topic()).unwrap_or_else(|| format!("dlq.{name}"));
-            open_topic(&redrive_tracking_group_id(&letters), &letters)?.into_iter().collect()
+            let partitions: Result<_> =
+                open_topic(&redrive_tracking_group_id(&letters), &letters)?.into_iter().collect();
+            Ok((letters, partitions?))
         });
         let mut view = StoredQueueView {
             name: name.to_owned(),
@@ -148,7 +151,42 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     Ok(queues)
 }
 
+/// Leaves the cancelled jobs out of the stored backlogs, as a running broker does. A queue's backlog is unknown if the job store
+/// cannot be read.
+pub(crate) fn subtract_cancelled_jobs(layout: &DirectoryLayout, groups: &mut [ShareGroupDescription]) {
+    let has_backlog = |group: &ShareGroupDescription| group.backlog() != Some(0);
+    if !groups.iter().any(has_backlog) || matches!(none_if_unknown(layout.describe(JOBS_TOPIC)), Ok(None)) {
+        return;
+    }
+    let Ok(queues) = read_stored_queues(layout) else { return }; // the group's own state was readable
+    for group in groups {
+        let Some(view) = queues.get(&group.listing.group) else { continue };
+        for share in &mut group.partitions {
+            let cancelled = view
+                .as_ref()
+                .ok()
+                .map(|view| view.find_partition(&share.partition).map_or(0, |it| view.cancelled_in(it)));
+            share.backlog =
+                share.backlog.zip(cancelled).map(|(all, cancelled)| all.saturating_sub_unsigned(cancelled).max(0));
+        }
+    }
+}
+
 impl StoredQueueView {
+    fn find_partition(&self, name: &TopicPartition) -> Option<&(JobLocation, StoredPartition)> {
+        self.partitions.iter().find(|(_, stored)| stored.log.name() == name)
+    }
+
+    /// Counts the cancelled jobs that no worker has passed, which the delivery state does not show.
+    fn cancelled_in(&self, (first, stored): &(JobLocation, StoredPartition)) -> u64 {
+        let is_waiting_here = |at: JobLocation| {
+            (*first..JobLocation { offset: stored.end, ..*first }).contains(&at)
+                && stored.state.progress_of(at.offset, self.read_at) == RecordProgress::Waiting
+        };
+        let state = &self.queue.state;
+        state.revived(is_waiting_here).into_iter().filter(|(id, _)| state.is_ending(*id)).count() as u64
+    }
+
     fn add_topic(&mut self, priority: Priority, partitions: Result<Vec<Result<StoredPartition>>>) {
         let partitions = partitions.unwrap_or_else(|error| {
             self.errors.insert((priority, None), error);
@@ -212,6 +250,10 @@ impl StoredQueueView {
 }
 
 impl QueueView for StoredQueueView {
+    fn queue(&self) -> &str {
+        &self.name
+    }
+
     fn topic_id(&self) -> Uuid {
         self.topic_id
     }
@@ -226,22 +268,16 @@ impl QueueView for StoredQueueView {
     }
 
     fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets> {
-        let Some((first, stored)) = self.partitions.iter().find(|(_, stored)| stored.log.name() == partition.name())
-        else {
-            return Ok(UnfinishedOffsets::default());
-        };
-        // The delivery state does not show that a job was cancelled until a worker has passed it.
-        let is_waiting_here = |at: JobLocation| {
-            (*first..JobLocation { offset: stored.end, ..*first }).contains(&at)
-                && stored.state.progress_of(at.offset, self.read_at) == RecordProgress::Waiting
-        };
-        let state = &self.queue.state;
-        let cancelled = state.revived(is_waiting_here).into_iter().filter(|(id, _)| state.is_ending(*id));
-        Ok(stored.unfinished().with_fewer_waiting(cancelled.count() as u64))
+        let found = self.find_partition(partition.name());
+        Ok(found.map(|found| found.1.unfinished().with_fewer_waiting(self.cancelled_in(found))).unwrap_or_default())
+    }
+
+    fn dead_letter_topic(&self) -> Result<String> {
+        self.dead_letters.as_ref().map(|(topic, _)| topic.clone()).map_err(Error::clone)
     }
 
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
-        let partitions = self.dead_letters.as_ref().map_err(Error::clone)?;
+        let (_, partitions) = self.dead_letters.as_ref().map_err(Error::clone)?;
         Ok(partitions.iter().map(|stored| (Arc::clone(&stored.log), stored.unfinished())).collect())
     }
 

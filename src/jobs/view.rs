@@ -24,6 +24,8 @@ use crate::types::{Offset, Timestamp};
 pub(crate) const SCHEDULED_COUNT_MAX: usize = 100_000;
 
 pub(crate) trait QueueView {
+    fn queue(&self) -> &str;
+
     fn topic_id(&self) -> Uuid;
 
     fn is_paused(&self) -> bool;
@@ -33,7 +35,10 @@ pub(crate) trait QueueView {
 
     fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets>;
 
-    /// Returns the partitions of the dead-letter topic, each with the letters that were neither redriven nor discarded.
+    fn dead_letter_topic(&self) -> Result<String>;
+
+    /// Returns the partitions of the dead-letter topic, each with the letters that were neither redriven nor discarded. Those can
+    /// be of other queues.
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>>;
 
     fn status(&self, id: JobId) -> Result<JobStatus>;
@@ -88,7 +93,7 @@ pub(super) fn boot_of(clock: &dyn Clock) -> i64 {
 }
 
 /// Visits the records of `partition` that are not corrupt, except those that `next_wanted` jumps over. Returns their number.
-pub(super) fn scan_records(
+pub(crate) fn scan_records(
     partition: &Partition,
     next_wanted: impl Fn(Offset) -> Offset,
     mut visit: impl FnMut(&Record<'_>),

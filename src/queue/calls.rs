@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
 use super::control::{JobInfo, copy_job};
-pub(crate) use super::remote::calls::{ClosePool, EndJob, RenewJob, SetJobProgress, TakeJob, WatchJobs};
+pub(crate) use super::remote::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};
 use crate::broker::Engine;
 use crate::client::{OwnedRecord, RecordMetadata};
 use crate::config::{ShareConsumerConfig, TopicConfig};
@@ -155,7 +155,11 @@ pub(super) fn list_jobs<T>(
     max: usize,
     convert: impl Fn(ListedJob<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
-    if is_scheduled { tracker.list_scheduled(max, convert) } else { tracker.list_unfinished(max, convert) }
+    if !is_scheduled {
+        return crate::jobs::list_unfinished(tracker, max, convert);
+    }
+    tracker.index_scheduled_jobs()?;
+    crate::jobs::list_scheduled(tracker, max, convert)
 }
 
 /// Copies a job, and adds its size to `total`.

@@ -1,5 +1,7 @@
 //! The calls that inspect, cancel and pause the jobs of a queue.
 
+use std::collections::BTreeMap;
+
 use super::calls::{
     AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, PurgeQueue, SetPaused,
     list_jobs, tracker,
@@ -169,6 +171,24 @@ impl Queue {
             return id.ok_or_else(|| Error::illegal_argument("the record was sent to another topic, or with acks=0"));
         }
         self.call("job_id", GetIdOfSent { queue: self.shared_name(), sent: sent.clone() })
+    }
+
+    /// Returns the ids of several jobs like [`job_id`](Queue::job_id). On a connection, it needs one request per partition.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`job_id`](Queue::job_id).
+    pub fn job_ids(&self, sent: &[RecordMetadata]) -> Result<Vec<JobId>> {
+        let (mut firsts, is_remote) = (BTreeMap::new(), matches!(self.backend(), Backend::Remote(_)));
+        let ids = sent.iter().map(|sent| {
+            let derived =
+                firsts.get(&sent.partition).and_then(|first: &JobId| first.in_same_log(sent.timestamp, sent.offset));
+            if let Some(id) = derived.filter(|_| is_remote) {
+                return Ok(id);
+            }
+            self.job_id(sent).inspect(|id| _ = firsts.insert(&sent.partition, *id))
+        });
+        ids.collect()
     }
 
     /// Returns the id of a job from the acknowledgement of [`push_after`](Queue::push_after) or [`push_at`](Queue::push_at).

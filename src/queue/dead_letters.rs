@@ -63,6 +63,10 @@ impl DeadLetter {
         })
     }
 
+    fn of_group(letter: ConsumedRecord, group: Option<&str>) -> Option<Self> {
+        DeadLetter::new(letter).filter(|letter| group.is_none_or(|group| letter.group == group))
+    }
+
     /// Returns the id of the job, which it keeps if it is redriven to its queue. It is `None` for a corrupt job, for a record
     /// of a share group that is not a queue, and for dead letters of release `3c85d3d`.
     pub fn job_id(&self) -> Option<JobId> {
@@ -94,9 +98,10 @@ impl DeadLetter {
 /// Reads up to `max` dead letters that were neither redriven nor discarded, continuing after the partition and offset `after`.
 ///
 /// `open_partition` takes a partition number. It returns that partition of the dead-letter topic, and a function that
-/// finds the first such dead letter at or after a given offset.
+/// finds the first such dead letter at or after a given offset. With a `group`, the letters of others are left out.
 pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     partitions: i32,
+    group: Option<&str>,
     after: Option<(i32, Offset)>,
     max: usize,
     open_partition: impl Fn(i32) -> Result<(Arc<Partition>, F)>,
@@ -106,7 +111,9 @@ pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     for number in first..partitions {
         let (partition, next_unhandled) = open_partition(number)?;
         let room = max - letters.len();
-        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, DeadLetter::new)?);
+        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, |record| {
+            DeadLetter::of_group(record, group)
+        })?);
         from = 0;
     }
     Ok(letters)
@@ -115,8 +122,9 @@ pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
 impl Broker {
     /// Returns the unhandled dead letters of a share group or queue, in the order of arrival. Reading them changes nothing.
     ///
-    /// They are in the topic `dlq.<group>`. If the group has a different `errors.deadletterqueue.topic.name`, pass that name
-    /// instead.
+    /// They are in the topic `dlq.<group>`, or in the queue's `errors.deadletterqueue.topic.name`. If groups share that topic, each
+    /// sees, redrives and discards only its own letters. Pass the topic's name for all of them, and for the topic of a share group
+    /// that is not a queue.
     ///
     /// ```
     /// use std::time::Duration;
@@ -178,7 +186,7 @@ impl Broker {
     ) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(Vec::new()) };
-        read_dead_letter_page(self.topic(&topic)?.partitions(), after, max, |number| {
+        read_dead_letter_page(self.topic(&topic)?.partitions(), self.if_share_group(group), after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
             let next_unhandled = self.engine().share_groups.next_unhandled_offset_finder(&partition)?;
             Ok((partition, next_unhandled))
@@ -239,10 +247,15 @@ impl Broker {
     ) -> Result<()> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(()) };
+        let group = self.if_share_group(group);
         let select = |partition: &Partition, record: &Record<'_>| {
-            DeadLetter::new(to_consumed_record(partition.name(), record)).filter(&filter)
+            DeadLetter::of_group(to_consumed_record(partition.name(), record), group).filter(&filter)
         };
         self.engine().share_groups.handle_dead_letters(&topic, select, handle)
+    }
+
+    fn if_share_group<'a>(&self, name: &'a str) -> Option<&'a str> {
+        self.engine().coordinator.is_share_group(name).then_some(name)
     }
 
     /// Returns the name of the topic that holds a group's dead letters, if that topic exists.

@@ -41,7 +41,7 @@ pub use crate::jobs::{JobCompletion, JobId, JobStatus, PushAck, Pushed};
 pub use crate::jobs::{MissedRuns, Recurrence, RecurringJob};
 pub use crate::share::{
     Priority, ShareAck, ShareGroupDescription, ShareMemberDescription, SharePartitionDescription,
-    ShareRecordDescription, ShareRecordState,
+    ShareRecordDescription, ShareRecordState, ShareTopicSummary,
 };
 pub use async_workers::AsyncWorkers;
 pub use browser::{BrowsedJob, JobBrowser, JobPage, JobPosition, JobState, QueueSummary};

@@ -95,17 +95,24 @@ impl ReadOnlyBroker {
             found = partitions(group)?;
         }
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
-        read_dead_letter_page(partitions, after.map(DeadLetter::position), max, |number| {
-            let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            let unfinished =
-                match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {
-                    Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
-                        UnfinishedRecords::all_from(partition.log_start()?)
-                    }
-                    unfinished => unfinished?,
-                };
-            Ok((partition, move |from| unfinished.next_unfinished_offset(from)))
-        })
+        let is_share_group = crate::share::is_stored_share_group(self.layout(), group)?;
+        read_dead_letter_page(
+            partitions,
+            is_share_group.then_some(group),
+            after.map(DeadLetter::position),
+            max,
+            |number| {
+                let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
+                let unfinished =
+                    match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {
+                        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
+                            UnfinishedRecords::all_from(partition.log_start()?)
+                        }
+                        unfinished => unfinished?,
+                    };
+                Ok((partition, move |from| unfinished.next_unfinished_offset(from)))
+            },
+        )
     }
 }
 

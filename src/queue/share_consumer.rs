@@ -225,6 +225,7 @@ impl ShareConsumer {
                 is_first_record_of_poll: self.last_polled_deliveries.is_empty(),
                 lock_duration: self.config.get_share_record_lock_duration(),
                 is_for_in_process_handler: false,
+                is_lent: false,
             };
             let acquired = match self.member.acquire(request) {
                 Ok(acquired) => acquired,

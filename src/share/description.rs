@@ -25,6 +25,45 @@ pub struct ShareGroupDescription {
     pub partitions: Vec<SharePartitionDescription>,
 }
 
+/// The progress of a share group in all partitions of one topic, from [`ShareGroupDescription::topics`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShareTopicSummary<'a> {
+    /// The topic.
+    pub topic: &'a str,
+    /// The number of unfinished records. `None` if that of a partition is unknown.
+    pub backlog: Option<u64>,
+    /// The number of records that members have acquired.
+    pub locked_records: u64,
+    /// The timestamp of the oldest unfinished record.
+    pub oldest: Option<Timestamp>,
+    /// The number of records accepted since the broker was opened.
+    pub accepted: u64,
+    /// The number of dead letters written since the broker was opened.
+    pub dead_letters: u64,
+}
+
+impl ShareGroupDescription {
+    /// Sums up the partitions of each topic. These are the figures of the metrics, the command and the web pages.
+    pub fn topics(&self) -> impl Iterator<Item = ShareTopicSummary<'_>> {
+        self.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()).filter_map(|shares| {
+            Some(ShareTopicSummary {
+                topic: shares.first()?.partition.topic(),
+                backlog: shares.iter().map(|share| Some(share.backlog?.max(0).unsigned_abs())).sum(),
+                locked_records: shares.iter().map(|share| share.in_hand.max(0).unsigned_abs()).sum(),
+                oldest: shares.iter().filter_map(|share| share.oldest).min(),
+                accepted: shares.iter().map(|share| share.accepted).sum(),
+                dead_letters: shares.iter().map(|share| share.dead_letters).sum(),
+            })
+        })
+    }
+
+    /// Returns the number of unfinished records in all topics, or `None` if that of a partition is unknown.
+    pub fn backlog(&self) -> Option<u64> {
+        self.topics().map(|topic| topic.backlog).sum()
+    }
+}
+
 /// A member of a share group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -122,6 +122,9 @@ impl ShareGroups {
         let lost_from = recovered_ends.limit(writer.log.name(), partition.name()).filter(|end| *end < in_flight.end());
         if let Some(end) = lost_from {
             in_flight = stored.to_in_flight_records(partition, end, now);
+        }
+        in_flight.hold_lent_records(&stored.ranges(), partition.log_end().unwrap_or(0), now.monotonic);
+        if lost_from.is_some() {
             let end = writer.append_snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
             written.push((Arc::clone(&writer.log), end));
         }
@@ -148,6 +151,13 @@ impl ShareGroups {
             }
         }
         group.rate_limiter.lock().resume_after(std::time::Duration::from_millis(now.abs_diff(used_at)));
+    }
+
+    /// Gives the workers in other processes `grace` to claim the jobs that they had from the previous broker.
+    pub(crate) fn start_grace_period(&self, grace: std::time::Duration, was_closed_cleanly: bool) {
+        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
+            share.start_grace_period(grace, was_closed_cleanly);
+        }
     }
 
     fn get_or_create(&self, name: &str) -> Arc<ShareGroup> {
@@ -435,7 +445,7 @@ impl ShareGroups {
         group.write_topics_with_share_state()
     }
 
-    /// Releases all acquired records when the broker closes. These deliveries do not count towards the delivery limit.
+    /// Releases the acquired records that are not lent, when the broker closes. These deliveries do not count towards the delivery limit.
     pub(crate) fn close(&self) {
         for share in self.all().iter().flat_map(|group| group.share_partitions()) {
             if let Err(error) = share.close() {

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use super::group::{MemberKind, ShareGroup};
 use super::partition::{AcquireRequest, AcquiredRecords, SharePartition, StagedAcquisition};
-use super::queue::Priority;
+use super::queue::{JobLocation, Priority};
 use super::wakeups::DeferredWakeups;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
+use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::wait::{Offload, Waiter};
@@ -167,6 +168,25 @@ impl ShareMember {
         self.apply_missing_settings()?;
         let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
         self.try_partitions_in_turn(&*self.subscription()?, acquire)
+    }
+
+    /// Implements [`SharePartition::reclaim`] for the job at `location` of this member's queue.
+    pub(crate) fn reclaim(
+        &self,
+        location: JobLocation,
+        delivery_count: i16,
+        may_be_held: bool,
+        request: AcquireRequest,
+        is_same_job: impl FnOnce(uuid::Uuid, &Record<'_>) -> bool,
+    ) -> Result<Option<AcquiredRecords>> {
+        self.apply_missing_settings()?;
+        for share in self.subscription()?.partitions_by_priority.iter().flatten() {
+            if let Some((queue, _)) = share.queue_location(location.offset).filter(|(_, at)| *at == location) {
+                let is_same_job = |record: &Record<'_>| is_same_job(queue.topic_id(), record);
+                return share.reclaim(location.offset, delivery_count, may_be_held, request, is_same_job);
+            }
+        }
+        Ok(None)
     }
 
     #[inline]

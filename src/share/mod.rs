@@ -15,7 +15,7 @@
 //!
 //! An acknowledgement that was written survives a process crash. It survives a power failure if it was waited for and
 //! `share.coordinator.state.topic.durability` is `fsync`, the default. Records that were acquired become available
-//! immediately, and keep their delivery counts. A power failure can leave state that refers to offsets beyond the end
+//! immediately, and keep their delivery counts, unless a worker in another process had them. A power failure can leave state that refers to offsets beyond the end
 //! of its partition. That state is truncated when the broker opens, before anything is appended at those offsets.
 
 mod ack;
@@ -47,9 +47,10 @@ pub(crate) use dead_letters::writer::{
 };
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
+    ShareTopicSummary,
 };
 pub(crate) use groups::ShareGroups;
-pub(crate) use in_flight::{DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
+pub(crate) use in_flight::{Blame, DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
 pub(crate) use member::ShareMember;
 pub(crate) use partition::{
     AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryStanding, SharePartition, StagedAcquisition,
@@ -59,7 +60,9 @@ pub(crate) use queue::{
     Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent, QueueObserver,
     RecordEnd, has_job_headers,
 };
-pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
+pub(crate) use read_only::{
+    StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group, is_stored_share_group,
+};
 pub(crate) use retention::RetainedRecords;
 pub(crate) use settings::queue::read_queue_settings;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};

@@ -32,6 +32,10 @@ pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Re
     describe(layout, group, shared, states.of_group(group), &layout.topic_names_by_id()?)
 }
 
+pub(crate) fn is_stored_share_group(layout: &DirectoryLayout, name: &str) -> Result<bool> {
+    Ok(GroupsSnapshot::read_one(layout, name)?.topics_with_share_state(name).is_ok())
+}
+
 /// Describes all share groups with a single pass over the stored state.
 ///
 /// # Errors
@@ -117,7 +121,7 @@ impl UnfinishedRecords {
     }
 
     pub(crate) fn unfinished_offsets(&self, log_end: Offset) -> UnfinishedOffsets {
-        self.in_flight.unfinished_offsets(log_end)
+        self.in_flight.unfinished_offsets(log_end, true)
     }
 
     /// Returns the state of the record at `offset`, given the time at which the group's state was read.

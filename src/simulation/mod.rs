@@ -48,6 +48,8 @@ use std::path::Path;
 pub use crate::sys::{
     Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived, SyncPoint,
 };
+#[cfg(feature = "_scheduler")]
+pub use crate::sys::{kill_socket, lose_connections};
 pub use background::Background;
 pub use mock_consumer::MockConsumer;
 pub use test_broker::TestBroker;
@@ -74,6 +76,15 @@ impl SimulatedDisk {
         config.check()?;
         let (disk, clock) = (Arc::new(self.clone()), Arc::new(crate::clock::SystemClock));
         Broker::open_configured(directory, disk, clock, config, broker::BackgroundMode::Threads)
+    }
+
+    /// Like [`open_broker_with_threads`](Self::open_broker_with_threads), with a socket, which is in memory in a simulation.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn open_broker_with_socket(&self, directory: &Path, config: BrokerConfig) -> Result<Broker> {
+        let broker = self.open_broker_with_threads(directory, config)?;
+        broker.attach(Box::new(crate::socket::SocketListener::start(&broker, directory)));
+        Ok(broker)
     }
 
     fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {

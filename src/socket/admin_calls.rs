@@ -68,6 +68,7 @@ calls! {
     81 AtMostOnce Checkpoint { target: PathBuf } -> CheckpointReport = |broker: &Broker| broker.checkpoint(target);
     82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
     86 Idempotent GetRecoveryReport {} -> String = |broker: &Broker| Ok(broker.recovery().to_string());
+    5 Idempotent IsBorrowed {} -> bool = |broker: &Broker| Ok(broker.engine().config.is_borrowing());
 }
 
 wire_struct! { Compacted { bytes_read, bytes_written, bytes_removed, records_removed } }

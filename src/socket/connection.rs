@@ -8,9 +8,7 @@ use crate::broker::{Broker, ClientSchemas, Compacted, Engine, OffsetReset};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{ConnectionConfig, ProducerConfig, TopicConfig};
-#[cfg(doc)]
-use crate::error::ErrorKind;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing};
 use crate::ipc::{Client, Properties, Run, to_owned_properties};
 use crate::producer::Producer;
@@ -69,6 +67,18 @@ enum Owner {
     OtherProcess(Arc<Client>),
 }
 
+/// The kind of process that has a data directory open, from [`Connection::owner_kind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OwnerKind {
+    /// The application.
+    Application,
+    /// An application of release `58814e4d`, which cannot tell a tool that it [wants the directory](Broker::is_wanted).
+    OlderApplication,
+    /// A tool that has [borrowed](Broker::borrow) the directory, because the application is not running.
+    Tool,
+}
+
 /// The connection calls the broker directly, and closes it when it is closed or dropped.
 impl From<Broker> for Connection {
     fn from(broker: Broker) -> Self {
@@ -104,6 +114,16 @@ impl Connection {
         match &self.0 {
             Owner::ThisProcess(_) => Some(std::process::id()),
             Owner::OtherProcess(client) => client.session().map(|session| session.process_id),
+        }
+    }
+
+    /// Asks whether the process that has the directory open is the application.
+    pub fn owner_kind(&self) -> Result<OwnerKind> {
+        match self.administer(IsBorrowed {}) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => {
+                Ok(OwnerKind::OlderApplication)
+            }
+            is_borrowed => Ok(if is_borrowed? { OwnerKind::Tool } else { OwnerKind::Application }),
         }
     }
 

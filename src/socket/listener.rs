@@ -1,24 +1,26 @@
 //! The threads of the local socket.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the local socket is not simulated")]
-
 use std::cell::Cell;
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::thread::{self, JoinHandle, Scope};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::session::{Session, SessionContext};
 use crate::broker::Broker;
+use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{FrameWriter, encode_response};
+use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Listener, PeerRights, Poller, Stream};
 use crate::topic::SOCKET;
 
 /// How long the listener pauses after an error, such as a lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// How often the listener checks that its file is still there.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// Whether this thread belongs to a socket. It can run the application's callbacks, which may close the broker.
@@ -29,8 +31,7 @@ thread_local! {
 pub(crate) struct SocketListener {
     context: Arc<SessionContext>,
     poller: Arc<Poller>,
-    /// Dropped before the directory is unlocked, so that this process cannot remove the socket of the next owner.
-    socket: Option<Arc<Listener>>,
+    /// Joined before the directory is unlocked, so that this process cannot remove the socket of the next owner.
     acceptor: Option<JoinHandle<Vec<SessionThread>>>,
 }
 
@@ -54,17 +55,19 @@ impl SocketListener {
     }
 
     fn try_start(broker: &Broker, directory: &Path) -> io::Result<Self> {
-        let (poller, socket) = (Poller::new()?, Arc::new(Listener::bind(directory, SOCKET)?));
+        let (poller, socket) = (Poller::new()?, Listener::bind(directory, SOCKET)?);
         let context = Arc::new(SessionContext::new(broker, directory, socket.directory_id()?));
         let acceptor = Acceptor {
             context: Arc::clone(&context),
             poller: Arc::clone(&poller),
-            socket: Arc::clone(&socket),
+            socket,
+            file_checked_at: SystemClock.instant(),
+            is_file_missing: false,
             sessions: Vec::new(),
             is_failing: false,
         };
         let acceptor = thread::Builder::new().name("thalweg-accept".to_owned()).spawn(|| acceptor.run())?;
-        Ok(SocketListener { context, poller, socket: Some(socket), acceptor: Some(acceptor) })
+        Ok(SocketListener { context, poller, acceptor: Some(acceptor) })
     }
 }
 
@@ -79,7 +82,6 @@ impl Drop for SocketListener {
         self.context.is_stopping.store(true, Ordering::Release);
         self.poller.notify();
         let sessions = self.acceptor.take().and_then(|acceptor| acceptor.join().ok()).unwrap_or_default();
-        self.socket = None;
         for session in &sessions {
             session.poller.notify();
         }
@@ -94,7 +96,10 @@ impl Drop for SocketListener {
 struct Acceptor {
     context: Arc<SessionContext>,
     poller: Arc<Poller>,
-    socket: Arc<Listener>,
+    socket: Listener,
+    file_checked_at: Instant,
+    /// Whether the file could not be created again. Only the first of a series of failures is logged.
+    is_file_missing: bool,
     sessions: Vec<SessionThread>,
     /// Whether the latest connection was refused. Only the first of a series is logged, because clients retry.
     is_failing: bool,
@@ -104,10 +109,11 @@ impl Acceptor {
     /// Accepts connections until the broker closes, and returns their threads.
     fn run(mut self) -> Vec<SessionThread> {
         while !self.context.is_stopping.load(Ordering::Acquire) {
+            self.restore_file_if_due();
             let admitted = match self.socket.accept() {
                 Ok((stream, rights)) => self.admit(stream, rights),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.poller.wait_for_connection(&self.socket);
+                    self.poller.wait_for_connection(&self.socket, FILE_CHECK_INTERVAL);
                     continue;
                 }
                 Err(error) => {
@@ -123,6 +129,26 @@ impl Acceptor {
         self.sessions
     }
 
+    /// Start scripts often delete the socket, taking it for a stale one.
+    fn restore_file_if_due(&mut self) {
+        let now = SystemClock.instant();
+        if now.duration_since(self.file_checked_at) < FILE_CHECK_INTERVAL {
+            return;
+        }
+        let (restored, path) = (self.socket.restore_file(), self.context.directory.join(SOCKET));
+        match (&restored, self.is_file_missing) {
+            (Ok(true), _) => tracing::warn!("{} was removed or replaced, and has been created again", path.display()),
+            (Err(error), false) => {
+                tracing::warn!(
+                    "other processes cannot connect, because {} cannot be created again: {error}",
+                    path.display()
+                )
+            }
+            _ => {}
+        }
+        (self.file_checked_at, self.is_file_missing) = (now, restored.is_err());
+    }
+
     fn admit(&mut self, stream: Stream, rights: PeerRights) -> Result<()> {
         self.sessions.retain(|session| !session.thread.is_finished());
         let poller = self.check_may_connect(rights).and_then(|()| Poller::new().map_err(|error| self.io_error(error)));
@@ -130,7 +156,7 @@ impl Acceptor {
         let (context, own_poller) = (Arc::clone(&self.context), Arc::clone(&poller));
         let run = move || {
             IS_SOCKET_THREAD.set(true);
-            thread::scope(|scope| Session::new(&context, &stream, rights, &own_poller, scope).run());
+            Session::new(&context, &stream, rights, &own_poller).run();
             stream.shutdown(std::net::Shutdown::Both); // only now may the client repeat its requests
         };
         let thread = thread::Builder::new().name("thalweg-session".to_owned()).spawn(run);
@@ -163,14 +189,11 @@ fn refuse(stream: &Stream, error: &Error) {
     output.write_to(stream);
 }
 
-/// Runs a call that may block on a thread of its own, which ends before the session does.
-pub(super) fn spawn_call<'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    call: impl FnOnce() + Send + 'scope,
-) -> io::Result<()> {
+/// Runs a call that may block on a thread of its own.
+pub(super) fn spawn_call(call: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let run = || {
         IS_SOCKET_THREAD.set(true);
         call();
     };
-    thread::Builder::new().name("thalweg-call".to_owned()).spawn_scoped(scope, run).map(drop)
+    thread::Builder::new().name("thalweg-call".to_owned()).spawn(run).map(drop)
 }

@@ -5,7 +5,7 @@
 //! - [`request`] lists all calls, and decides where each one runs.
 //! - [`connection`] is the public handle of the other process, and [`admin_calls`] has its administrative calls.
 //!
-//! The module stores nothing but the socket's file. A session's jobs are released when it ends.
+//! The module stores nothing but the socket's file.
 
 mod admin_calls;
 mod backup;
@@ -21,7 +21,7 @@ mod session;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod tests;
 
-pub use connection::Connection;
+pub use connection::{Connection, OwnerKind};
 pub(crate) use listener::SocketListener;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use request::check_frame_round_trip;

@@ -10,7 +10,9 @@ use super::backup::{CanWriteDirectory, ExportBackup, RemoveBackupExport, Session
 use super::dead_letters::{DiscardDeadLetters, ListDeadLetters, RedriveDeadLetters};
 use crate::broker::{AddSchema, Broker, Engine, FindSchema, WatchPartitions};
 use crate::error::{Error, ErrorKind, Result};
-use crate::ipc::{Call, Cancel, Decoder, Goodbye, Heartbeat, Hello, PendingAppend, RequestHeader, Run, Wire, encode};
+use crate::ipc::{
+    Call, Cancel, Decoder, Goodbye, Heartbeat, Hello, PendingAppend, RequestHeader, Run, WantDirectory, Wire, encode,
+};
 use crate::primitive::Malformed;
 use crate::producer::calls::*;
 use crate::queue::LentJobs;
@@ -30,6 +32,8 @@ pub(super) enum Handling {
     Append(Result<PendingAppend>),
     /// Polls a future on the session's thread.
     Task(LocalBoxFuture<'static, Result<Vec<u8>>>),
+    /// Like `Task`, for the end of a job, which the session completes even if it ends.
+    End(LocalBoxFuture<'static, Result<Vec<u8>>>),
     Blocking(BlockingCall),
 }
 
@@ -103,6 +107,10 @@ requests! { |call, session, engine|
         session.jobs.close();
         respond(Ok(()))
     },
+    WantDirectory => {
+        session.broker.mark_as_wanted();
+        respond(Ok(()))
+    },
 
     DescribeTopic => respond(call.run(engine)),
     WatchTopics => task(call.serve(Arc::clone(engine))),
@@ -147,10 +155,11 @@ requests! { |call, session, engine|
     RemoveRecurring => blocking(call),
 
     TakeJob => task(Rc::clone(session.jobs).take(call)),
-    EndJob => task(Rc::clone(session.jobs).end(call)),
+    EndJob => Handling::End(Rc::clone(session.jobs).end(call).map(|result| result.map(|()| Vec::new())).boxed_local()),
     RenewJob => respond(session.jobs.renew(&call)),
     SetJobProgress => respond(session.jobs.set_progress(call)),
     WatchJobs => task(Rc::clone(session.jobs).watch(call)),
+    ReclaimJobs => respond(session.jobs.reclaim(&call)),
     ClosePool => respond(session.jobs.close_pool(&call)),
 
     ListTopics => administer(call),
@@ -174,7 +183,7 @@ requests! { |call, session, engine|
     DeleteShareGroupOffsets => administer(call),
     CancelScheduled => administer(call),
     EnforceRetention => administer(call),
-    Compact => administer(call),
+    Compact => Handling::Blocking(Box::new(|broker| broker.compact_while(&|| !broker.is_wanted()).map(|done| encode(&done)))),
     Checkpoint => session.for_backup(|broker, _| call.run(broker)),
     CanWriteDirectory => session.for_backup(|broker, _| call.run(broker)),
     ExportBackup => session.for_backup(|broker, exports| exports.add(broker)),
@@ -184,6 +193,7 @@ requests! { |call, session, engine|
     }),
     GetMetrics => administer(call),
     GetRecoveryReport => administer(call),
+    IsBorrowed => respond(call.run(session.broker)),
     ListDeadLetters => administer(call),
     RedriveDeadLetters => administer(call),
     DiscardDeadLetters => administer(call),

@@ -6,15 +6,11 @@
 //! Its memory is bounded: it stops reading while its output is large, and the number and size of the waiting requests are
 //! limited.
 
-#![allow(clippy::disallowed_methods, reason = "the local socket is not simulated")]
-
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Context, Poll, Waker};
-use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{AbortHandle, Abortable, FutureExt, LocalBoxFuture};
@@ -30,7 +26,7 @@ use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{FrameReader, FrameWriter, Hello, PROTOCOL_VERSION, RequestHeader, Welcome, encode, encode_response};
 use crate::queue::LentJobs;
-use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{FileId, PeerRights, Poller, Stream};
 
 /// The size of unsent responses at which a session stops handling requests.
@@ -44,6 +40,9 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// The largest number of calls of a session that run on threads of their own.
 const BLOCKING_CALLS_MAX: usize = 4;
+
+/// How long an ending session waits for the ends of jobs. The thread that would sync them may be the one that closes the broker.
+const ENDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that all sessions of a broker share.
 #[derive(Debug)]
@@ -73,19 +72,20 @@ impl SessionContext {
 /// The id of a request, and its encoded result.
 type Response = (u64, Result<Vec<u8>>);
 
-pub(super) struct Session<'scope, 'env> {
+pub(super) struct Session<'env> {
     context: &'env SessionContext,
     stream: &'env Stream,
     rights: PeerRights,
     poller: &'env Arc<Poller>,
-    scope: &'scope Scope<'scope, 'env>,
     input: FrameReader,
     output: FrameWriter,
     is_greeted: bool,
+    last_handled_id: u64,
     /// When the client last showed that it is running.
     last_activity: Instant,
     appends: GroupCommit,
     tasks: FuturesUnordered<LocalBoxFuture<'static, Response>>,
+    ends: FuturesUnordered<LocalBoxFuture<'static, Response>>,
     /// The handle and the request size of each task.
     task_handles: HashMap<u64, (AbortHandle, usize)>,
     /// The blocking calls that wait for a thread, with their ids and request sizes.
@@ -93,36 +93,36 @@ pub(super) struct Session<'scope, 'env> {
     /// The total size of the requests of `tasks` and `queued_calls`.
     waiting_bytes: usize,
     blocking_calls: usize,
-    blocking_results: (Sender<Response>, Receiver<Response>),
+    blocking_results: Arc<Mutex<Vec<Response>>>,
     jobs: Rc<LentJobs>,
     exports: Arc<SessionExports>,
 }
 
-impl<'scope, 'env> Session<'scope, 'env> {
+impl<'env> Session<'env> {
     pub(super) fn new(
         context: &'env SessionContext,
         stream: &'env Stream,
         rights: PeerRights,
         poller: &'env Arc<Poller>,
-        scope: &'scope Scope<'scope, 'env>,
     ) -> Self {
         Session {
             context,
             stream,
             rights,
             poller,
-            scope,
             input: FrameReader::default(),
             output: FrameWriter::for_owner(),
             is_greeted: false,
+            last_handled_id: 0,
             last_activity: SystemClock.instant(),
             appends: GroupCommit::default(),
             tasks: FuturesUnordered::new(),
+            ends: FuturesUnordered::new(),
             task_handles: HashMap::default(),
             queued_calls: VecDeque::new(),
             waiting_bytes: 0,
             blocking_calls: 0,
-            blocking_results: channel(),
+            blocking_results: Arc::default(),
             exports: Arc::default(),
             jobs: LentJobs::new(context.broker.engine()),
         }
@@ -134,17 +134,37 @@ impl<'scope, 'env> Session<'scope, 'env> {
             tracing::warn!("ended a connection to the local socket: {error}");
         }
         self.commit_appends();
+        self.tasks.clear();
+        self.complete_ends();
         if self.context.is_stopping.load(Ordering::Acquire) {
-            self.jobs.close();
+            self.jobs.close_for_shutdown();
+            let first_unstarted = self.queued_calls.front().map_or(u64::MAX, |(id, ..)| *id);
+            if self.is_greeted && self.last_handled_id < first_unstarted {
+                self.respond((0, Ok(encode(&self.last_handled_id))));
+            }
         }
         // Release the jobs before waiting for the blocking calls. Their responses are still sent, because the client would
         // otherwise not know their outcome.
-        let Session { mut output, stream, blocking_results: (sender, results), tasks, jobs, .. } = self;
-        drop((tasks, jobs, sender));
-        for (id, result) in results {
-            output.push(&encode_response(id, &result));
+        self.ends.clear();
+        self.jobs = LentJobs::new(self.context.broker.engine());
+        self.collect_blocking_results();
+        while 0 < self.blocking_calls {
+            self.poller.sleep(Duration::MAX);
+            self.collect_blocking_results();
         }
-        output.write_to(stream);
+        self.output.write_to(self.stream);
+    }
+
+    /// Waits for the ends that are in progress, because their jobs would run again otherwise.
+    fn complete_ends(&mut self) {
+        let (waker, deadline) = (Waker::from(Arc::clone(self.poller)), SystemClock.instant() + ENDS_TIMEOUT);
+        self.collect_ends(&waker);
+        while !self.ends.is_empty()
+            && let Some(left) = deadline.checked_duration_since(SystemClock.instant()).filter(|left| !left.is_zero())
+        {
+            self.poller.sleep(left);
+            self.collect_ends(&waker);
+        }
     }
 
     fn serve(&mut self) -> Result<()> {
@@ -247,6 +267,7 @@ impl<'scope, 'env> Session<'scope, 'env> {
             is_repeated,
             exports: &self.exports,
         };
+        self.last_handled_id = if id == 0 { self.last_handled_id } else { id };
         match request.handle(&context) {
             Handling::NoResponse => {}
             Handling::Cancel(other) => self.task_handles.get(&other).map_or((), |(handle, _)| handle.abort()),
@@ -258,6 +279,10 @@ impl<'scope, 'env> Session<'scope, 'env> {
             }
             Handling::Append(Err(error)) => self.respond((id, Err(error))),
             Handling::Task(task) => self.start_task(id, task, size),
+            Handling::End(mut end) => match end.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(result) => self.respond((id, result)),
+                Poll::Pending => self.ends.push(end.map(move |result| (id, result)).boxed_local()),
+            },
             Handling::Blocking(call) if self.blocking_calls < BLOCKING_CALLS_MAX => self.start_blocking_call(id, call),
             Handling::Blocking(call) => {
                 if self.admit_waiting_request(id, size) {
@@ -301,17 +326,19 @@ impl<'scope, 'env> Session<'scope, 'env> {
     }
 
     fn start_blocking_call(&mut self, id: u64, call: BlockingCall) {
-        let (broker, poller, results) = (&self.context.broker, self.poller, self.blocking_results.0.clone());
+        let (broker, poller, results) =
+            (self.context.broker.view(), Arc::clone(self.poller), Arc::clone(&self.blocking_results));
         let run = move || {
             let panicked = |_| {
                 Err(Error::illegal_state(
                     "internal error: the call panicked in the process that has the directory open",
                 ))
             };
-            let _ = results.send((id, catch_unwind(AssertUnwindSafe(|| call(broker))).unwrap_or_else(panicked)));
+            let result = catch_unwind(AssertUnwindSafe(move || call(&broker))).unwrap_or_else(panicked);
+            results.lock().push((id, result));
             poller.notify();
         };
-        match spawn_call(self.scope, run) {
+        match spawn_call(run) {
             Ok(()) => self.blocking_calls += 1,
             Err(error) => {
                 self.respond((id, Err(Error::io("start a thread for a call", &self.context.directory, error))))
@@ -319,11 +346,21 @@ impl<'scope, 'env> Session<'scope, 'env> {
         }
     }
 
-    fn collect_responses(&mut self, waker: &Waker) {
-        while let Ok(response) = self.blocking_results.1.try_recv() {
-            self.blocking_calls -= 1;
+    fn collect_blocking_results(&mut self) {
+        let results = std::mem::take(&mut *self.blocking_results.lock());
+        self.blocking_calls -= results.len();
+        results.into_iter().for_each(|response| self.respond(response));
+    }
+
+    fn collect_ends(&mut self, waker: &Waker) {
+        while let Poll::Ready(Some(response)) = self.ends.poll_next_unpin(&mut Context::from_waker(waker)) {
             self.respond(response);
         }
+    }
+
+    fn collect_responses(&mut self, waker: &Waker) {
+        self.collect_blocking_results();
+        self.collect_ends(waker);
         while self.blocking_calls < BLOCKING_CALLS_MAX
             && self.can_handle_requests()
             && let Some((id, call, size)) = self.queued_calls.pop_front()

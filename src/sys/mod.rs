@@ -97,6 +97,10 @@ use portable as file_system;
 #[cfg(all(unix, not(thalweg_portable)))]
 use unix as file_system;
 
-pub(crate) use file_system::{
-    DirectoryScope, ForkGuard, Listener, PinnedDirectory, Poller, RealDisk, SharedLock, Stream, WriteMap,
-};
+pub(crate) use file_system::{DirectoryScope, ForkGuard, PinnedDirectory, RealDisk, SharedLock, WriteMap};
+#[cfg(not(feature = "_scheduler"))]
+pub(crate) use file_system::{Listener, Poller, Stream};
+#[cfg(feature = "_scheduler")]
+pub(crate) use simulated::socket::{Listener, Poller, Stream};
+#[cfg(feature = "_scheduler")]
+pub use simulated::socket::{kill_socket, lose_connections};

@@ -46,8 +46,9 @@ pub(crate) use directory::file_names::{
     BACKUP_EXPORT_PREFIX, BACKUP_MARKER, CLEAN_SHUTDOWN, DROPPED_JOBS_FILE, INCOMPLETE_BACKUP_MARKER,
     INCOMPLETE_BACKUP_SUFFIX, KAFKA_CLEANER_CHECKPOINT, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS,
     METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, RESTORES_FILE,
-    RESTORES_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE,
-    WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties, topic_name_from_file_name,
+    RESTORES_TEMP, SETTINGS, SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY,
+    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties,
+    topic_name_from_file_name,
 };
 pub(crate) use directory::file_names::{RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};

@@ -264,6 +264,20 @@ fn remote_worker_gets_no_job_of_a_paused_queue_and_no_cancelled_job() {
 }
 
 #[test]
+fn job_that_a_remote_worker_releases_waits_for_the_backoff_of_its_queue() {
+    let server = thalweg::testing::server().unwrap();
+    let config = thalweg::queue::QueueConfig::new().retry_backoff(Duration::from_secs(3600));
+    let queue = server.broker().queue_with("t", config).unwrap();
+    let id = queue.job("job").push().wait().unwrap().id;
+    let mut member = RemoteShareMember::new(WireClient::to(&server), server.broker(), "remote");
+    member.group = s("t");
+    assert_eq!(member.heartbeat(0).error_code, 0);
+    assert_eq!(member.acquire_waiting(10), [(0, 0, 1)]);
+    assert_eq!(member.acknowledge(&[(0, 0, &[RELEASE])]), Code::None);
+    assert_eq!((member.acquire(10), queue.status(id).unwrap().name()), (vec![], "retrying"));
+}
+
+#[test]
 fn share_fetch_sends_each_batch_once_and_respects_its_limits() {
     let server = serve(ServerConfig::new());
     (0..6).for_each(|_| send(server.broker(), 5));

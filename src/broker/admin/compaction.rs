@@ -53,6 +53,11 @@ impl Broker {
     /// the others are still compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
     /// If a queue is compacted, also an error from deleting finished jobs beforehand.
     pub fn compact_now(&self) -> Result<Compacted> {
+        self.compact_while(&|| true)
+    }
+
+    /// Like [`compact_now`](Broker::compact_now), but fails with `Closed` soon after `should_continue` has returned false.
+    pub(crate) fn compact_while(&self, should_continue: &dyn Fn() -> bool) -> Result<Compacted> {
         self.engine().check_open()?;
         let is_held = |config: &crate::config::TopicConfig| {
             config.get_retention_share_hold() && config.get_cleanup_policy().compacts()
@@ -62,7 +67,7 @@ impl Broker {
             // This tells the logs which records are finished. After an error, they keep more.
             (_, deleted) = self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine);
         }
-        let (cleaned, outcome) = self.engine().topics.compact_all();
+        let (cleaned, outcome) = self.engine().topics.compact_all(should_continue);
         outcome.and(deleted).map(|()| Compacted {
             bytes_read: cleaned.bytes_read,
             bytes_written: cleaned.bytes_written,

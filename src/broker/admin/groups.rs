@@ -1,12 +1,13 @@
 //! Administration of consumer groups and their committed offsets.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::broker::Broker;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, Result};
-use crate::group::{GroupDescription, GroupListing, SHARE_PROTOCOL_TYPE};
+use crate::group::{GroupDescription, GroupListing, GroupOffset, SHARE_PROTOCOL_TYPE};
 use crate::log::OffsetSpec;
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp, TopicPartition};
@@ -30,6 +31,32 @@ pub enum OffsetReset {
 }
 
 impl OffsetReset {
+    /// Returns the offset that this reset gives in a described partition, like [`Broker::plan_group_offsets`] at the time of the
+    /// description. Returns `None` if that needs the log: for a time, or if the partition's end is unknown.
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift without a committed offset.
+    pub fn apply_to(self, described: &GroupOffset) -> Result<Option<Offset>> {
+        let Some((start, end)) = described.start.zip(described.end) else { return Ok(None) };
+        let current = described.committed.as_ref().map(OffsetAndMetadata::offset);
+        Ok(self.target(&described.partition, current, start..end)?.map(|offset| offset.min(end).max(start)))
+    }
+
+    /// Returns the target before it is clamped, or `None` for a time.
+    fn target(self, name: &TopicPartition, current: Option<Offset>, log: Range<Offset>) -> Result<Option<Offset>> {
+        let no_commit = || format!("cannot shift the offset of {name}: the group has no committed offset there");
+        Ok(match self {
+            OffsetReset::Earliest => Some(log.start),
+            OffsetReset::Latest => Some(log.end),
+            OffsetReset::To(offset) => Some(offset),
+            OffsetReset::ShiftBy(by) => {
+                Some(current.ok_or_else(|| Error::illegal_argument(no_commit()))?.saturating_add(by))
+            }
+            OffsetReset::ToTime(_) | OffsetReset::ByDuration(_) => None,
+        })
+    }
+
     /// Returns the target offset, clamped between the log start and the high watermark. `current` is the group's
     /// current offset, which a shift requires.
     pub(in crate::broker) fn resolve(
@@ -39,32 +66,20 @@ impl OffsetReset {
         now: Timestamp,
     ) -> Result<Offset> {
         let (start, end) = (partition.log_start()?, partition.high_watermark()?);
-        let first_offset_since = |time| {
-            Ok::<_, Error>(partition.list_offset(OffsetSpec::Timestamp(time))?.map_or(end, |found| found.offset))
-        };
+        let first_offset_since =
+            |time| Ok::<_, Error>(partition.list_offset(OffsetSpec::Timestamp(time))?.map(|found| found.offset));
         let offset = match self {
-            OffsetReset::Earliest => start,
-            OffsetReset::Latest => end,
-            OffsetReset::To(offset) => offset,
-            OffsetReset::ShiftBy(by) => {
-                let current = current.ok_or_else(|| {
-                    let name = partition.name();
-                    Error::illegal_argument(format!(
-                        "cannot shift the offset of {name}: the group has no committed offset there"
-                    ))
-                })?;
-                current.saturating_add(by)
-            }
             OffsetReset::ToTime(time) => first_offset_since(time)?,
             OffsetReset::ByDuration(age) => {
                 let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
                 first_offset_since(now.saturating_sub(age))?
             }
+            _ => self.target(partition.name(), current, start..end)?,
         };
-        if end < offset {
+        if Some(end) < offset {
             partition.availability().loaded()?; // the real end of a damaged log may be higher
         }
-        Ok(offset.clamp(start, end))
+        Ok(offset.unwrap_or(end).clamp(start, end))
     }
 }
 

@@ -8,6 +8,7 @@ use super::permissions::{check_writable, permission_error};
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::{WantDirectory, notify_owner};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::random::random_uuid;
 use crate::sync::Arc;
@@ -57,6 +58,9 @@ impl DataDirectory {
             }
             let now = SystemClock.instant();
             let is_borrowed = !config.is_borrowing() && now < started + BORROW_TIMEOUT && BorrowMark::is_set(path);
+            if is_borrowed {
+                notify_owner(path, &WantDirectory {});
+            }
             if is_borrowed || now < started + config.get_lock_timeout() {
                 Waiter::default().wait_until(Some(now + LOCK_RETRY_INTERVAL));
             } else if !was_borrowed {

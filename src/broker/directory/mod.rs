@@ -19,3 +19,4 @@ pub(super) mod data_directory;
 mod inode_exhaustion_tests;
 mod permissions;
 pub(super) mod producer_ids;
+pub(super) mod settings_file;

@@ -45,6 +45,12 @@ impl fmt::Display for MetricKind {
 /// Collects all metrics. The values of different partitions can be from slightly different moments.
 pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
     let mut collector = MetricCollector::default();
+    let is_up = f64::from(u8::from(!engine.config.is_borrowing()));
+    collector.gauge(
+        "thalweg_up",
+        "1 while the application runs, and 0 while a command has the directory open instead",
+        is_up,
+    );
     collector.add_storage_metrics(engine);
     collector.add_sync_metrics(engine);
     collector.add_cleaner_metrics(engine);
@@ -257,16 +263,13 @@ impl MetricCollector {
         for group in engine.coordinator.describe_loaded() {
             let name = &group.listing.group;
             members.push((vec![name.clone()], group.members.len() as f64));
-            for topic_partitions in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-                let mut without_end = topic_partitions.iter().filter(|offset| offset.end.is_none());
-                if without_end.any(|offset| engine.topics.check_loaded_or_absent(&offset.partition).is_err()) {
-                    unavailable.insert(("group", name.clone()));
-                    continue;
-                }
-                let lag: i64 = topic_partitions.iter().filter_map(|offset| offset.lag()).sum();
-                let topic = topic_partitions.first().map(|first| first.partition.topic().to_owned());
-                lags.extend(topic.map(|topic| (vec![name.clone(), topic], lag as f64)));
-            }
+            let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
+            let unreadable =
+                without_end.filter(|offset| engine.topics.check_loaded_or_absent(&offset.partition).is_err());
+            let unreadable: BTreeSet<_> = unreadable.map(|offset| offset.partition.topic()).collect();
+            unavailable.extend((!unreadable.is_empty()).then(|| ("group", name.clone())));
+            let known = group.lag_by_topic().filter(|(topic, _)| !unreadable.contains(topic));
+            lags.extend(known.map(|(topic, lag)| (vec![name.clone(), topic.to_owned()], lag as f64)));
         }
         let group_label = &["consumergroup"];
         self.add(
@@ -339,23 +342,21 @@ impl MetricCollector {
             engine.coordinator.list_loaded().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
         for listing in groups {
             let group = match engine.describe_share_group(&listing.group) {
-                Ok(group) if group.partitions.iter().all(|share| share.backlog.is_some()) => group,
+                Ok(group) if group.backlog().is_some() => group,
                 Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => continue, // deleted meanwhile
                 Ok(_) | Err(_) => {
                     unavailable.insert(("group", listing.group));
                     continue;
                 }
             };
-            for topic_partitions in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-                let Some(first) = topic_partitions.first() else { continue };
-                let labels = || vec![group.listing.group.clone(), first.partition.topic().to_owned()];
-                let since = topic_partitions.iter().filter_map(|share| share.oldest).min();
-                let age = since.map_or(0, |since| now.saturating_sub(since).max(0));
-                backlog.push((labels(), topic_partitions.iter().filter_map(|share| share.backlog).sum::<i64>() as f64));
-                acquired.push((labels(), topic_partitions.iter().map(|share| share.in_hand).sum::<i64>() as f64));
+            for topic in group.topics() {
+                let labels = || vec![group.listing.group.clone(), topic.topic.to_owned()];
+                let age = topic.oldest.map_or(0, |since| now.saturating_sub(since).max(0));
+                backlog.extend(topic.backlog.map(|backlog| (labels(), backlog as f64)));
+                acquired.push((labels(), topic.locked_records as f64));
                 oldest.push((labels(), age as f64 / 1000.0));
-                accepted.push((labels(), topic_partitions.iter().map(|share| share.accepted).sum::<u64>() as f64));
-                dead.push((labels(), topic_partitions.iter().map(|share| share.dead_letters).sum::<u64>() as f64));
+                accepted.push((labels(), topic.accepted as f64));
+                dead.push((labels(), topic.dead_letters as f64));
             }
         }
         for (name, kind, help, samples) in [

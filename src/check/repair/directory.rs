@@ -203,6 +203,11 @@ pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<Re
 
 fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
     let directory = LockedDirectory::lock(path, disk, options.dry_run)?;
+    let report = repair_directory(&directory, options);
+    directory.check_still_closed().and(report)
+}
+
+fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Result<RepairReport> {
     let mut partitions: Vec<_> = directory
         .entries
         .iter()
@@ -213,9 +218,9 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
     partitions.sort();
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
-    let mut context = RepairContext { directory: &directory, options, report, has_begun_first_step: false };
+    let mut context = RepairContext { directory, options, report, has_begun_first_step: false };
     let deferred = context.replay_journals()?;
-    let restores = path.join(RESTORES_FILE);
+    let restores = directory.path.join(RESTORES_FILE);
     if directory.contains(RESTORES_FILE) && !is_restores_file_valid(&*directory.disk, &restores).unwrap_or(false) {
         context.record_unrepaired(None, &restores, CORRUPT_RESTORES_MESSAGE);
     }

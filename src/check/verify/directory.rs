@@ -15,9 +15,10 @@ use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, ExpectedTopic,
     KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
     PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RESTORES_TEMP, RecoveredEnds,
-    SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
-    is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
-    is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
+    SETTINGS, SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE,
+    WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties,
+    is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy,
+    topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -51,7 +52,7 @@ const IGNORED_ENTRIES: [&str; 6] = [
 ///
 /// # Errors
 ///
-/// [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) while a broker has it open,
+/// [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if a broker has it open, or opens it during the call,
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), and [`Io`](crate::ErrorKind::Io) if the directory itself
 /// cannot be listed or locked.
 pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
@@ -60,10 +61,11 @@ pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
         DirectoryCheck::new(&directory.disk, &directory.path, &directory.entries, false).run();
     preview_journal_replay(&directory, &mut verification);
     for context in &partitions {
+        directory.check_still_closed()?;
         verification.add_partition(verify_partition(context, &mut IntactSegments::default()));
     }
     verification.sort();
-    Ok(verification)
+    directory.check_still_closed().map(|()| verification)
 }
 
 /// Replays the journals in memory, and reports what the next open will be unable to restore.
@@ -123,9 +125,11 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 12] = [
+        const KNOWN_FILE_NAMES: [&str; 14] = [
             LOCK,
             METRICS,
+            SETTINGS,
+            SETTINGS_TEMP,
             META_PROPERTIES,
             PRODUCER_IDS,
             WALL_CLOCK_FILE,

@@ -647,6 +647,8 @@ settings! {
     } without keys {
         /// Whether the opener has set the directory's borrow mark, and so must not wait for it.
         is_borrowing: bool = false;
+        /// Whether the settings are not an application's, and so are not stored.
+        is_for_tool: bool = false;
     } and SettingKey {
         name: "group.consumer.migration.policy",
         range: "disabled, because groups cannot change their protocol in this version",
@@ -658,10 +660,21 @@ settings! {
 }
 
 impl BrokerConfig {
-    /// Returns the settings of [`Broker::borrow`](crate::Broker::borrow).
-    pub(crate) fn for_borrowing() -> Self {
-        // Without a socket, because no process would take over its clients.
-        BrokerConfig { is_borrowing: true, ..BrokerConfig::new().local_socket_enable(false) }
+    /// Converts an application's settings for [`BrokerConfig::for_tool`].
+    pub(crate) fn into_tool_config(self) -> Self {
+        let config = self.offsets_retention(Duration::MAX).producer_id_expiration(Duration::MAX);
+        BrokerConfig { is_for_tool: true, ..config.transactional_id_expiration(Duration::MAX) }
+    }
+
+    /// Converts a tool's settings for [`Broker::borrow`](crate::Broker::borrow), which also leaves retention and compaction to the
+    /// application. Its socket serves the tool itself, so it has no lower limit on records than a producer.
+    pub(crate) fn into_borrowing_config(self) -> Self {
+        let config = self.log_retention_check_interval(Duration::MAX).log_cleaner_backoff(Duration::MAX);
+        BrokerConfig { is_borrowing: true, ..config.local_socket_request_max_bytes(I32_MAX as usize) }
+    }
+
+    pub(crate) fn is_for_tool(&self) -> bool {
+        self.is_for_tool
     }
 
     pub(crate) fn is_borrowing(&self) -> bool {

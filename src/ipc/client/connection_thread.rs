@@ -9,11 +9,11 @@ use super::Shared;
 use super::requests::{NO_CALL, Request, request_too_large_error};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
-use crate::ipc::call::{Hello, PROTOCOL_VERSION, Welcome};
+use crate::ipc::call::{Heartbeat, Hello, PROTOCOL_VERSION, Welcome};
 use crate::ipc::frame::{FrameReader, FrameWriter, decode_response, encode_request};
 use crate::ipc::wire::Decoder;
 use crate::primitive::Malformed;
-use crate::sync::{Arc, Ordering};
+use crate::sync::{Arc, Ordering, Weak};
 use crate::sys::{FileId, Stream};
 use crate::topic::SOCKET;
 use crate::wait::forbid_waiting_for_replies;
@@ -67,6 +67,7 @@ impl ConnectionThread {
         };
         let remaining = self.shared.requests.lock().remove_expired(Duration::ZERO);
         self.fail(remaining, &reason);
+        self.shared.session_watchers.wake_all();
     }
 
     /// Tries once to open a session.
@@ -82,6 +83,8 @@ impl ConnectionThread {
         hello.write_to(&stream);
         self.input = FrameReader::default();
         let (stream, terms) = self.receive_welcome(&stream).map(|terms| (Arc::new(stream), terms))?;
+        let hooks = self.shared.session_hooks.lock().clone();
+        hooks.iter().filter_map(Weak::upgrade).for_each(|hook| hook.before_session());
         let too_large = self.shared.requests.lock().begin_session(&stream, terms);
         self.shared.topics_generation.fetch_add(1, Ordering::AcqRel);
         self.session = Some((stream, terms));
@@ -123,18 +126,24 @@ impl ConnectionThread {
 
     fn receive_until_session_ends(&mut self, stream: &Stream, terms: Welcome) {
         let heartbeat_interval = terms.timeout / HEARTBEATS_PER_TIMEOUT;
-        let mut last_heartbeat = SystemClock.instant();
+        let (mut last_heartbeat, mut is_probing) = (SystemClock.instant(), false);
         loop {
             let (now, mut requests) = (SystemClock.instant(), self.shared.requests.lock());
             if requests.check_open().is_err() {
                 return;
             }
             if heartbeat_interval <= now.duration_since(last_heartbeat) {
-                // The forked child of a killed owner can keep the connection open. Only a new owner creates another socket.
-                if self.current_socket_file().is_some_and(|file| Some(file) != self.socket_file) {
-                    return;
+                // The forked child of a killed owner can keep the connection open. So if there is another socket, the owner must show
+                // that it is alive. Every release answers a second greeting.
+                let other = self.current_socket_file().filter(|file| Some(*file) != self.socket_file);
+                match other {
+                    _ if is_probing => return,
+                    Some(file) => {
+                        requests.send_untracked(&Hello { version: PROTOCOL_VERSION, directory: file });
+                        (self.socket_file, is_probing) = (other, true);
+                    }
+                    None => requests.send_untracked(&Heartbeat {}),
                 }
-                requests.send_heartbeat();
                 last_heartbeat = now;
             }
             let is_flushed = requests.flush();
@@ -144,6 +153,7 @@ impl ConnectionThread {
             if is_readable && self.input.read_from(stream).is_err() {
                 return;
             }
+            is_probing &= !is_readable;
             if let Err(error) = self.run_callbacks() {
                 // The owner may still be handling the requests, so it would not be safe to repeat them.
                 return self.shared.requests.lock().close(error);
@@ -157,6 +167,8 @@ impl ConnectionThread {
             let request = self.shared.requests.lock().remove(id);
             if let Some(request) = request {
                 self.shared.finish(request, result, None);
+            } else if let (NO_CALL, Ok(mut farewell)) = (id, result) {
+                self.shared.requests.lock().on_farewell(farewell.read().map_err(malformed_response_error)?);
             }
         }
         Ok(())

@@ -4,26 +4,25 @@
 //! responses, runs their callbacks, sends what did not fit, and reconnects. No lock is held while a callback runs or is
 //! dropped.
 
-#![allow(clippy::disallowed_types, reason = "the local socket is not simulated")]
-
 mod connection_thread;
 mod requests;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
 
 use self::connection_thread::ConnectionThread;
-use self::requests::{OnResponse, Requests};
-use super::call::{Call, Goodbye, Welcome};
+use self::requests::{NO_CALL, OnResponse, Requests};
+use super::call::{Call, Goodbye, Hello, PROTOCOL_VERSION, Welcome};
+use super::frame::encode_request;
 use super::stamps::Stamps;
 use super::wire::Decoder;
 use crate::clock::SystemClock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
-use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering};
-use crate::sys::{ForkGuard, Poller};
+use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering, Weak, thread};
+use crate::sys::{ForkGuard, Poller, Stream};
+use crate::topic::SOCKET;
 use crate::wait::{Completion, Deadlines, Reply, Timer, Waiters, check_may_wait_for_replies};
 
 /// How long a closing client waits for the owner to release its jobs.
@@ -31,6 +30,20 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of a request, which is unique within its client.
 pub(crate) type CallId = u64;
+
+/// State that each new session must learn of.
+pub(crate) trait SessionHook: Send + Sync {
+    /// Submits requests of the kind [`Opening`](super::CallKind::Opening). It runs on the connection's thread, and must not block.
+    fn before_session(self: Arc<Self>);
+}
+
+/// Sends one small request to the owner of `directory`, without waiting. Nothing shows whether it has arrived.
+pub(crate) fn notify_owner(directory: &Path, call: &impl Call) {
+    if let Ok((stream, directory)) = Stream::connect(directory, SOCKET) {
+        let hello = encode_request(NO_CALL, &Hello { version: PROTOCOL_VERSION, directory });
+        let _ = stream.write(&[hello, encode_request(NO_CALL, call)].concat());
+    }
+}
 
 /// A connection to the owner of a data directory. After a drop, its threads end once all requests but long polls are answered.
 pub(crate) struct Client {
@@ -53,6 +66,7 @@ struct Shared {
     /// The number of sessions that have ended. The thread increments it before it wakes `session_watchers`.
     ended_sessions: AtomicU64,
     session_watchers: Waiters,
+    session_hooks: Mutex<Vec<Weak<dyn SessionHook>>>,
     /// Incremented after the owner's topics may have changed.
     topics_generation: AtomicU64,
 }
@@ -91,6 +105,7 @@ impl Client {
             drained: Condvar::new(),
             ended_sessions: AtomicU64::new(0),
             session_watchers: Waiters::default(),
+            session_hooks: Mutex::default(),
             topics_generation: AtomicU64::new(0),
         };
         Ok(Arc::new(Client {
@@ -212,7 +227,14 @@ impl Client {
         self.shared.requests.lock().request_bytes_max()
     }
 
-    /// Returns a number that changes when a session ends. The owner has then released the session's jobs.
+    /// Runs `hook` before each later session, for as long as it exists.
+    pub(crate) fn add_session_hook(&self, hook: Weak<dyn SessionHook>) {
+        let mut hooks = self.shared.session_hooks.lock();
+        hooks.retain(|hook| 0 < hook.strong_count());
+        hooks.push(hook);
+    }
+
+    /// Returns a number that changes when a session ends.
     pub(crate) fn session_number(&self) -> u64 {
         self.shared.ended_sessions.load(Ordering::Acquire)
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::CallId;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
-use crate::ipc::call::{Call, CallKind, Cancel, Heartbeat, Welcome};
+use crate::ipc::call::{Call, CallKind, Cancel, Welcome};
 use crate::ipc::frame::{FrameWriter, encode_request, mark_as_repeated};
 use crate::ipc::wire::Decoder;
 use crate::sync::Arc;
@@ -105,7 +105,7 @@ impl Requests {
     pub(super) fn send(&mut self, id: CallId, frame: Vec<u8>, kind: CallKind, on_response: OnResponse) -> bool {
         let (is_flushed, was_sent) = (self.write(&frame), self.session.is_some());
         let waiting_since = (!was_sent).then(|| SystemClock.instant());
-        self.unfinished += usize::from(kind != CallKind::LongPoll);
+        self.unfinished += usize::from(kind.is_awaited());
         self.by_id.insert(id, Request { frame, kind, was_sent, is_cancelled: false, waiting_since, on_response });
         is_flushed
     }
@@ -122,8 +122,16 @@ impl Requests {
         }
     }
 
-    pub(super) fn send_heartbeat(&mut self) {
-        self.write(&encode_request(NO_CALL, &Heartbeat {}));
+    /// Sends a request whose response, if any, is ignored.
+    pub(super) fn send_untracked(&mut self, call: &impl Call) {
+        self.write(&encode_request(NO_CALL, call));
+    }
+
+    /// Records that the owner has closed without handling the requests after `last_handled`.
+    pub(super) fn on_farewell(&mut self, last_handled: CallId) {
+        for (_, request) in self.by_id.range_mut(last_handled.saturating_add(1)..) {
+            request.was_sent &= request.kind != CallKind::AtMostOnce; // the others may have reached an earlier owner
+        }
     }
 
     /// Appends a frame to the session's output. Returns whether the socket has accepted all of the output.
@@ -147,7 +155,9 @@ impl Requests {
         self.request_bytes_max = terms.request_bytes_max;
         let too_large = self.remove_if(|request| check_size(&request.frame, terms.request_bytes_max).is_err());
         let mut output = FrameWriter::for_client();
-        for request in self.by_id.values_mut() {
+        let mut in_order: Vec<_> = self.by_id.values_mut().collect();
+        in_order.sort_by_key(|request| request.kind != CallKind::Opening);
+        for request in in_order {
             if request.was_sent {
                 mark_as_repeated(&mut request.frame);
             }
@@ -165,7 +175,9 @@ impl Requests {
         for request in self.by_id.values_mut() {
             request.waiting_since.get_or_insert(now);
         }
-        self.remove_if(|request| request.is_cancelled || request.was_sent && request.kind == CallKind::AtMostOnce)
+        self.remove_if(|request| {
+            request.is_cancelled || request.was_sent && matches!(request.kind, CallKind::AtMostOnce | CallKind::Opening)
+        })
     }
 
     /// Returns the requests that have waited for a session for at least `timeout`.
@@ -189,7 +201,7 @@ impl Requests {
 
     /// Records that the callback of a request has returned. `connection_failure` is its error if no owner has answered it.
     pub(super) fn on_finished(&mut self, kind: CallKind, connection_failure: Option<Error>) {
-        if kind != CallKind::LongPoll {
+        if kind.is_awaited() {
             self.unfinished -= 1;
             self.connection_failure = connection_failure.or(self.connection_failure.take());
         }

@@ -139,7 +139,13 @@ impl QueueState {
             scan.keyed.extend(key.filter(|_| !is_dead).map(|key| (key, id, is_durable)));
             if found.is_reached {
                 self.watch(location, found.job);
-                key.filter(|_| !found.is_rejected).inspect(|key| self.turns.add(key.hash, location));
+                match key.filter(|_| !found.is_rejected) {
+                    Some(key) if self.turns_from_before_reset.contains(&location) => {
+                        self.turns.add_running(key.hash, location)
+                    }
+                    Some(key) => self.turns.add(key.hash, location),
+                    None => {}
+                }
             }
         }
         index.repeated.contains_key(&id)

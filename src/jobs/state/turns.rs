@@ -14,20 +14,29 @@ use crate::share::JobLocation;
 /// jobs would wait for each other.
 #[derive(Debug, Default)]
 pub(super) struct KeyTurns {
-    in_order: BTreeMap<(KeyHash, u64), JobLocation>,
-    by_location: BTreeMap<JobLocation, (KeyHash, u64)>,
-    added: u64,
+    in_order: BTreeMap<(KeyHash, i64), JobLocation>,
+    by_location: BTreeMap<JobLocation, (KeyHash, i64)>,
+    added: i64,
 }
 
 impl KeyTurns {
     /// Adds a record after the others with its key, unless it has a turn already.
     pub(super) fn add(&mut self, hash: KeyHash, location: JobLocation) {
+        self.insert(hash, location, 1);
+    }
+
+    /// Like [`add`](KeyTurns::add), but before the others, because a worker has had the record since before the open.
+    pub(super) fn add_running(&mut self, hash: KeyHash, location: JobLocation) {
+        self.insert(hash, location, -1);
+    }
+
+    fn insert(&mut self, hash: KeyHash, location: JobLocation, sign: i64) {
         self.added += 1;
-        self.in_order.insert(*self.by_location.entry(location).or_insert((hash, self.added)), location);
+        self.in_order.insert(*self.by_location.entry(location).or_insert((hash, sign * self.added)), location);
     }
 
     pub(super) fn first(&self, hash: KeyHash) -> Option<JobLocation> {
-        self.in_order.range((hash, 0)..=(hash, u64::MAX)).next().map(|(_, location)| *location)
+        self.in_order.range((hash, i64::MIN)..=(hash, i64::MAX)).next().map(|(_, location)| *location)
     }
 
     /// Removes a record, and returns its key if it had a turn.

@@ -10,7 +10,6 @@ mod delivery;
 #[cfg(feature = "kafka")]
 mod export;
 mod index;
-mod listing;
 mod locked;
 mod lookup;
 mod maintenance;
@@ -25,7 +24,6 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-pub(crate) use self::listing::ListedJob;
 pub(super) use self::locked::Wakeups;
 use self::locked::{Backlog, Locked};
 pub(crate) use self::push::NewJob;

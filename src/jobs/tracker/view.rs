@@ -17,6 +17,12 @@ use crate::topic::{Partition, none_if_unknown};
 use crate::types::Timestamp;
 
 impl Tracker {
+    /// Starts to keep track of scheduled jobs, unless nothing was ever scheduled.
+    pub(crate) fn index_scheduled_jobs(&self) -> Result<()> {
+        self.topic()?;
+        self.ensure_index_if(self.context.schedule.has_topic()?).map(drop)
+    }
+
     /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
     fn is_target_of_schedule(&self) -> Result<bool> {
         let mut is_target = false;
@@ -30,6 +36,10 @@ impl Tracker {
 }
 
 impl QueueView for Tracker {
+    fn queue(&self) -> &str {
+        self.name()
+    }
+
     fn topic_id(&self) -> Uuid {
         self.topic_id()
     }
@@ -46,9 +56,12 @@ impl QueueView for Tracker {
         self.context.shares.unfinished_offsets(self.name(), partition)
     }
 
+    fn dead_letter_topic(&self) -> Result<String> {
+        Ok(self.context.shares.dead_letter_topic(self.name())?.unwrap_or_else(|| format!("dlq.{}", self.name())))
+    }
+
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
-        let name =
-            self.context.shares.dead_letter_topic(self.name())?.unwrap_or_else(|| format!("dlq.{}", self.name()));
+        let name = self.dead_letter_topic()?;
         let Some(topic) = none_if_unknown(self.context.topics.get(&name))? else { return Ok(Vec::new()) };
         let group = redrive_tracking_group_id(&name);
         let unhandled = |partition: &Arc<Partition>| {

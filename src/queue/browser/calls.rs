@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::paging::ChosenTopics;
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use super::{paging, unknown_queue_error};
 use crate::broker::Engine;
 use crate::error::{ErrorKind, Result};
+use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
 use crate::share::Priority;
@@ -14,7 +16,8 @@ use crate::sync::Arc;
 calls! {
     90 Idempotent SummarizeQueues {} -> Vec<QueueSummary> = |engine: &Engine| {
         engine.check_open()?;
-        let summarize = |name: &str| match view(engine, name).and_then(|view| summarize(engine, &view)) {
+        let chosen = chosen_topics(engine);
+        let summarize = |name: &str| match view(engine, name).and_then(|view| summarize(engine, &view, &chosen)) {
             Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => None,
             summary => Some(summary.unwrap_or_else(|error| QueueSummary::unreadable(name, &error))),
         };
@@ -22,7 +25,7 @@ calls! {
     };
     91 Idempotent SummarizeQueue { queue: Arc<str> } -> QueueSummary = |engine: &Engine| {
         let view = view(engine, &queue)?;
-        Ok(QueueSummary { scheduled: view.scheduled_count()?, ..summarize(engine, &view)? })
+        Ok(QueueSummary { scheduled: view.scheduled_count()?, ..summarize(engine, &view, &chosen_topics(engine))? })
     };
     92 Idempotent BrowsePage { queue: Arc<str>, state: JobState, after: Option<JobPosition>, max: usize } -> JobPage = |engine: &Engine| {
         paging::page(&*view(engine, &queue)?, state, after, max)
@@ -54,12 +57,20 @@ fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
     }
 }
 
-fn summarize(engine: &Engine, view: &Tracker) -> Result<QueueSummary> {
+/// A group whose settings cannot be read reports that in its own summary.
+fn chosen_topics(engine: &Engine) -> ChosenTopics {
+    let groups = engine.coordinator.list_loaded().into_iter().filter(|it| it.protocol_type == SHARE_PROTOCOL_TYPE);
+    ChosenTopics::among(
+        groups.filter_map(|it| engine.share_groups.dead_letter_topic(&it.group).ok()?.map(|topic| (it.group, topic))),
+    )
+}
+
+fn summarize(engine: &Engine, view: &Tracker, chosen: &ChosenTopics) -> Result<QueueSummary> {
     let partitions = engine.share_groups.describe(view.name())?.partitions;
     let error = partitions.iter().find_map(|partition| partition.dead_letter_error.as_ref());
     Ok(QueueSummary {
         done: Some(partitions.iter().map(|partition| partition.accepted).sum()),
         error: error.map(|error| format!("dead letters cannot be written: {error}")),
-        ..paging::summarize(view.name(), view)?
+        ..paging::summarize(view, chosen)?
     })
 }

@@ -7,15 +7,18 @@ mod types;
 use std::collections::BTreeMap;
 
 use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
+use self::paging::ChosenTopics;
 pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 #[cfg(feature = "cron")]
 use super::calls::ListRecurring;
+use super::calls::{GetJobStatus, GetPaused, ListJobs};
+use super::control::{JobInfo, copy_job};
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, Run};
 #[cfg(feature = "cron")]
 use crate::jobs::RecurringJob;
-use crate::jobs::{JobId, QueueView, StoredQueueView, read_stored_queues};
+use crate::jobs::{JobId, JobStatus, QueueView, StoredQueueView, list_scheduled, list_unfinished, read_stored_queues};
 use crate::sync::Arc;
 
 /// Read access to the jobs of a directory's queues, in pages. It never creates a queue or joins its workers.
@@ -23,7 +26,8 @@ use crate::sync::Arc;
 /// A browser of a [`Broker`] or a [`Connection`](crate::Connection) shows the current state. That of a [`ReadOnlyBroker`] shows the
 /// stored state at the time of its creation, in which no job is running.
 ///
-/// The time of a call does not depend on the number of waiting jobs or dead letters.
+/// The time of a call does not depend on the number of waiting jobs or dead letters. The exception is a queue whose dead-letter topic
+/// is not `dlq.<name>` or is shared: its summary reads the unhandled letters, to count its own.
 ///
 /// ```
 /// use thalweg::queue::JobState;
@@ -99,6 +103,68 @@ impl JobBrowser {
         }
     }
 
+    fn chosen_topics(&self) -> ChosenTopics {
+        let Origin::Stored(queues) = &self.0 else { return ChosenTopics::default() };
+        ChosenTopics::among(
+            queues.iter().filter_map(|(name, view)| Some((name, view.as_ref().ok()?.dead_letter_topic().ok()?))),
+        )
+    }
+
+    /// Like [`ask`](Self::ask), for a call of [`Queue`](super::Queue), which would also accept a plain topic.
+    fn ask_as_queue<C: Run<Engine>>(
+        &self,
+        queue: &str,
+        call: C,
+        read: impl FnOnce(&dyn QueueView) -> Result<C::Response>,
+    ) -> Result<C::Response> {
+        // No position has a negative partition, so this only checks that the queue exists.
+        let position = JobPosition { source: -1, offset: 0, timestamp: 0 };
+        match self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, |_| Ok(None)) {
+            Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Err(error),
+            _ => self.ask(queue, call, read),
+        }
+    }
+
+    /// Returns the status of a job, like [`Queue::status`](super::Queue::status).
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
+    pub fn status(&self, queue: &str, id: JobId) -> Result<JobStatus> {
+        self.ask_as_queue(queue, GetJobStatus { queue: queue.into(), id }, |view| view.status(id))
+    }
+
+    /// Returns whether a queue is [paused](super::Queue::pause).
+    ///
+    /// # Errors
+    ///
+    /// See [`JobBrowser`].
+    pub fn is_paused(&self, queue: &str) -> Result<bool> {
+        self.ask_as_queue(queue, GetPaused { queue: queue.into() }, |view| Ok(view.is_paused()))
+    }
+
+    /// Returns the first `max` unfinished jobs with their whole records, like [`Queue::unfinished_jobs`](super::Queue::unfinished_jobs).
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if a running broker finds more than 64 MiB. See also [`JobBrowser`].
+    pub fn unfinished_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
+        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: false, max }, |view| {
+            list_unfinished(view, max, copy_job)
+        })
+    }
+
+    /// Returns the first `max` scheduled jobs with their whole records, like [`Queue::scheduled_jobs`](super::Queue::scheduled_jobs).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`unfinished_jobs`](Self::unfinished_jobs).
+    pub fn scheduled_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
+        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: true, max }, |view| {
+            list_scheduled(view, max, copy_job)
+        })
+    }
+
     /// Summarizes all queues, sorted by name. It does not count [scheduled](QueueSummary::scheduled) jobs, and reports a queue
     /// that cannot be read in [`error`](QueueSummary::error).
     ///
@@ -110,8 +176,9 @@ impl JobBrowser {
             Origin::Local(engine) => SummarizeQueues {}.run(engine),
             Origin::Remote(client) => client.call(&SummarizeQueues {}),
             Origin::Stored(queues) => {
+                let chosen = self.chosen_topics();
                 let summarize = |(name, view): (&String, &Result<StoredQueueView>)| {
-                    let summary = view.as_ref().map_err(Error::clone).and_then(|view| paging::summarize(name, view));
+                    let summary = view.as_ref().map_err(Error::clone).and_then(|view| paging::summarize(view, &chosen));
                     summary.unwrap_or_else(|error| QueueSummary::unreadable(name, &error))
                 };
                 Ok(queues.iter().map(summarize).collect())
@@ -126,7 +193,7 @@ impl JobBrowser {
     /// See [`JobBrowser`].
     pub fn queue(&self, queue: &str) -> Result<QueueSummary> {
         self.ask(queue, SummarizeQueue { queue: queue.into() }, |view| {
-            Ok(QueueSummary { scheduled: view.scheduled_count()?, ..paging::summarize(queue, view)? })
+            Ok(QueueSummary { scheduled: view.scheduled_count()?, ..paging::summarize(view, &self.chosen_topics())? })
         })
     }
 

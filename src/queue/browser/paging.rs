@@ -1,10 +1,10 @@
 //! Counting, listing and finding jobs in a [`QueueView`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::{JobId, JobStatus, QueueTag, QueueView, application_headers};
+use crate::jobs::{JobId, JobStatus, QueueTag, QueueView, application_headers, scan_records};
 use crate::log::{OffsetSpec, Records};
 use crate::queue::job_record::owned_headers;
 use crate::record::{Headers, Record};
@@ -100,9 +100,21 @@ impl<'a> Content<'a> {
     }
 }
 
+/// The dead-letter topics that groups have chosen instead of their own, and which can therefore have the letters of several.
+#[derive(Debug, Default)]
+pub(super) struct ChosenTopics(BTreeSet<String>);
+
+impl ChosenTopics {
+    pub(super) fn among<G: AsRef<str>>(groups: impl Iterator<Item = (G, String)>) -> Self {
+        let chosen = groups.filter(|(group, topic)| topic.strip_prefix("dlq.") != Some(group.as_ref()));
+        ChosenTopics(chosen.map(|(_, topic)| topic).collect())
+    }
+}
+
 /// Counts the jobs of a queue, except the scheduled ones.
-pub(super) fn summarize(name: &str, view: &dyn QueueView) -> Result<QueueSummary> {
-    let mut summary = QueueSummary { name: name.to_owned(), is_paused: view.is_paused(), ..QueueSummary::default() };
+pub(super) fn summarize(view: &dyn QueueView, chosen: &ChosenTopics) -> Result<QueueSummary> {
+    let mut summary =
+        QueueSummary { name: view.queue().to_owned(), is_paused: view.is_paused(), ..QueueSummary::default() };
     for (_, partition) in view.partitions()? {
         let unfinished = view.unfinished(&partition)?;
         summary.waiting += unfinished.count(DeliveryStage::Waiting);
@@ -114,7 +126,16 @@ pub(super) fn summarize(name: &str, view: &dyn QueueView) -> Result<QueueSummary
         }
     }
     summary.oldest = summary.oldest.filter(|_| 0 < summary.waiting + summary.running + summary.retrying);
-    summary.dead = view.dead_letters()?.iter().map(|(_, unhandled)| unhandled.count(DeliveryStage::Waiting)).sum();
+    let is_shared = chosen.0.contains(&view.dead_letter_topic()?);
+    for (partition, unhandled) in view.dead_letters()? {
+        if is_shared {
+            scan_records(&partition, unhandled.into_finder(), |letter| {
+                summary.dead += u64::from(is_letter_of(view, letter))
+            })?;
+        } else {
+            summary.dead += unhandled.count(DeliveryStage::Waiting);
+        }
+    }
     Ok(summary)
 }
 
@@ -162,6 +183,11 @@ fn list_queued(
     after: Option<JobPosition>,
     page: &mut PageBuilder,
 ) -> Result<()> {
+    // A dead job is still in its queue while its dead letter cannot be written.
+    let is_listed = |job: &BrowsedJob| match job.status {
+        JobStatus::Dead { .. } => stage == DeliveryStage::Waiting,
+        ref status => !status.is_finished(),
+    };
     for (first, partition) in view.partitions()? {
         let level = Priority::ALL.iter().position(|level| *level == first.priority).unwrap_or(0) as i32;
         let source = level * MAX_PARTITIONS + first.partition;
@@ -176,7 +202,7 @@ fn list_queued(
                 return Ok(());
             }
             let job = read_queued(view, &mut reader, JobLocation { offset, ..first }, Detail::Preview)?;
-            page.push(JobPosition { source, offset, timestamp: 0 }, job.filter(|job| !job.status.is_finished()));
+            page.push(JobPosition { source, offset, timestamp: 0 }, job.filter(is_listed));
         }
     }
     Ok(())
@@ -235,17 +261,24 @@ fn list_dead(view: &dyn QueueView, after: Option<JobPosition>, page: &mut PageBu
             if page.is_full() {
                 return Ok(());
             }
-            let job =
-                reader.read(offset)?.and_then(|letter| parse_dead_letter(partition.name(), &letter, Detail::Preview));
+            let letter = reader.read(offset)?.filter(|letter| is_letter_of(view, letter));
+            let job = letter.and_then(|letter| parse_dead_letter(partition.name(), &letter, Detail::Preview));
             page.push(JobPosition { source, offset, timestamp: 0 }, job);
         }
     }
     Ok(())
 }
 
+fn letter_header<'a>(letter: &Record<'a>, name: &str) -> Option<&'a str> {
+    str::from_utf8(letter.headers().get(&format!("{DEAD_LETTER_PREFIX}errors.{name}"))?.value()?).ok()
+}
+
+fn is_letter_of(view: &dyn QueueView, letter: &Record<'_>) -> bool {
+    letter_header(letter, "group") == Some(view.queue())
+}
+
 fn parse_dead_letter(partition: &TopicPartition, letter: &Record<'_>, detail: Detail) -> Option<BrowsedJob> {
-    let header =
-        |name: &str| str::from_utf8(letter.headers().get(&format!("{DEAD_LETTER_PREFIX}errors.{name}"))?.value()?).ok();
+    let header = |name: &str| letter_header(letter, name);
     let status = JobStatus::Dead {
         attempts: header("delivery.count").and_then(|count| count.parse().ok()).unwrap_or(0),
         last_failure: header("message").unwrap_or_default().to_owned(),
@@ -271,7 +304,9 @@ pub(super) fn dead_letter(view: &dyn QueueView, position: JobPosition) -> Result
     });
     let Some((partition, _)) = found else { return Ok(None) };
     let mut reader = RecordReader::new(&partition);
-    let letter = reader.read(position.offset)?.filter(|letter| letter.timestamp() == position.timestamp);
+    let letter = reader
+        .read(position.offset)?
+        .filter(|letter| letter.timestamp() == position.timestamp && is_letter_of(view, letter));
     Ok(letter.and_then(|letter| parse_dead_letter(partition.name(), &letter, Detail::Whole)))
 }
 
@@ -280,7 +315,10 @@ pub(super) fn job(view: &dyn QueueView, id: JobId) -> Result<BrowsedJob> {
     let found = match &status {
         JobStatus::Scheduled { .. } => read_scheduled(view, &[id], Detail::Whole)?.remove(&id),
         JobStatus::Done { .. } | JobStatus::Cancelled => None,
-        JobStatus::Dead { .. } | JobStatus::Unknown => find_dead_letter(view, id)?,
+        JobStatus::Dead { .. } => {
+            find_dead_letter(view, id)?.map_or_else(|| find_queued(view, id), |dead| Ok(Some(dead)))?
+        }
+        JobStatus::Unknown => find_dead_letter(view, id)?,
         _ => find_queued(view, id)?,
     };
     let priority = id.first_location().map_or(Priority::Normal, |location| location.priority);

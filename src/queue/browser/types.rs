@@ -33,7 +33,7 @@ pub struct QueueSummary {
     pub name: String,
     /// Whether the queue is [paused](crate::queue::Queue::pause).
     pub is_paused: bool,
-    /// The number of waiting jobs.
+    /// The number of waiting jobs. It includes dead jobs whose dead letters cannot be written now.
     pub waiting: u64,
     /// The number of running jobs.
     pub running: u64,
@@ -42,7 +42,7 @@ pub struct QueueSummary {
     /// The number of scheduled jobs, or `None` if they were not counted. A running broker counts up to 100,000, and only if the
     /// queue keeps track of its scheduled jobs.
     pub scheduled: Option<u64>,
-    /// The number of unhandled records in the queue's dead-letter topic.
+    /// The number of the queue's dead letters that were neither redriven nor discarded.
     pub dead: u64,
     /// The timestamp of the oldest job that is waiting, running or retrying, in milliseconds since the Unix epoch.
     pub oldest: Option<Timestamp>,

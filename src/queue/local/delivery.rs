@@ -92,6 +92,15 @@ impl LocalDelivery {
         let _ = self.submit_and_write_outcome(release); // after an error, the lock's expiry releases it
     }
 
+    /// Leaves the record acquired, so that its worker can claim it from the next broker.
+    pub(in crate::queue) fn leave_acquired(mut self) {
+        self.is_outcome_submitted = true;
+    }
+
+    pub(in crate::queue) fn is_poison_suspect(&self) -> bool {
+        self.share_partition.is_poison_suspect(self.range)
+    }
+
     /// Ends the job without blocking the task on an fsync.
     pub(in crate::queue) async fn submit_async(mut self, end: End) -> ShareAck {
         let engine = Arc::clone(&self.pool.engine);

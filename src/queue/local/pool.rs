@@ -9,10 +9,13 @@ use super::idle::IdleWorkers;
 use crate::broker::Engine;
 use crate::clock::Clock;
 use crate::error::Result;
+use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
+use crate::queue::remote::calls::Claim;
 use crate::queue::source::Pool;
 use crate::queue::yielding::yield_periodically;
+use crate::record::Record;
 use crate::share::{AcquireRequest, ShareMember, StagedAcquisition};
 use crate::sync::Arc;
 use crate::wait::{Deadlines, Waiter, Waiters};
@@ -23,6 +26,8 @@ pub(in crate::queue) struct WorkerPool {
     share_member: Arc<ShareMember>,
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock_duration: Option<Duration>,
+    /// Whether the workers are in another process, and claim their jobs again from the next broker.
+    lends_jobs: bool,
     idle_workers: IdleWorkers,
     exchanger: JobExchanger,
     gate: PoolGate,
@@ -35,7 +40,30 @@ impl WorkerPool {
         lock_duration: Option<Duration>,
     ) -> Arc<Self> {
         let (idle_workers, exchanger, gate) = Default::default();
-        Arc::new(WorkerPool { engine, share_member, lock_duration, idle_workers, exchanger, gate })
+        Arc::new(WorkerPool { engine, share_member, lock_duration, lends_jobs: false, idle_workers, exchanger, gate })
+    }
+
+    pub(in crate::queue) fn for_other_process(
+        engine: Arc<Engine>,
+        share_member: Arc<ShareMember>,
+        lends_jobs: bool,
+    ) -> Arc<Self> {
+        let (idle_workers, exchanger, gate) = Default::default();
+        Arc::new(WorkerPool { engine, share_member, lock_duration: None, lends_jobs, idle_workers, exchanger, gate })
+    }
+
+    /// Returns a delivery for a job that a worker in another process has been running since before it connected.
+    pub(in crate::queue) fn reclaim(self: &Arc<Self>, claim: &Claim) -> Result<Option<LocalDelivery>> {
+        let request = self.acquire_request(claim.is_for_handler);
+        let request = AcquireRequest { lock_duration: request.lock_duration.min(claim.time_left), ..request };
+        let is_same_job =
+            |topic_id, record: &Record<'_>| JobId::of_record(topic_id, claim.location, record) == claim.id;
+        let found =
+            self.share_member.reclaim(claim.location, claim.delivery_count, !claim.is_lost, request, is_same_job)?;
+        Ok(found.map(|acquired| {
+            self.gate.enter();
+            LocalDelivery::new(self, acquired)
+        }))
     }
 
     /// Returns the duration of a worker's acquisition lock.
@@ -52,6 +80,7 @@ impl WorkerPool {
             is_first_record_of_poll: true,
             lock_duration: self.lock_duration(),
             is_for_in_process_handler,
+            is_lent: self.lends_jobs,
         }
     }
 

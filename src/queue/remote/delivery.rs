@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::calls::{DeliveryNumber, EndJob, LeaseTerms, LentJob, RenewJob, SetJobProgress};
+use super::calls::{Claim, DeliveryNumber, EndJob, LeaseTerms, LentJob, RenewJob, SetJobProgress};
 use super::pool::{ActiveDelivery, RemotePool};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
@@ -11,7 +11,7 @@ use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
 use crate::queue::signal::effective_end;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
-use crate::share::{DeliveryStanding, Priority, ShareAck};
+use crate::share::{DeliveryStanding, JobLocation, Priority, ShareAck};
 use crate::sync::{Arc, Mutex};
 use crate::wait::Reply;
 
@@ -28,8 +28,6 @@ pub(in crate::queue) struct RemoteDelivery {
     active: Option<ActiveDelivery>,
     record: JobRecord,
     terms: LeaseTerms,
-    /// The client's session in which the job was acquired. The owner releases the job when that session ends.
-    session_number: u64,
     deadline: Mutex<Instant>,
     result: Mutex<Option<Vec<u8>>>,
     progress: Arc<Mutex<ProgressUpdates>>,
@@ -65,16 +63,26 @@ fn send_progress(
 
 impl RemoteDelivery {
     /// Receives a job on the connection's thread. Dropping it releases it, until a worker has [claimed](Self::claim) it.
-    pub(super) fn new(active: ActiveDelivery, LentJob { record, terms }: LentJob) -> Result<Self> {
+    pub(super) fn new(
+        active: ActiveDelivery,
+        LentJob { record, terms }: LentJob,
+        is_for_handler: bool,
+    ) -> Result<Self> {
         let (pool, record) = (Arc::clone(active.pool()), JobRecord::from_consumed(&record)?);
-        pool.track(terms.delivery);
+        let LeaseTerms { delivery, id, priority, delivery_count, time_left, .. } = terms;
+        let location =
+            JobLocation { priority, partition: record.topic_partition().partition(), offset: record.offset() };
+        let deadline = deadline_after(time_left);
+        pool.track(
+            Claim { delivery, id, location, delivery_count, time_left, is_for_handler, is_lost: false },
+            deadline,
+        );
         Ok(RemoteDelivery {
-            session_number: pool.client().session_number(),
             pool,
             active: Some(active),
             record,
             terms,
-            deadline: Mutex::new(deadline_after(terms.time_left)),
+            deadline: Mutex::new(deadline),
             result: Mutex::default(),
             progress: Arc::default(),
             is_released_on_drop: true,
@@ -112,25 +120,28 @@ impl RemoteDelivery {
         }
         let (delivery, offset) = (self.terms.delivery, self.record.offset());
         let in_flight = self.active.take().map(|active| RemotePool::begin_end(active, delivery));
-        if let Err(error) = self.pool.check_open().and_then(|()| self.check_session()) {
+        if let Err(error) = self.pool.check_open() {
             return Reply::ready(Err(error));
         }
         let result = self.result.get_mut().take().filter(|_| end == Some(End::Accept));
-        let (reply, slot) = Reply::pending();
+        let ((reply, slot), pool) = (Reply::pending(), Arc::clone(&self.pool));
+        let session = pool.client().session_number();
         let on_response = move |response: Result<()>| {
-            slot.complete(response.map_err(|error| with_offset(error, offset)));
+            // An earlier owner may have applied the end, and so have forgotten the delivery.
+            let may_be_repeated = session != pool.client().session_number();
+            slot.complete(response.map_err(|error| {
+                match with_offset(error, offset) {
+                    error if may_be_repeated && matches!(error.kind(), ErrorKind::InvalidRecordState { .. }) => {
+                        Error::new(ErrorKind::ConnectionLost { directory: pool.client().directory().into() })
+                            .caused_by(error)
+                    }
+                    error => error,
+                }
+            }));
             drop(in_flight);
         };
         let submitted = self.pool.client().submit(&EndJob { delivery, end, result, waits_for_sync }, on_response);
         submitted.map_or_else(|error| Reply::ready(Err(error)), |_| reply)
-    }
-
-    fn check_session(&self) -> Result<()> {
-        if self.session_number == self.pool.client().session_number() {
-            return Ok(());
-        }
-        let cause = Error::illegal_state("the connection was lost while the job was running");
-        Err(Error::new(ErrorKind::InvalidRecordState { offset: self.record.offset() }).caused_by(cause))
     }
 }
 
@@ -164,9 +175,6 @@ impl Lease for RemoteDelivery {
     }
 
     fn set_progress(&self, text: String) -> Result<()> {
-        if self.check_session().is_err() {
-            return Ok(()); // like the progress of a job whose lock has expired, it is not shown
-        }
         self.pool.check_open()?;
         self.progress.lock().unsent = Some(text);
         send_progress(&self.pool, self.terms.delivery, &self.progress)
@@ -181,9 +189,10 @@ impl Lease for RemoteDelivery {
     }
 
     fn renew(&self) -> Result<()> {
-        self.check_session()?;
         let renewed = self.pool.client().call(&RenewJob { delivery: self.terms.delivery });
-        *self.deadline.lock() = deadline_after(renewed.map_err(|error| with_offset(error, self.record.offset()))?);
+        let deadline = deadline_after(renewed.map_err(|error| with_offset(error, self.record.offset()))?);
+        *self.deadline.lock() = deadline;
+        self.pool.on_renewed(self.terms.delivery, deadline);
         Ok(())
     }
 
@@ -192,7 +201,7 @@ impl Lease for RemoteDelivery {
     }
 
     fn standing(&self) -> DeliveryStanding {
-        self.check_session().map_or(DeliveryStanding::Lost, |()| self.pool.standing_of(self.terms.delivery))
+        self.pool.standing_of(self.terms.delivery)
     }
 
     fn cancel_grace(&self) -> Duration {

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::calls::{
-    ClosePool, DeliveryNumber, EndJob, LeaseTerms, LentJob, PoolSpec, RenewJob, SetJobProgress, TakeJob, WatchJobs,
+    ClosePool, DeliveryNumber, EndJob, LeaseTerms, LentJob, PoolSpec, ReclaimJobs, RenewJob, SetJobProgress, TakeJob,
+    WatchJobs,
 };
 use crate::broker::Engine;
 use crate::collections::HashMap;
@@ -14,7 +15,7 @@ use crate::queue::delivery::{check_progress_len, check_result_len};
 use crate::queue::local::{LocalDelivery, WorkerPool};
 use crate::queue::source::{Lease, Pool};
 use crate::random::random_uuid;
-use crate::share::{AckAction, DeliveryStanding};
+use crate::share::{AckAction, Blame, DeliveryStanding};
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
 use crate::wait::Waiter;
@@ -25,13 +26,15 @@ const POOLS_MAX: usize = 1000;
 /// The largest number of jobs that a session may hold.
 const DELIVERIES_MAX: usize = 20_000;
 
-/// The pools and deliveries that the owner keeps for one session. Dropping it releases the jobs, and counts their attempts.
+/// The pools and deliveries that the owner keeps for one session. Dropping it ends the jobs as in a crash of their process.
 #[derive(Debug)]
 pub(crate) struct LentJobs {
     engine: Arc<Engine>,
     pools: RefCell<HashMap<u64, Arc<WorkerPool>>>,
     deliveries: RefCell<HashMap<DeliveryNumber, Lent>>,
     last_delivery: Cell<DeliveryNumber>,
+    /// Whether the client claims its jobs from the next owner. Those of release 58814e4d do not.
+    reclaims: Cell<bool>,
     is_closed: Cell<bool>,
 }
 
@@ -50,6 +53,7 @@ impl LentJobs {
             pools: RefCell::default(),
             deliveries: RefCell::default(),
             last_delivery: Cell::new(random_uuid().as_u64_pair().0),
+            reclaims: Cell::new(false),
             is_closed: Cell::new(false),
         })
     }
@@ -67,12 +71,16 @@ impl LentJobs {
         check_topic_name(&spec.queue)?;
         let member = self.engine.share_groups.join_queue(&spec.queue, None)?;
         member.subscribe(&[&spec.queue])?;
-        let pool = WorkerPool::new(Arc::clone(&self.engine), member, None);
+        let pool = WorkerPool::for_other_process(Arc::clone(&self.engine), member, self.reclaims.get());
         self.pools.borrow_mut().insert(spec.number, Arc::clone(&pool));
         Ok(pool)
     }
 
     pub(crate) async fn take(self: Rc<Self>, request: TakeJob) -> Result<Option<LentJob>> {
+        if self.engine.config.is_borrowing() {
+            // The tool is about to end, and the application may have been stopped so that no job runs.
+            return std::future::pending().await;
+        }
         let pool = self.pool(&request.pool)?;
         let taken = pool.take_for_other_process(request.is_for_handler, request.acquires_after_wait).await?;
         let Some(mut delivery) = taken else { return Ok(None) };
@@ -81,6 +89,25 @@ impl LentJobs {
             return Err(Error::illegal_state(format!("a connection can hold at most {DELIVERIES_MAX} jobs")));
         }
         Ok(Some(self.lend(delivery, request.pool.number)))
+    }
+
+    pub(crate) fn reclaim(&self, request: &ReclaimJobs) -> Result<Vec<DeliveryNumber>> {
+        self.reclaims.set(true);
+        let mut gone = Vec::new();
+        for claim in &request.claims {
+            let is_acceptable =
+                |known: &HashMap<_, _>| known.len() < DELIVERIES_MAX && !known.contains_key(&claim.delivery);
+            let (pool, is_acceptable) = (self.pool(&request.pool)?, is_acceptable(&self.deliveries.borrow()));
+            // A job whose record cannot be read is released by the end of the grace period.
+            match is_acceptable.then(|| pool.reclaim(claim).ok().flatten()).flatten() {
+                Some(delivery) => {
+                    let lent = Lent { delivery, pool: request.pool.number, reported: DeliveryStanding::Acquired };
+                    self.deliveries.borrow_mut().insert(claim.delivery, lent);
+                }
+                None => gone.push(claim.delivery),
+            }
+        }
+        Ok(gone)
     }
 
     fn lend(&self, delivery: LocalDelivery, pool: u64) -> LentJob {
@@ -159,30 +186,47 @@ impl LentJobs {
         pool.gate().begin_close();
         pool.wake_idle_workers();
         let released = pool.release_all();
-        self.release_where(|lent| lent.pool == request.pool, &AckAction::ReleaseUncounted);
+        self.release_where(|lent| lent.pool == request.pool);
         released
     }
 
-    /// Stops lending, and releases all jobs without counting their attempts, because the client or the owner is closing.
-    pub(crate) fn close(&self) {
+    fn stop_lending(&self) {
         self.is_closed.set(true);
         for pool in self.pools.borrow().values() {
             pool.gate().begin_close(); // or a waiting request would acquire a released job
         }
-        self.release_where(|_| true, &AckAction::ReleaseUncounted);
     }
 
-    fn release_where(&self, is_selected: impl Fn(&Lent) -> bool, action: &AckAction) {
+    /// Releases all jobs without counting their attempts, because the client is closing.
+    pub(crate) fn close(&self) {
+        self.stop_lending();
+        self.release_where(|_| true);
+    }
+
+    /// Leaves the jobs to the client, or releases them if it cannot claim them from the next owner.
+    pub(crate) fn close_for_shutdown(&self) {
+        if self.reclaims.get() {
+            self.deliveries.take().into_values().for_each(|lent| lent.delivery.leave_acquired());
+        }
+        self.close();
+    }
+
+    fn release_where(&self, is_selected: impl Fn(&Lent) -> bool) {
         let released: Vec<_> = self.deliveries.borrow_mut().extract_if(|_, lent| is_selected(lent)).collect();
         for (_, lent) in released {
-            lent.delivery.abandon(action.clone());
+            lent.delivery.abandon(AckAction::ReleaseUncounted);
         }
     }
 }
 
 impl Drop for LentJobs {
     fn drop(&mut self) {
-        self.release_where(|_| true, &AckAction::Release);
+        let judged = |lent: Lent| (lent.delivery.is_poison_suspect(), lent.delivery);
+        let jobs: Vec<_> = self.deliveries.take().into_values().map(judged).collect();
+        let (count, suspects) = (jobs.len(), jobs.iter().filter(|(is_suspect, _)| *is_suspect).count());
+        for (is_suspect, delivery) in jobs {
+            delivery.abandon(AckAction::WorkerCrashed(Blame::of(is_suspect, count, suspects)));
+        }
     }
 }
 

@@ -1,24 +1,30 @@
 //! A pool of workers that takes its jobs through the local socket.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use super::calls::{ClosePool, DeliveryNumber, LentJob, PoolSpec, TakeJob, WatchJobs};
+use super::calls::{Claim, ClosePool, DeliveryNumber, LentJob, PoolSpec, ReclaimJobs, TakeJob, WatchJobs};
 use super::delivery::RemoteDelivery;
 use crate::clock::{Clock, SystemClock};
-use crate::collections::{HashMap, HashSet};
+use crate::collections::HashSet;
 use crate::error::{ErrorKind, Result};
-use crate::ipc::{CallId, Client};
+use crate::ipc::{CallId, Client, SessionHook};
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
+use crate::random::random_u64;
 use crate::share::DeliveryStanding;
-use crate::sync::{Arc, AtomicU64, Condvar, Mutex, Ordering};
+use crate::sync::{Arc, Condvar, Mutex, Weak};
 use crate::wait::{Completion, CompletionFuture, Deadlines, Reply, Waiters, check_may_wait_for_replies};
 
 /// How long a call with a timeout waits beyond it for a response that the owner can give at once.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The number of claims that fit into the smallest limit on the size of a request.
+const CLAIMS_PER_REQUEST: usize = 400;
+
 #[derive(Debug)]
 pub(in crate::queue) struct RemotePool {
+    this: Weak<RemotePool>,
     client: Arc<Client>,
     spec: PoolSpec,
     gate: PoolGate,
@@ -30,14 +36,22 @@ pub(in crate::queue) struct RemotePool {
 struct PoolState {
     /// The requests for a job that have no response yet.
     takes: HashSet<CallId>,
-    /// The standing of each live delivery, as last reported by the owner.
-    standings: HashMap<DeliveryNumber, DeliveryStanding>,
-    /// The request that waits for a change of `standings`.
+    /// The deliveries whose ends the owner has not answered.
+    jobs: BTreeMap<DeliveryNumber, RunningJob>,
+    /// The request that waits for a change of their standings.
     watch: Option<CallId>,
     ends_in_flight: usize,
     /// Whether the owner may have opened its side of the pool.
     is_used: bool,
     is_released: bool,
+}
+
+#[derive(Debug)]
+struct RunningJob {
+    claim: Claim,
+    deadline: Instant,
+    /// As last reported by an owner.
+    standing: DeliveryStanding,
 }
 
 /// An acquisition or a delivery, which closing the pool waits for.
@@ -89,11 +103,10 @@ impl Drop for PendingTake<'_> {
 
 impl RemotePool {
     pub(in crate::queue) fn new(client: &Arc<Client>, queue: &Arc<str>) -> Arc<Self> {
-        static POOLS_CREATED: AtomicU64 = AtomicU64::new(0);
-        let number = POOLS_CREATED.fetch_add(1, Ordering::Relaxed);
-        Arc::new(RemotePool {
+        Arc::new_cyclic(|this| RemotePool {
+            this: Weak::clone(this),
             client: Arc::clone(client),
-            spec: PoolSpec { number, queue: Arc::clone(queue), job_timeout: None },
+            spec: PoolSpec { number: random_u64(), queue: Arc::clone(queue), job_timeout: None },
             gate: PoolGate::default(),
             state: Mutex::default(),
             ends_answered: Condvar::new(),
@@ -149,16 +162,20 @@ impl RemotePool {
         let ((reply, result), job) = (Reply::pending(), Arc::<Mutex<Option<RemoteDelivery>>>::default());
         let slot = Arc::clone(&job);
         let on_response = move |lent: Result<Option<LentJob>>| {
-            let received = lent.and_then(|lent| lent.map(|lent| RemoteDelivery::new(active, lent)).transpose());
+            let received =
+                lent.and_then(|lent| lent.map(|lent| RemoteDelivery::new(active, lent, is_for_handler)).transpose());
             result.complete(received.map(|received| *slot.lock() = received));
         };
         let mut state = self.state.lock();
         if state.is_released {
             return Ok(None); // the request would make the owner open the pool again
         }
+        if !std::mem::replace(&mut state.is_used, true) {
+            self.client.add_session_hook(self.this.clone());
+            self.send_claims(Vec::new());
+        }
         let request = TakeJob { pool: self.spec.clone(), is_for_handler, acquires_after_wait };
         let id = self.client.submit(&request, on_response)?;
-        state.is_used = true;
         state.takes.insert(id);
         drop(state);
         if self.gate.is_closing() {
@@ -167,13 +184,34 @@ impl RemotePool {
         Ok(Some(PendingTake { pool: self, id, reply: CompletionFuture::new(reply), job }))
     }
 
-    /// Starts to track the standing of a delivery that has just arrived.
-    pub(super) fn track(self: &Arc<Self>, delivery: DeliveryNumber) {
+    /// Starts to track a delivery that has just arrived.
+    pub(super) fn track(self: &Arc<Self>, claim: Claim, deadline: Instant) {
         let mut state = self.state.lock();
         if !state.is_released {
-            state.standings.insert(delivery, DeliveryStanding::Acquired);
+            state.jobs.insert(claim.delivery, RunningJob { claim, deadline, standing: DeliveryStanding::Acquired });
             self.watch_standings(&mut state);
         }
+    }
+
+    pub(super) fn on_renewed(&self, delivery: DeliveryNumber, deadline: Instant) {
+        self.state.lock().jobs.entry(delivery).and_modify(|job| job.deadline = deadline);
+    }
+
+    fn send_claims(&self, claims: Vec<Claim>) {
+        let (pool, claimed) = (self.this.clone(), Vec::from_iter(claims.iter().map(|claim| claim.delivery)));
+        let on_response = move |gone: Result<Vec<DeliveryNumber>>| {
+            // Without a session, no owner has answered, and the next one gets the claims.
+            let Some(pool) = pool.upgrade().filter(|pool| gone.is_ok() || pool.client.session().is_some()) else {
+                return;
+            };
+            let mut state = pool.state.lock();
+            for delivery in gone.unwrap_or(claimed) {
+                state.jobs.remove(&delivery);
+            }
+            drop(state);
+            pool.watchers().wake_all();
+        };
+        let _ = self.client.submit(&ReclaimJobs { pool: self.spec.clone(), claims }, on_response); // fails once it is closed
     }
 
     fn watch_standings(self: &Arc<Self>, state: &mut PoolState) {
@@ -185,9 +223,9 @@ impl RemotePool {
             let Some(pool) = pool.upgrade() else { return };
             let mut state = pool.state.lock();
             state.watch = None;
-            let Ok(changes) = changes else { return }; // the next delivery starts another watch
+            let Ok(changes) = changes else { return }; // the next delivery or session starts another watch
             for (delivery, standing) in changes {
-                state.standings.entry(delivery).and_modify(|known| *known = standing);
+                state.jobs.entry(delivery).and_modify(|job| job.standing = standing);
             }
             pool.watch_standings(&mut state);
             drop(state);
@@ -197,16 +235,17 @@ impl RemotePool {
     }
 
     pub(super) fn standing_of(&self, delivery: DeliveryNumber) -> DeliveryStanding {
-        self.state.lock().standings.get(&delivery).copied().unwrap_or(DeliveryStanding::Lost)
+        if self.client.check_open().is_err() {
+            return DeliveryStanding::Lost;
+        }
+        let state = self.state.lock();
+        state.jobs.get(&delivery).filter(|_| !state.is_released).map_or(DeliveryStanding::Lost, |job| job.standing)
     }
 
-    /// Stops tracking a delivery, and counts its end as in flight until the result is dropped.
+    /// Counts the end of a delivery as in flight until the result is dropped.
     pub(super) fn begin_end(active: ActiveDelivery, delivery: DeliveryNumber) -> EndInFlight {
-        let mut state = active.0.state.lock();
-        state.standings.remove(&delivery);
-        state.ends_in_flight += 1;
-        drop(state);
-        EndInFlight(active)
+        active.0.state.lock().ends_in_flight += 1;
+        EndInFlight(active, delivery)
     }
 
     /// Blocks until the owner has handled the ends of all deliveries so far.
@@ -223,27 +262,60 @@ impl RemotePool {
             return Reply::ready(Ok(0));
         }
         let mut state = self.state.lock();
-        state.standings.clear();
         let (watch, must_tell_owner) = (state.watch.take(), state.is_used && !state.is_released);
         state.is_released = true;
         drop(state);
         watch.inspect(|id| self.client.cancel(*id));
         self.watchers().wake_all();
         if must_tell_owner && self.client.session().is_some() && self.client.check_open().is_ok() {
-            self.client.start(&ClosePool { pool: self.spec.number })
+            self.send_close()
         } else {
             Reply::ready(Ok(0))
+        }
+    }
+
+    /// The jobs stay tracked until the owner has answered, because the next one must release them otherwise.
+    fn send_close(&self) -> Reply<u64> {
+        let ((reply, result), pool) = (Reply::pending(), self.this.clone());
+        let on_response = move |released| {
+            pool.upgrade().inspect(|pool| pool.state.lock().jobs.clear());
+            result.complete(released);
+        };
+        let submitted = self.client.submit(&ClosePool { pool: self.spec.number }, on_response);
+        submitted.map_or_else(|error| Reply::ready(Err(error)), |_| reply)
+    }
+}
+
+impl SessionHook for RemotePool {
+    fn before_session(self: Arc<Self>) {
+        let (mut state, now) = (self.state.lock(), SystemClock.instant());
+        let renewed = |RunningJob { claim, deadline, standing }: &RunningJob| Claim {
+            time_left: deadline.saturating_duration_since(now),
+            is_lost: *standing == DeliveryStanding::Lost,
+            ..claim.clone()
+        };
+        let mut claims: Vec<_> = state.jobs.values().map(renewed).collect();
+        claims.sort_unstable_by_key(|claim| (claim.location, claim.is_lost)); // the owner reads their records in this order
+        claims.chunks(CLAIMS_PER_REQUEST).for_each(|claims| self.send_claims(claims.to_vec()));
+        match (claims.is_empty(), state.is_released) {
+            (true, true) => {}
+            (true, false) => self.send_claims(claims),
+            (false, true) => drop(self.send_close()),
+            (false, false) => self.watch_standings(&mut state),
         }
     }
 }
 
 /// The end of a delivery that the owner has not answered yet.
-pub(super) struct EndInFlight(ActiveDelivery);
+pub(super) struct EndInFlight(ActiveDelivery, DeliveryNumber);
 
 impl Drop for EndInFlight {
     fn drop(&mut self) {
         let pool = self.0.pool();
-        pool.state.lock().ends_in_flight -= 1;
+        let mut state = pool.state.lock();
+        state.jobs.remove(&self.1);
+        state.ends_in_flight -= 1;
+        drop(state);
         pool.ends_answered.notify_all();
     }
 }

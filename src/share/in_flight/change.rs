@@ -16,6 +16,10 @@ pub(in crate::share) enum StateAfterDelivery {
     Available,
     /// Available again. The delivery does not count towards the delivery limit.
     AvailableUncounted,
+    /// Available again as a suspected poison record. Without `raises_count`, the delivery count is as before the delivery.
+    Suspected {
+        raises_count: bool,
+    },
     /// Available again after a delay. `not_before` is the wall-clock due time that the state log stores.
     Delayed {
         until: Micros,
@@ -34,7 +38,7 @@ impl StateAfterDelivery {
 /// A state change that must be written to the state log.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::share) enum StateChange {
-    Acquired { part: DeliveryRange, count: i16, was_interrupted: bool },
+    Acquired { part: DeliveryRange, count: i16, was_interrupted: bool, is_lent: bool },
     DeliveryEnded { part: DeliveryRange, count: i16, next: StateAfterDelivery },
     DeadLettered { first: Offset, last: Offset, count: i16 },
 }
@@ -97,7 +101,7 @@ impl InFlightRecords {
                 self.clear_pending_change(range);
                 false
             }
-            StateChange::Acquired { part: mut range, count, was_interrupted } => {
+            StateChange::Acquired { part: mut range, count, was_interrupted, .. } => {
                 while let Some((first, acquired_run)) = self.remove_next_delivery_run(&mut range) {
                     let list = if acquired_run.is_poison_suspect {
                         &mut self.suspected_poison_records
@@ -168,6 +172,11 @@ impl InFlightRecords {
             }
             StateAfterDelivery::AvailableUncounted => {
                 self.available.insert(first, AvailableOffsetRun::new(last, count - 1));
+                true
+            }
+            StateAfterDelivery::Suspected { raises_count } => {
+                self.suspected_poison_records
+                    .insert(first, AvailableOffsetRun::new(last, count - i16::from(!raises_count)));
                 true
             }
             StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {

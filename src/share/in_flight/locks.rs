@@ -81,11 +81,12 @@ impl InFlightRecords {
         }
     }
 
-    /// Returns the ranges that `member` has acquired, or those of all members for `None`. Ranges with a pending change
+    /// Returns the ranges that `member` has acquired, or for `None` all that are not lent. Ranges with a pending change
     /// are left out.
     pub(in crate::share) fn ranges_acquired_by(&self, member: Option<u32>) -> Vec<DeliveryRange> {
         let acquired = self.acquired.iter().filter(|(_, acquired)| acquired.pending_change == PendingChange::Nothing);
-        let acquired = acquired.filter(|(_, acquired)| member.is_none_or(|member| acquired.member == member));
+        let acquired =
+            acquired.filter(|(_, acquired)| member.map_or(!acquired.is_lent, |member| acquired.member == member));
         acquired.map(|(first, acquired)| delivery_range(first, acquired)).collect()
     }
 

@@ -8,6 +8,7 @@
 
 mod change;
 mod key_order;
+mod lent;
 mod locks;
 mod plan;
 mod ranges;
@@ -21,6 +22,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 pub(super) use self::change::{StateAfterDelivery, StateChange};
 use self::key_order::PerKeyOrdering;
+pub(crate) use self::lent::Blame;
 pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;

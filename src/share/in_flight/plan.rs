@@ -49,6 +49,8 @@ pub(in crate::share) struct LockRequest {
     pub(in crate::share) until: Micros,
     /// Whether a handler in this process will run the record.
     pub(in crate::share) has_handler: bool,
+    /// Whether the worker can [claim it](super::lent) from the next broker.
+    pub(in crate::share) is_lent: bool,
 }
 
 impl InFlightRecords {
@@ -57,11 +59,9 @@ impl InFlightRecords {
     /// A record whose last delivery was interrupted by a crash becomes a suspected poison record if its delivery count
     /// is high. A record that has reached the delivery limit is archived.
     pub(in crate::share) fn apply_rules(&mut self, rules: &GroupRules) -> Vec<StateChange> {
-        let interrupted: Vec<_> = self
-            .suspected_poison_records
-            .iter()
-            .chain(self.available.iter().filter(|(_, free)| free.was_interrupted_by_crash))
-            .collect();
+        // A suspect from the crash of a worker's process stays one.
+        let candidates = self.suspected_poison_records.iter().chain(self.available.iter());
+        let interrupted: Vec<_> = candidates.filter(|(_, free)| free.was_interrupted_by_crash).collect();
         for (first, _) in interrupted {
             // The range that started at `first` may no longer exist, because an earlier iteration of this loop can have
             // merged it into the preceding range.
@@ -177,6 +177,7 @@ impl InFlightRecords {
             delivery_count,
             is_poison_suspect: false,
             has_handler: false,
+            is_lent: false,
             pending_change: changing,
         };
         self.acquired.insert(first, held);
@@ -322,6 +323,7 @@ impl InFlightRecords {
                 delivery_count: plan.delivery_count.saturating_add(1),
                 is_poison_suspect: plan.is_poison_suspect,
                 has_handler: lock.has_handler,
+                is_lent: lock.is_lent,
                 pending_change: PendingChange::Updating,
             };
             self.acquired.insert(*first, held);
@@ -376,6 +378,7 @@ impl InFlightRecords {
             delivery_count,
             is_poison_suspect: false,
             has_handler: false,
+            is_lent: false,
             pending_change: PendingChange::Nothing,
         };
         self.acquired.insert(range.first, held);

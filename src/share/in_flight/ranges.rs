@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::lent::LENT;
 use super::ready::ReadyQueue;
 use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun};
 use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
@@ -24,7 +25,7 @@ impl InFlightRecords {
             match (range.state, range.deliver_not_before) {
                 (RecordState::Acknowledged | RecordState::Archived, _) => {}
                 (RecordState::Archiving, _) => dead.push((first, ArchivingOffsetRun::new(last, count))),
-                (_, None) => free.push((
+                (_, None | Some(LENT)) => free.push((
                     first,
                     AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: 0 < count },
                 )),
@@ -92,7 +93,10 @@ impl InFlightRecords {
             .map(|(first, run)| available(first, run.last, run.delivery_count, Some(run.due_at)));
         let blocked =
             self.key_ordering.blocked().iter().map(|(first, run)| available(first, run.last, run.value, Some(0)));
-        let held = self.acquired.iter().map(|(first, held)| available(first, held.last, held.delivery_count, None));
+        let held = self
+            .acquired
+            .iter()
+            .map(|(first, held)| available(first, held.last, held.delivery_count, held.is_lent.then_some(LENT)));
         let dead = self
             .archiving
             .iter()
@@ -121,13 +125,18 @@ impl InFlightRecords {
 impl StateChange {
     fn as_state_range(&self) -> StateRange {
         match *self {
-            StateChange::Acquired { part, count, .. } => available(part.first, part.last, count, None),
+            StateChange::Acquired { part, count, is_lent, .. } => {
+                available(part.first, part.last, count, is_lent.then_some(LENT))
+            }
             StateChange::DeliveryEnded { part: DeliveryRange { first, last, .. }, count, next } => match next {
                 StateAfterDelivery::Accepted => StateRange::new(first, last, RecordState::Acknowledged, count),
                 StateAfterDelivery::Archived => StateRange::new(first, last, RecordState::Archived, count),
                 StateAfterDelivery::Archiving => StateRange::new(first, last, RecordState::Archiving, count),
                 StateAfterDelivery::Available => available(first, last, count, Some(0)),
                 StateAfterDelivery::AvailableUncounted => available(first, last, count - 1, Some(0)),
+                StateAfterDelivery::Suspected { raises_count } => {
+                    available(first, last, count - i16::from(!raises_count), Some(0))
+                }
                 StateAfterDelivery::Delayed { not_before, counts_as_attempt, .. } => {
                     available(first, last, count - i16::from(!counts_as_attempt), Some(not_before))
                 }

@@ -22,7 +22,7 @@ pub(crate) struct UnfinishedOffsets {
 impl UnfinishedOffsets {
     /// Treats all offsets from `start` to `log_end` as waiting.
     pub(crate) fn all(start: Offset, log_end: Offset) -> Self {
-        InFlightRecords::new(start).unfinished_offsets(log_end)
+        InFlightRecords::new(start).unfinished_offsets(log_end, false)
     }
 
     /// Leaves `count` waiting records out of the [count](Self::count).
@@ -36,6 +36,14 @@ impl UnfinishedOffsets {
 
     pub(crate) fn contains(&self, offset: Offset) -> bool {
         self.runs.iter().any(|(first, last, _)| (*first..=*last).contains(&offset))
+    }
+
+    /// Returns a function that finds the first of these offsets at or after its argument, or `Offset::MAX`.
+    pub(crate) fn into_finder(mut self) -> impl Fn(Offset) -> Offset {
+        self.runs.sort_unstable_by_key(|run| run.0);
+        move |from| {
+            self.runs.get(self.runs.partition_point(|run| run.1 < from)).map_or(Offset::MAX, |run| run.0.max(from))
+        }
     }
 
     pub(crate) fn count(&self, stage: DeliveryStage) -> u64 {
@@ -64,7 +72,12 @@ impl UnfinishedOffsets {
 }
 
 impl InFlightRecords {
-    pub(in crate::share) fn unfinished_offsets(&self, log_end: Offset) -> UnfinishedOffsets {
+    /// If `are_dead_letters_stalled`, the records that wait for theirs count as waiting. They would be in no listing otherwise.
+    pub(in crate::share) fn unfinished_offsets(
+        &self,
+        log_end: Offset,
+        are_dead_letters_stalled: bool,
+    ) -> UnfinishedOffsets {
         // A run without a member is being archived without a delivery.
         let is_delivered = |run: &AcquiredOffsetRun| run.member != 0 || run.acquired_at != 0;
         let running = self.acquired_offset_runs().filter(|(_, run)| is_delivered(run));
@@ -78,7 +91,10 @@ impl InFlightRecords {
             )
         });
         let undelivered = (self.end < log_end).then_some((self.end, log_end - 1, DeliveryStage::Waiting));
-        let backlog = (self.backlog(log_end) - self.archiving_count()).max(0).unsigned_abs();
-        UnfinishedOffsets { runs: running.chain(awaiting).chain(undelivered).collect(), backlog }
+        let stalled = self.archiving_offset_runs().filter(|_| are_dead_letters_stalled);
+        let stalled = stalled.map(|(first, last, _)| (first, last, DeliveryStage::Waiting));
+        let backlog = self.backlog(log_end) - if are_dead_letters_stalled { 0 } else { self.archiving_count() };
+        let runs = running.chain(awaiting).chain(stalled).chain(undelivered).collect();
+        UnfinishedOffsets { runs, backlog: backlog.max(0).unsigned_abs() }
     }
 }

@@ -311,6 +311,7 @@ impl Simulation {
             since: self.now,
             until: self.now + 5_000_000,
             has_handler: false,
+            is_lent: false,
         };
         let was = self.records.get(&plan.first).map(|(model_state, _)| *model_state);
         let begun = self.actual.acquire(&plan, &runs, next, key_of, hold);
@@ -345,7 +346,12 @@ impl Simulation {
                 };
                 self.records.extend(found.iter().map(|offset| (*offset, (model_state, count))));
                 self.parts.push(part);
-                self.pending.push(StateChange::Acquired { part, count, was_interrupted: plan.was_interrupted });
+                self.pending.push(StateChange::Acquired {
+                    part,
+                    count,
+                    was_interrupted: plan.was_interrupted,
+                    is_lent: false,
+                });
             }
         }
     }
@@ -469,6 +475,7 @@ impl Simulation {
                             StateAfterDelivery::Archiving => Some((ModelState::Archiving { goes: false }, count)),
                             StateAfterDelivery::Available => Some((FREE, count)),
                             StateAfterDelivery::AvailableUncounted => Some((FREE, count - 1)),
+                            StateAfterDelivery::Suspected { .. } => unreachable!("the model has no other processes"),
                             StateAfterDelivery::Delayed { until, counts_as_attempt: counts, .. } => {
                                 Some((ModelState::Delayed(until), count - i16::from(!counts)))
                             }
@@ -678,12 +685,15 @@ fn in_flight_state_matches_a_simple_model_under_random_operations() {
 #[test]
 fn late_acknowledgement_invalidates_a_concurrent_read_of_the_record() {
     let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
-    let lock = LockRequest { member: 1, since: 0, until: 1000, has_handler: false };
+    let lock = LockRequest { member: 1, since: 0, until: 1000, has_handler: false, is_lent: false };
     for accepted in 0..3 {
         let mut state = InFlightRecords::new(0);
         let plan = state.plan_next_read(&rules, true, true).unwrap();
         let (part, count) = state.acquire(&plan, &[(0, 2)], 3, None, lock).unwrap();
-        state.apply_or_roll_back_change(&StateChange::Acquired { part, count, was_interrupted: false }, true);
+        state.apply_or_roll_back_change(
+            &StateChange::Acquired { part, count, was_interrupted: false, is_lent: false },
+            true,
+        );
         let release = state.end_delivery(part, |_| StateAfterDelivery::Available).unwrap();
         state.apply_or_roll_back_change(&release, true);
 

@@ -17,6 +17,8 @@ pub(super) struct RecordMarks {
     withdrawn: OffsetRunMap<ValueRun<bool>>,
     /// The records that were delayed without a delivery, because another job had to end first.
     deferred: BTreeSet<Offset>,
+    /// The records that the crash of a worker's process has interrupted.
+    interrupted: BTreeSet<Offset>,
 }
 
 impl RecordMarks {
@@ -24,16 +26,23 @@ impl RecordMarks {
         self.deferred.insert(offset);
     }
 
+    /// Returns whether this is the record's first interruption.
+    pub(super) fn mark_interrupted(&mut self, offset: Offset) -> bool {
+        self.interrupted.insert(offset)
+    }
+
     /// Drops the marks of the records from `first` to `last`.
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
         self.withdrawn.remove_range(first, last);
-        while let Some(&offset) = self.deferred.range(first..).next().filter(|offset| **offset <= last) {
-            self.deferred.remove(&offset);
+        for marked in [&mut self.deferred, &mut self.interrupted] {
+            while let Some(&offset) = marked.range(first..).next().filter(|offset| **offset <= last) {
+                marked.remove(&offset);
+            }
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.withdrawn.run_count() == 0 && self.deferred.is_empty()
+        self.withdrawn.run_count() == 0 && self.deferred.is_empty() && self.interrupted.is_empty()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
 use crate::share::TIMEOUT_REASON;
-use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery, StateChange};
+use crate::share::in_flight::{Blame, DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -25,6 +25,8 @@ pub(crate) enum AckAction {
     /// towards the delivery limit.
     ReleaseUncounted,
     Reject(String),
+    /// Redeliver a single record immediately. Only for the culprit does the delivery count towards the limit.
+    WorkerCrashed(Blame),
 }
 
 impl SharePartition {
@@ -128,7 +130,8 @@ impl SharePartition {
         let since = state.in_flight.acquired_at(range.first).unwrap_or(now);
         state.counters.processing_time =
             state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
-        let may_be_retried = matches!(action, AckAction::Release | AckAction::Fail(_));
+        let may_be_retried =
+            matches!(action, AckAction::Release | AckAction::Fail(_) | AckAction::WorkerCrashed(Blame::Culprit));
         let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
         let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
@@ -161,6 +164,14 @@ impl SharePartition {
                 state.counters.released += len;
                 state.in_flight.end_delivery(range, |_| StateAfterDelivery::AvailableUncounted)
             }
+            AckAction::WorkerCrashed(blame) => {
+                state.counters.released += len;
+                let text = || format!("the worker's process ended or stopped responding during attempt {attempts}");
+                reason = (blame == Blame::Culprit).then(text);
+                let has_few_attempts_left = rules.is_some_and(|rules| rules.requires_unbatched_delivery(attempts));
+                let next = state.in_flight.state_after_worker_crash(range, blame, has_few_attempts_left);
+                state.in_flight.end_delivery(range, |_| if is_exhausted { rejected_state } else { next })
+            }
             AckAction::Reject(message) => {
                 state.counters.rejected += len;
                 reason = Some(message);
@@ -190,7 +201,7 @@ impl SharePartition {
         Ok(until)
     }
 
-    /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
+    /// Releases the records that `member` has acquired, or for `None` all that are not lent, and returns their number.
     /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
         let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // complete the acquisitions that are still pending
@@ -225,6 +236,11 @@ impl SharePartition {
             }
             let rules = self.group.rules();
             for range in expired {
+                if state.in_flight.is_held(range.first) {
+                    let end = state.unclaimed_end.clone().unwrap_or(AckAction::ReleaseUncounted);
+                    self.mark_delivery_ended(&mut state, range, end, rules.as_deref(), now);
+                    continue;
+                }
                 if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
                     overrunning.push(range.first);
                     // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock

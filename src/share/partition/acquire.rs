@@ -65,6 +65,8 @@ pub(crate) struct AcquireRequest {
     pub(crate) lock_duration: Duration,
     /// Whether a handler in this process will run the record. If so, `max_records` is 1.
     pub(crate) is_for_in_process_handler: bool,
+    /// Whether the worker is in another process, and claims its record again if this one ends.
+    pub(crate) is_lent: bool,
 }
 
 /// The maximum number of bytes that one fetch reads from a partition.
@@ -215,6 +217,7 @@ impl SharePartition {
                 since: now,
                 until,
                 has_handler: request.is_for_in_process_handler,
+                is_lent: request.is_lent,
             };
             let mut key_admission =
                 key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
@@ -261,7 +264,8 @@ impl SharePartition {
             state.holds_poison_delivery_permit |= plan.is_poison_suspect;
             state.last_activity = now;
             state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
-            state.unwritten_changes.push(StateChange::Acquired { part, count, was_interrupted: plan.was_interrupted });
+            let (was_interrupted, is_lent) = (plan.was_interrupted, request.is_lent);
+            state.unwritten_changes.push(StateChange::Acquired { part, count, was_interrupted, is_lent });
             let acquired = Box::new(AcquiredRecords {
                 share_partition: Arc::clone(self),
                 records,
@@ -476,7 +480,7 @@ impl SharePartition {
     }
 }
 
-fn fetch_options(rules: &GroupRules) -> FetchOptions {
+pub(super) fn fetch_options(rules: &GroupRules) -> FetchOptions {
     FetchOptions::new().max_bytes(FETCH_BYTES).isolation_level(rules.isolation_level)
 }
 

@@ -57,7 +57,9 @@ impl SharePartition {
     pub(in crate::share) fn unfinished_offsets(&self) -> Result<UnfinishedOffsets> {
         let mut state = self.lock_state_if_open()?;
         self.advance_to_log_start(&mut state)?;
-        Ok(state.in_flight.unfinished_offsets(self.partition.known_high_watermark()?))
+        Ok(state
+            .in_flight
+            .unfinished_offsets(self.partition.known_high_watermark()?, state.dead_letter_failure.is_some()))
     }
 
     /// Returns the first unfinished offset at or after `from`, which may be beyond the end of the log.

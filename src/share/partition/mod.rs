@@ -14,6 +14,7 @@ mod acquire;
 #[cfg(feature = "server")]
 pub(super) mod buffer_budget;
 mod jobs;
+mod lent;
 mod overruns;
 pub(super) mod reader;
 mod timer;
@@ -75,6 +76,8 @@ pub(super) struct SharePartitionState {
     unwritten_changes: Vec<StateChange>,
     next_write: Arc<BatchedStateWrite>,
     handlers_outliving_delivery: HandlersOutlivingDelivery,
+    /// The end of a held record that its worker does not claim in time, if that is not a release without an attempt.
+    unclaimed_end: Option<AckAction>,
     /// Whether the jobs layer has changed its mind since the acquisition in progress was planned.
     is_admission_stale: bool,
     /// The resets after which the jobs layer has not withdrawn the cancelled jobs again. Nothing is delivered meanwhile.
@@ -414,7 +417,7 @@ impl SharePartition {
         }
     }
 
-    /// Stops deliveries and releases all acquired records, without counting their deliveries as attempts.
+    /// Stops deliveries and releases all acquired records that are not lent, without counting their deliveries as attempts.
     pub(super) fn close(&self) -> Result<()> {
         self.reader.lock().close();
         self.stop_dead_letter_writes();

@@ -61,11 +61,15 @@ impl SharePartition {
             return Err(Error::illegal_argument(reason).in_partition(self.name()));
         }
         let lock = self.group.rules().map(|rules| rules.lock_duration).unwrap_or_default();
+        // A release is the only way in which such a worker can report that a job has failed.
+        let is_queue = self.queue.is_some() && self.group.rules().is_some_and(|rules| rules.is_for_queue);
+        let release =
+            if is_queue { AckAction::Fail("the consumer released it".to_owned()) } else { AckAction::Release };
         let mut actions = Vec::new();
         for (part, acks) in self.acquired_ranges_of(lock_owner, acks)? {
             match acks {
                 ACK_TYPE_RENEW => _ = self.renew_lock(part, lock)?,
-                ACK_TYPE_RELEASE => actions.push((part, AckAction::Release)),
+                ACK_TYPE_RELEASE => actions.push((part, release.clone())),
                 ACK_TYPE_REJECT => actions.push((part, AckAction::Reject("the consumer rejected it".to_owned()))),
                 _ => actions.push((part, AckAction::Accept)), // or a gap: compaction removed the record before it was sent
             }

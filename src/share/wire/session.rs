@@ -208,6 +208,7 @@ impl ShareSession {
             is_first_record_of_poll: true,
             lock_duration: self.lock_duration(),
             is_for_in_process_handler: false,
+            is_lent: false,
         };
         let first_index = self.next_partition.load(Ordering::Relaxed);
         for (index, (key, partition)) in partitions.iter().enumerate().cycle().skip(first_index).take(partitions.len())

@@ -33,6 +33,10 @@ impl Listener {
         unsupported()
     }
 
+    pub(crate) fn restore_file(&mut self) -> io::Result<bool> {
+        unsupported()
+    }
+
     pub(crate) fn accept(&self) -> io::Result<(Stream, PeerRights)> {
         unsupported()
     }
@@ -67,7 +71,7 @@ impl Poller {
 
     pub(crate) fn sleep(&self, _timeout: Duration) {}
 
-    pub(crate) fn wait_for_connection(&self, _listener: &Listener) {}
+    pub(crate) fn wait_for_connection(&self, _listener: &Listener, _timeout: Duration) {}
 
     pub(crate) fn wait_for_stream(&self, _stream: &Stream, _reads: bool, _writes: bool, _timeout: Duration) -> bool {
         false

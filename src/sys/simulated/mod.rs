@@ -24,6 +24,8 @@ mod disk;
 mod fault;
 mod file;
 mod hold;
+#[cfg(feature = "_scheduler")]
+pub(super) mod socket;
 mod state;
 #[cfg(test)]
 mod tests;

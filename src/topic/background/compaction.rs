@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::topic::partition::Partition;
@@ -232,23 +232,31 @@ impl Topics {
 
     /// Compacts every compacted log, regardless of its dirty ratio. Continues after a failure, and returns the totals
     /// with the first error.
-    pub(crate) fn compact_all(&self) -> (CleanerStats, Result<()>) {
+    pub(crate) fn compact_all(&self, should_continue: &dyn Fn() -> bool) -> (CleanerStats, Result<()>) {
         let (mut total, mut outcome) = (CleanerStats::default(), Ok(()));
         for partition in self.compacted_partitions() {
-            outcome = outcome.and(self.compact_whole_cleanable_range(&partition, &mut total));
+            outcome = outcome.and(self.compact_whole_cleanable_range(&partition, &mut total, should_continue));
         }
         self.flusher().cleaner_signal.notify_segment_sealed(); // wake the cleaner, which skipped any segments sealed during this call
         (total, outcome)
     }
 
     /// Compacts a partition up to its current cleanable end, in several passes if its keys do not fit into memory.
-    fn compact_whole_cleanable_range(&self, partition: &Partition, total: &mut CleanerStats) -> Result<()> {
+    fn compact_whole_cleanable_range(
+        &self,
+        partition: &Partition,
+        total: &mut CleanerStats,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<()> {
         let Some(CleanableRange { first_uncleanable_offset: end, .. }) = self.cleanable_range(partition)? else {
             return Ok(());
         };
         loop {
+            if !should_continue() {
+                return Err(Error::new(ErrorKind::Closed));
+            }
             let running = self.compaction.compaction_lock.lock();
-            *total += self.compact(partition, &|_| true)?;
+            *total += self.compact(partition, &|_| should_continue())?;
             drop(running);
             // Stop when no dirty data is left below `end`, because it was compacted or because retention deleted it.
             // Segments that were sealed during this call lie above `end`, and are left for a later compaction.

@@ -27,6 +27,9 @@ pub(crate) const RECOVERED_ENDS: &str = "thalweg.recovered-ends";
 pub(crate) const RECOVERED_ENDS_COPY: &str = "thalweg.recovered-ends.copy";
 /// The file with the metrics of the running broker, if that is enabled.
 pub(crate) const METRICS: &str = "thalweg.prom";
+/// The broker settings that the application last used.
+pub(crate) const SETTINGS: &str = "thalweg.settings";
+pub(crate) const SETTINGS_TEMP: &str = "thalweg.settings.tmp";
 /// The temporary file for replacing [`METRICS`].
 pub(crate) const METRICS_TEMP: &str = "thalweg.prom.tmp";
 /// The socket on which the running broker serves other processes.

@@ -192,12 +192,13 @@ fn workers_continue_after_a_restart_of_the_owner() {
     let id = queue.job("interrupted").push().wait().unwrap().id;
     let (interrupted, finished) = (queue.take(LONG).unwrap().unwrap(), queue.finished(id));
     thread::scope(|scope| {
-        let workers = scope.spawn(|| queue.work(2, |job| assert_eq!(job.delivery_count(), 1)));
+        let workers = scope
+            .spawn(|| queue.work(2, |job| assert_eq!((&*job.text(), job.delivery_count()), ("pushed meanwhile", 1))));
         pair.stop();
-        eventually("the handler is signalled", || interrupted.is_cancelled());
-        assert!(matches!(interrupted.accept().wait().unwrap_err().kind(), ErrorKind::InvalidRecordState { .. }));
-        let pushed = queue.job("pushed meanwhile").push();
+        assert!(!interrupted.is_cancelled());
+        let (accepted, pushed) = (interrupted.accept(), queue.job("pushed meanwhile").push());
         pair.start();
+        accepted.wait().unwrap();
         for finished in [finished, queue.finished(pushed.wait().unwrap())] {
             assert_eq!(finished.wait_timeout(LONG).unwrap().name(), "done");
         }

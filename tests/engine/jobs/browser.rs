@@ -168,3 +168,20 @@ fn open_waits_for_a_borrowed_directory_but_not_for_an_application() {
         assert!(matches!(error.kind(), ErrorKind::DirectoryLocked { .. }), "{error}");
     }
 }
+
+#[test]
+fn job_whose_dead_letter_is_not_written_yet_is_counted_and_shown() {
+    for _ in 0..10 {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let queue = broker.queue("mails").unwrap();
+        let id = queue.job("mail").push().wait().unwrap().id;
+        queue.take(HOUR).unwrap().unwrap().reject("refused").wait().unwrap();
+        broker.close().unwrap(); // races with the writer of the dead letter
+        let browser = ReadOnlyBroker::open(dir.path()).unwrap().browse_jobs().unwrap();
+        let summary = browser.queue("mails").unwrap();
+        let listed = [JobState::Waiting, JobState::Dead].map(|state| list(&browser, state, 9).len() as u64);
+        assert!(listed == [summary.waiting, summary.dead] && listed != [0, 0], "{summary:?}");
+        assert_eq!(browser.job("mails", id).unwrap().record.unwrap().value.unwrap(), b"mail");
+    }
+}

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
 mod actors;
+mod connected;
 mod executor;
 mod history;
 mod known_faults;

@@ -70,7 +70,7 @@ fn run(seed: u64, allowed: &str, disabled_syncs: &'static [SyncPoint]) -> (Outco
     (outcome, history)
 }
 
-fn parse_seeds(text: &str) -> Option<Range<u64>> {
+pub(crate) fn parse_seeds(text: &str) -> Option<Range<u64>> {
     let seeds = match text.split_once("..") {
         Some((start, end)) => start.parse().ok()?..end.parse().ok()?,
         None => text.parse().ok().and_then(|seed: u64| Some(seed..seed.checked_add(1)?))?,

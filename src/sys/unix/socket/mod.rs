@@ -11,11 +11,12 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::net::SendFlags;
 
+use self::credentials::SocketAccess;
 pub(crate) use self::poller::Poller;
 use super::super::socket_access::{FileId, PeerRights};
 
@@ -23,7 +24,9 @@ use super::super::socket_access::{FileId, PeerRights};
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: UnixListener,
+    access: SocketAccess,
     directory: File,
+    path: PathBuf,
     name: &'static str,
 }
 
@@ -35,11 +38,21 @@ impl Listener {
     /// Creates the socket `name` in a directory. Only the directory's writers have access to the file.
     pub(crate) fn bind(path: &Path, name: &'static str) -> io::Result<Self> {
         let directory = File::open(path)?;
-        let socket = address::with_address(&directory, path, name, |address| UnixListener::bind(address))?;
-        let listener = Listener { socket, directory, name };
-        listener.socket.set_nonblocking(true)?;
-        credentials::restrict_to_writers(&listener.directory, name)?;
-        Ok(listener)
+        let (socket, access) = listen(&directory, path, name)?;
+        Ok(Listener { socket, access, directory, path: path.to_owned(), name })
+    }
+
+    /// Listens on a new socket if the file of this one was removed or replaced, and returns whether it was.
+    pub(crate) fn restore_file(&mut self) -> io::Result<bool> {
+        // Some systems bind by path, which must not lead to another directory.
+        if self.access.is_file_in_place(&self.directory, self.name)
+            || self.path.metadata().map(|found| file_id(&found)).ok() != Some(self.directory_id()?)
+        {
+            return Ok(false);
+        }
+        let _ = unlinkat(&self.directory, self.name, AtFlags::empty()); // binding reports what is left
+        (self.socket, self.access) = listen(&self.directory, &self.path, self.name)?;
+        Ok(true)
     }
 
     pub(crate) fn directory_id(&self) -> io::Result<FileId> {
@@ -50,13 +63,35 @@ impl Listener {
     pub(crate) fn accept(&self) -> io::Result<(Stream, PeerRights)> {
         let (socket, _) = self.socket.accept()?;
         socket.set_nonblocking(true)?;
-        let rights = credentials::peer_rights(&socket, &self.directory)?;
+        let rights = self.access.peer_rights(&socket, &self.directory, self.name)?;
         Ok((Stream(socket), rights))
     }
 
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
+}
+
+/// No peer can connect before the file has its mode, on which the rights of some peers rest.
+fn listen(directory: &File, path: &Path, name: &str) -> io::Result<(UnixListener, SocketAccess)> {
+    #[cfg(target_os = "linux")]
+    let socket = {
+        use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, socket_with};
+
+        let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        address::with_address(directory, path, name, |address| Ok(bind(&socket, &SocketAddrUnix::new(address)?)?))?;
+        UnixListener::from(socket)
+    };
+    #[cfg(not(target_os = "linux"))]
+    let socket = address::with_address(directory, path, name, |address| UnixListener::bind(address))?;
+    let start = || {
+        let access = SocketAccess::restrict_to_writers(directory, name)?;
+        socket.set_nonblocking(true)?;
+        rustix::net::listen(&socket, libc::SOMAXCONN)?;
+        Ok(access)
+    };
+    let access = start().inspect_err(|_: &io::Error| _ = unlinkat(directory, name, AtFlags::empty()))?;
+    Ok((socket, access))
 }
 
 impl Drop for Listener {

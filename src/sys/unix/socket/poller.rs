@@ -50,9 +50,9 @@ impl Poller {
         self.wait(None, timeout);
     }
 
-    /// Waits without a timeout for a connection or a notification.
-    pub(crate) fn wait_for_connection(&self, listener: &Listener) {
-        self.wait(Some((listener.as_fd(), PollFlags::IN)), TIMEOUT_MAX);
+    /// Also waits for a connection.
+    pub(crate) fn wait_for_connection(&self, listener: &Listener, timeout: Duration) {
+        self.wait(Some((listener.as_fd(), PollFlags::IN)), timeout);
     }
 
     /// Also waits until `stream` can be read or written, as far as that is wanted. Returns whether it may have data.

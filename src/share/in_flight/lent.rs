@@ -1,0 +1,125 @@
+//! Records that are lent to a worker in another process, which can outlive this one or crash on its own.
+//!
+//! A lent record stays acquired when the broker closes or crashes. The next broker *holds* it, with its key, until the worker claims
+//! it again or a grace period ends.
+
+use super::runs::{AcquiredOffsetRun, PendingChange};
+use super::{DeliveryRange, InFlightRecords, LockRequest, Micros, StateAfterDelivery};
+use crate::share::state::record::{RecordState, StateRange};
+use crate::types::{Offset, Timestamp};
+
+/// The stored time of a lent record's next delivery. Earlier releases read any time up to 0 as "at once".
+pub(super) const LENT: Timestamp = -2;
+
+/// The part that a job had in the crash of its worker's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Blame {
+    /// It was the only job of the process, or the only one that was already suspected.
+    Culprit,
+    /// Another job can be the cause.
+    Unproven,
+}
+
+impl Blame {
+    /// Judges one of the `jobs` that a crash has interrupted, of which `suspects` were delivered as suspected poison records.
+    pub(crate) fn of(is_suspect: bool, jobs: usize, suspects: usize) -> Self {
+        if jobs == 1 || is_suspect && suspects == 1 { Blame::Culprit } else { Blame::Unproven }
+    }
+}
+
+impl AcquiredOffsetRun {
+    fn is_held(&self) -> bool {
+        self.is_lent && self.member == 0
+    }
+}
+
+impl InFlightRecords {
+    /// Holds the records below `log_end` that the loaded `ranges` mark as lent. They have no time limit yet.
+    pub(in crate::share) fn hold_lent_records(&mut self, ranges: &[StateRange], log_end: Offset, now: Micros) {
+        let is_lent =
+            |range: &&StateRange| range.state == RecordState::Available && range.deliver_not_before == Some(LENT);
+        for offset in ranges.iter().filter(is_lent).flat_map(|range| range.first.max(0)..log_end.min(range.last + 1)) {
+            let Some((_, run)) = self.available.remove_range(offset, offset).pop() else { continue };
+            let held = AcquiredOffsetRun {
+                last: offset,
+                delivery_id: self.new_delivery(offset).delivery_id,
+                acquired_at: now.max(1),
+                lock_expiry: Micros::MAX,
+                member: 0,
+                delivery_count: run.delivery_count,
+                is_poison_suspect: false,
+                has_handler: false,
+                is_lent: true,
+                pending_change: PendingChange::Nothing,
+            };
+            self.acquired.insert(offset, held);
+            self.lock_expiries.insert((held.lock_expiry, offset));
+        }
+    }
+
+    /// Lets the locks of the held records expire at `until`.
+    pub(in crate::share) fn limit_holds(&mut self, until: Micros) {
+        for range in self.ranges_acquired_by(Some(0)) {
+            if self.is_held(range.first) {
+                self.renew_lock(range, until);
+            }
+        }
+    }
+
+    pub(in crate::share) fn is_held(&self, offset: Offset) -> bool {
+        self.acquired.find(offset).is_some_and(|(_, run)| run.is_held())
+    }
+
+    /// Gives a held record back to the worker that has delivery number `delivery_count` of it.
+    pub(in crate::share) fn reclaim(
+        &mut self,
+        offset: Offset,
+        delivery_count: i16,
+        lock: LockRequest,
+    ) -> Option<DeliveryRange> {
+        let run = self.acquired.get_mut(offset).filter(|run| {
+            run.is_held() && run.delivery_count == delivery_count && run.pending_change == PendingChange::Nothing
+        })?;
+        (run.member, run.has_handler) = (lock.member, lock.has_handler);
+        let range = DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: run.delivery_id };
+        self.renew_lock(range, lock.until).then_some(range)
+    }
+
+    /// Returns the range of a new delivery that has not acquired its record.
+    pub(in crate::share) fn new_delivery(&mut self, offset: Offset) -> DeliveryRange {
+        self.last_delivery_id += 1;
+        DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: self.last_delivery_id }
+    }
+
+    pub(in crate::share) fn is_poison_suspect(&self, range: DeliveryRange) -> bool {
+        self.acquired
+            .find(range.first)
+            .is_some_and(|(_, run)| run.delivery_id == range.delivery_id && run.is_poison_suspect)
+    }
+
+    /// Notes that a worker's crash has interrupted the acquired record of `range`, and returns its next state if it has attempts left.
+    ///
+    /// The second interruption makes it a suspect, and a group delivers one suspect at a time. Suspects of several groups can still
+    /// crash together. They get exemptions, which lead to an [isolated](crate::share::isolation) delivery.
+    pub(in crate::share) fn state_after_worker_crash(
+        &mut self,
+        range: DeliveryRange,
+        blame: Blame,
+        has_few_attempts_left: bool,
+    ) -> StateAfterDelivery {
+        let (was_suspect, was_interrupted) = (self.is_poison_suspect(range), !self.marks.mark_interrupted(range.first));
+        let delivery_count = self.acquired.find(range.first).map_or(0, |(_, run)| run.delivery_count);
+        match blame {
+            Blame::Culprit if was_suspect || was_interrupted || has_few_attempts_left => {
+                StateAfterDelivery::Suspected { raises_count: true }
+            }
+            Blame::Culprit => StateAfterDelivery::Available,
+            Blame::Unproven if was_suspect => {
+                self.annotations.exempt_from_delivery_limit(range.first, range.last, delivery_count);
+                StateAfterDelivery::Suspected { raises_count: true }
+            }
+            Blame::Unproven if was_interrupted => StateAfterDelivery::Suspected { raises_count: false },
+            Blame::Unproven => StateAfterDelivery::AvailableUncounted,
+        }
+    }
+}
