@@ -76,8 +76,21 @@ fn fill_topic(broker: &Broker) {
 
 fn measure(title: &str, directory: &std::path::Path, paths: &[String]) {
     let started = Instant::now();
+    let first = Ui::start(directory, &["--max-wait", "3s"]);
+    first.page("/");
+    println!("\n{title}: first page after {:.0?}", started.elapsed());
+    first.page_with("/", "data-row=\"mails\"");
+    println!("{title}: queues after {:.0?}", started.elapsed());
+    drop(first);
+    let started = Instant::now();
     let ui = Ui::start(directory, &[]);
-    println!("\n{title}: ready after {:.0?}\n{:>8} {:>8} {:>8}  ms", started.elapsed(), "first", "median", "slowest");
+    println!(
+        "{title}: all figures after {:.0?}\n{:>8} {:>8} {:>8}  ms",
+        started.elapsed(),
+        "first",
+        "median",
+        "slowest"
+    );
     for path in paths {
         let request = |_| {
             let started = Instant::now();

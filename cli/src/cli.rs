@@ -1,7 +1,5 @@
 //! The command-line interface: global options and subcommands.
 
-#[cfg(unix)]
-use std::cell::OnceCell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,11 +8,9 @@ use clap::{Args, Parser, Subcommand};
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
 use crate::commands::{
-    backup, bench, consume, groups, log, losses, produce, queue, serve, stats, top, topics, ui, users, verify,
+    backup, bench, consume, groups, health, log, losses, produce, queue, serve, stats, top, topics, ui, users, verify,
 };
 use crate::output::Output;
-#[cfg(unix)]
-use crate::ownership::ForeignDirectory;
 use crate::units::parse_duration;
 
 pub(crate) const DEFAULT_DIR: &str = "thalweg-data";
@@ -52,10 +48,6 @@ pub(crate) struct GlobalOptions {
     /// How long to wait for another process to close the directory or to accept a connection, such as 30s
     #[arg(long, global = true, value_parser = parse_duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
-    /// Set once root begins to write to the directory of another user.
-    #[cfg(unix)]
-    #[arg(skip)]
-    pub(crate) foreign_directory: OnceCell<ForeignDirectory>,
 }
 
 impl GlobalOptions {
@@ -80,6 +72,7 @@ pub(crate) enum Command {
     Serve(serve::Serve),
     Users(users::Users),
     Stats(stats::Stats),
+    Health(health::Health),
     Top(top::Top),
     Ui(ui::Ui),
     Bench(bench::Bench),

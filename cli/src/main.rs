@@ -6,8 +6,6 @@ mod directory;
 mod failure;
 mod numbers;
 mod output;
-#[cfg(unix)]
-mod ownership;
 mod position;
 mod properties;
 mod record_format;
@@ -24,10 +22,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
-    let cli = cli::Cli::parse();
-    let result = commands::run(&cli);
-    let finished = cli.common.hand_over_new_files();
-    match result.and(finished) {
+    match commands::run(&cli::Cli::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.print_and_get_exit_code(),
     }

@@ -5,13 +5,15 @@ use std::time::{Duration, SystemTime};
 
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
-use thalweg::{Broker, Connection, ConnectionConfig, ReadOnlyBroker, TopicPartition};
+use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
 
 /// The file to which a broker publishes its metrics if `metrics.file` is true.
 const METRICS_FILE: &str = "thalweg.prom";
+
+const SOCKET_FILE: &str = "thalweg.sock";
 
 /// A metrics file is stale, as left by a killed process, once it is older than both this many publishing intervals and
 /// the age below.
@@ -22,7 +24,7 @@ const STALE_METRICS_MIN_AGE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct MetricsSnapshot {
     pub(crate) taken_at: SystemTime,
-    /// Whether a running broker published the metrics. If not, those that only its process has are missing.
+    /// Whether the running application published the metrics. If not, those that only its process has can be missing.
     pub(crate) is_from_running_broker: bool,
     /// The process id of the application, if it has answered through its socket.
     pub(crate) application: Option<u32>,
@@ -60,22 +62,28 @@ impl Default for MetricsSnapshot {
 impl MetricsSnapshot {
     pub(crate) fn read(common: &GlobalOptions) -> Result<Self> {
         let broker = common.open_read_only()?;
-        MetricsSnapshot::from_application(common).or_else(|error| {
-            let stored =
-                MetricsSnapshot::from_metrics_file(common).map_or_else(|| MetricsSnapshot::from_logs(&broker), Ok)?;
-            Ok(MetricsSnapshot { connection_error: Some(error), ..stored })
+        let error = match common.connect().and_then(|connection| MetricsSnapshot::from_connection(&connection)) {
+            Ok(metrics) => return Ok(metrics),
+            Err(error) => error,
+        };
+        // Only a process that was killed leaves a socket that refuses connections.
+        let was_killed = matches!(error.kind(), ErrorKind::NotRunning { .. }) && common.dir.join(SOCKET_FILE).exists();
+        let published = MetricsSnapshot::from_metrics_file(common).filter(|_| !was_killed);
+        Ok(MetricsSnapshot {
+            connection_error: Some(error),
+            ..published.map_or_else(|| MetricsSnapshot::from_logs(&broker), Ok)?
         })
     }
 
-    fn from_application(common: &GlobalOptions) -> thalweg::Result<Self> {
-        let connection = Broker::connect_with(&common.dir, ConnectionConfig::new().reconnect_timeout(Duration::ZERO));
-        connection.and_then(|connection| MetricsSnapshot::from_connection(&connection))
-    }
-
     pub(crate) fn from_connection(connection: &Connection) -> thalweg::Result<Self> {
-        let (application, samples) =
-            (connection.owner_process_id(), connection.metrics()?.lines().filter_map(parse_sample).collect());
-        Ok(MetricsSnapshot { is_from_running_broker: true, application, samples, ..MetricsSnapshot::default() })
+        let samples = connection.metrics()?.lines().filter_map(parse_sample).collect();
+        let metrics = MetricsSnapshot { samples, ..MetricsSnapshot::default() };
+        let is_up = metrics.sum("thalweg_up") != Some(0.0); // earlier releases lack it
+        Ok(MetricsSnapshot {
+            is_from_running_broker: is_up,
+            application: connection.owner_process_id().filter(|_| is_up),
+            ..metrics
+        })
     }
 
     fn from_metrics_file(common: &GlobalOptions) -> Option<Self> {
@@ -98,6 +106,7 @@ impl MetricsSnapshot {
     /// Computes the metrics from the log files, which works while another process has them open.
     fn from_logs(broker: &ReadOnlyBroker) -> Result<Self> {
         let mut metrics = MetricsSnapshot::default();
+        metrics.add("thalweg_up", &[], 0.0);
         let topics = broker.topics()?;
         let (mut partitions, mut all_bytes) = (0, 0);
         for topic in &topics {
@@ -129,24 +138,22 @@ impl MetricsSnapshot {
     fn add_group(&mut self, group: &GroupDescription) {
         let name = group.listing.group.as_str();
         self.add("kafka_consumergroup_members", &[("consumergroup", name)], group.members.len() as f64);
-        for of_topic in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-            let lag: i64 = of_topic.iter().filter_map(|offset| offset.lag()).sum();
-            let labels = [("consumergroup", name), ("topic", of_topic[0].partition.topic())];
-            self.add("kafka_consumergroup_lag", &labels, lag as f64);
+        for (topic, lag) in group.lag_by_topic() {
+            self.add("kafka_consumergroup_lag", &[("consumergroup", name), ("topic", topic)], lag as f64);
         }
     }
 
     fn add_queue(&mut self, group: &ShareGroupDescription) {
         let name = group.listing.group.as_str();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        for of_topic in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-            let labels = [("group", name), ("topic", of_topic[0].partition.topic())];
-            let oldest = of_topic.iter().filter_map(|share| share.oldest).min();
-            let age = oldest.map_or(0.0, |since| (now - since as f64 / 1000.0).max(0.0));
-            let backlog: i64 = of_topic.iter().filter_map(|share| share.backlog).sum();
-            let acquired: i64 = of_topic.iter().map(|share| share.in_hand).sum();
-            self.add("thalweg_queue_backlog", &labels, backlog as f64);
-            self.add("thalweg_queue_in_hand", &labels, acquired as f64);
+        if group.backlog().is_none() {
+            return self.add("thalweg_unavailable", &[("kind", "group"), ("name", name)], 1.0);
+        }
+        for topic in group.topics() {
+            let labels = [("group", name), ("topic", topic.topic)];
+            let age = topic.oldest.map_or(0.0, |since| (now - since as f64 / 1000.0).max(0.0));
+            self.add("thalweg_queue_backlog", &labels, topic.backlog.unwrap_or(0) as f64);
+            self.add("thalweg_queue_in_hand", &labels, topic.locked_records as f64);
             self.add("thalweg_queue_oldest_seconds", &labels, age);
         }
     }

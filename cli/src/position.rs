@@ -1,5 +1,6 @@
 //! A position in a partition, as given on the command line.
 
+use thalweg::admin::OffsetReset;
 use thalweg::fetch::{OffsetSpec, Partition};
 use thalweg::{Offset, Timestamp};
 
@@ -20,6 +21,17 @@ pub(crate) enum Position {
 }
 
 impl Position {
+    /// Returns the reset of a group to this position. A relative one counts from the group's offset.
+    pub(crate) fn to_reset(self) -> OffsetReset {
+        match self {
+            Position::Beginning => OffsetReset::Earliest,
+            Position::End => OffsetReset::Latest,
+            Position::Offset(offset) => OffsetReset::To(offset),
+            Position::Relative(distance) => OffsetReset::ShiftBy(distance),
+            Position::Time(time) => OffsetReset::ToTime(time),
+        }
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         match (text.to_ascii_lowercase().as_str(), text.parse::<i64>()) {

@@ -8,6 +8,8 @@ mod positions;
 #[cfg(unix)]
 mod processes;
 mod released;
+#[cfg(unix)]
+mod scripts;
 mod ui;
 #[cfg(unix)]
 mod verifying;

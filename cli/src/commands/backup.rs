@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use thalweg::Broker;
 use thalweg::admin::possible_losses;
 
 use crate::cli::GlobalOptions;
@@ -22,8 +21,8 @@ impl Backup {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let known_losses = possible_losses(&common.dir).map_or(0, |losses| losses.len());
         let (copied, loss) = common.change(|broker| {
-            // A running application has made its recovery itself.
-            let loss = broker.broker().map(Broker::recovery).filter(|recovery| known_losses < recovery.possible_losses.len()).map(|recovery| {
+            let has_lost_more = possible_losses(&common.dir).is_ok_and(|losses| known_losses < losses.len());
+            let loss = has_lost_more.then(|| broker.recovery_report()).transpose()?.map(|recovery| {
                 format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
             });
             let copied = broker.checkpoint(&self.target).map_err(|error| match error.clone().into() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use thalweg::admin::{GroupDescription, OffsetReset};
-use thalweg::{ErrorKind, Offset, ReadOnlyBroker, Timestamp, TopicPartition};
+use thalweg::{Connection, ErrorKind, Offset, ReadOnlyBroker, Timestamp, TopicPartition};
 
 use super::topics::select_partitions;
 use crate::cli::GlobalOptions;
@@ -166,13 +166,10 @@ impl ResetTarget {
             .or(self.to_datetime.map(Position::Time))
             .or(self.shift_by.map(Position::Relative));
         match (position, self.by_duration) {
-            (Some(Position::Offset(offset)), _) => OffsetReset::To(offset),
-            (Some(Position::Relative(distance)), _) => OffsetReset::ShiftBy(distance),
-            (Some(Position::Time(time)), _) => OffsetReset::ToTime(time),
-            (Some(Position::Beginning), _) => OffsetReset::Earliest,
+            (Some(position), _) => position.to_reset(),
             (None, Some(age)) => OffsetReset::ByDuration(age),
             (None, None) if self.to_earliest => OffsetReset::Earliest,
-            (Some(Position::End), _) | (None, None) => OffsetReset::Latest,
+            (None, None) => OffsetReset::Latest,
         }
     }
 }
@@ -215,10 +212,39 @@ impl Groups {
     }
 }
 
+struct MovedOffset {
+    group: String,
+    partition: TopicPartition,
+    old: Option<Offset>,
+    new: Offset,
+}
+
 impl ResetOffsets {
     fn run(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
-        // Open the directory for writing first, so that recovery is over and no offset changes before it is read.
-        let writer = self.execute.then(|| common.open_existing()).transpose()?;
+        // Nothing is printed between the changes, because a closed pipe would end the command.
+        let mut rows = Vec::new();
+        let changed = match self.execute {
+            // The offsets are read after the open, so that recovery is over.
+            true => common.change(|writer| self.reset(common, Some(writer), &mut rows)),
+            false => self.reset(common, None, &mut rows),
+        };
+        let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]);
+        let printed = rows.into_iter().try_for_each(|MovedOffset { group, partition, old, new }| {
+            let (topic, number, shown) =
+                (partition.topic(), partition.partition(), old.map_or("-".to_owned(), |old| old.to_string()));
+            table.add_row([topic.to_owned(), number.to_string(), new.to_string(), shown, group.clone()]);
+            out.json(
+                &json!({"group": group, "topic": topic, "partition": number, "old_offset": old, "new_offset": new}),
+            )
+        });
+        let printed = printed.and_then(|()| if table.is_empty() { Ok(()) } else { out.table(&table) });
+        changed?;
+        printed?;
+        if self.execute { Ok(()) } else { Ok(out.preview_note()?) }
+    }
+
+    /// Only plans the new offsets if there is no `writer`.
+    fn reset(&self, common: &GlobalOptions, writer: Option<&Connection>, rows: &mut Vec<MovedOffset>) -> Result<()> {
         let (reader, to) = (common.open_read_only()?, self.target.to_reset());
         let mut selected = Vec::new();
         for group in self.groups.names(&reader)? {
@@ -232,32 +258,20 @@ impl ResetOffsets {
             self.check_target(&reader, &partitions)?;
             selected.extend((!partitions.is_empty()).then_some((group, partitions, committed)));
         }
-        // Nothing is printed between the changes, because a closed pipe would end the command.
-        let mut rows = Vec::new();
-        let changed = selected.iter().try_for_each(|(group, partitions, committed)| {
-            let new_offsets = match &writer {
-                Some(broker) => broker.reset_group_offsets(group, partitions, to)?,
-                None => reader.plan_group_offsets(group, partitions, to)?,
+        for (group, partitions, committed) in selected {
+            let new_offsets = match writer {
+                Some(broker) => broker.reset_group_offsets(&group, &partitions, to)?,
+                None => reader.plan_group_offsets(&group, &partitions, to)?,
             };
-            rows.extend(
-                new_offsets.into_iter().map(|(partition, new)| (group, committed.get(&partition), new, partition)),
-            );
-            Ok(())
-        });
-        let changed = changed.and(writer.map_or(Ok(()), |broker| common.close_changed(broker)));
-        let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]);
-        let printed = rows.into_iter().try_for_each(|(group, old, new, partition)| {
-            let (topic, number, shown) =
-                (partition.topic(), partition.partition(), old.map_or("-".to_owned(), Offset::to_string));
-            table.add_row([topic.to_owned(), number.to_string(), new.to_string(), shown, group.clone()]);
-            out.json(
-                &json!({"group": group, "topic": topic, "partition": number, "old_offset": old, "new_offset": new}),
-            )
-        });
-        let printed = printed.and_then(|()| if table.is_empty() { Ok(()) } else { out.table(&table) });
-        changed?;
-        printed?;
-        if self.execute { Ok(()) } else { Ok(out.preview_note()?) }
+            let moved = |(partition, new)| MovedOffset {
+                group: group.clone(),
+                old: committed.get(&partition).copied(),
+                partition,
+                new,
+            };
+            rows.extend(new_offsets.into_iter().map(moved));
+        }
+        Ok(())
     }
 
     fn select_partitions(&self, broker: &ReadOnlyBroker, group: &str) -> Result<Vec<TopicPartition>> {
@@ -339,9 +353,15 @@ fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Resu
         let committed = offset.committed.as_ref().map(|committed| committed.offset());
         let (topic, number) = (offset.partition.topic(), offset.partition.partition());
         out.json(&json!({"group": name, "topic": topic, "partition": number, "committed": committed,
-            "end": offset.end, "lag": offset.lag()}))?;
+            "end": offset.end, "lag": offset.unread()}))?;
         let shown = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
-        table.add_row([topic.to_owned(), number.to_string(), shown(committed), shown(offset.end), shown(offset.lag())]);
+        table.add_row([
+            topic.to_owned(),
+            number.to_string(),
+            shown(committed),
+            shown(offset.end),
+            shown(offset.unread()),
+        ]);
     }
     out.table(&table)?;
     // A partition has no end offset if its topic was deleted, which is not an error, or if it cannot be read.

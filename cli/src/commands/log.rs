@@ -2,15 +2,18 @@
 
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use thalweg::ErrorKind;
-use thalweg::admin::{DumpOptions, RepairOptions, RepairStep, dump, repair};
+use thalweg::admin::{Compacted, DumpOptions, RepairOptions, RepairStep, dump, repair};
+use thalweg::{Connection, ErrorKind};
 
 use super::backup::Backup;
 use super::verify::Verify;
 use crate::cli::GlobalOptions;
+use crate::directory::write_for_application;
 use crate::failure::{CommandError, Result};
 use crate::output::{Output, notice};
 use crate::units::bytes_text;
@@ -89,13 +92,25 @@ impl Log {
                 )?;
             }
             LogCommand::Compact => {
-                let found = common.change(|broker| Ok(broker.compact_now()?))?;
+                let found = common.change(compact)?;
                 let (records, bytes) = (found.records_removed, found.bytes_removed);
                 let text = format!("removed {records} records, {}", bytes_text(bytes));
                 out.report(&json!({"records_removed": records, "bytes_removed": bytes}), text)?;
             }
         }
         Ok(out.flush()?)
+    }
+}
+
+/// Continues in the directory's next owner if one closes meanwhile.
+fn compact(broker: &Connection) -> Result<Compacted> {
+    loop {
+        match broker.compact_now() {
+            Err(error) if *error.kind() == ErrorKind::Closed && broker.broker().is_none() => {
+                sleep(Duration::from_millis(50))
+            }
+            found => return Ok(found?),
+        }
     }
 }
 
@@ -136,6 +151,9 @@ fn run_repair(
     drops_damage: bool,
     out: &mut Output,
 ) -> Result<()> {
+    if executes {
+        write_for_application(&common.dir)?;
+    }
     let report = match common.with_lock(|| repair(&common.dir, options))? {
         Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) && executes => {
             return Err(CommandError::Failed(format!("{error}: stop the application before a repair")));

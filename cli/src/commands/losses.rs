@@ -5,6 +5,7 @@ use serde_json::json;
 use thalweg::admin::{clear_possible_losses, possible_losses};
 
 use crate::cli::GlobalOptions;
+use crate::directory::write_for_application;
 use crate::failure::{CommandError, Result};
 use crate::output::notice;
 use crate::units::time_text;
@@ -21,6 +22,9 @@ pub(crate) struct Losses {
 
 impl Losses {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        if self.clear {
+            write_for_application(&common.dir)?;
+        }
         let losses = if self.clear { clear_possible_losses(&common.dir)? } else { possible_losses(&common.dir)? };
         let mut out = common.output();
         for loss in &losses {

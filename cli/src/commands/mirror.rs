@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg::kafka::{Mirror as LibraryMirror, MirrorConfig, MirrorStats};
-use thalweg::{Broker, ErrorKind, TopicDescription};
+use thalweg::{Broker, BrokerConfig, ErrorKind, TopicDescription};
 
 use crate::cli::GlobalOptions;
+use crate::directory::leave_root;
 use crate::failure::{CommandError, Result, failed};
 use crate::output::notice;
 use crate::properties;
@@ -86,7 +87,9 @@ impl Mirror {
         if self.from.is_none() {
             common.open_read_only()?; // an empty directory must not become a data directory
         }
-        let broker = common.with_lock(|| Broker::open(&common.dir))?.map_err(|error| match error.kind() {
+        leave_root(&common.dir)?;
+        let open = || Broker::open_with(&common.dir, BrokerConfig::for_tool(&common.dir)?);
+        let broker = common.with_lock(open)?.map_err(|error| match error.kind() {
             ErrorKind::DirectoryLocked { .. } => CommandError::Failed(format!(
                 "{error}: a mirror runs in the process that has the directory open; call Broker::mirror there, or stop it"
             )),

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod consume;
 pub(crate) mod groups;
+pub(crate) mod health;
 pub(crate) mod log;
 pub(crate) mod losses;
 #[cfg(feature = "mirror")]
@@ -26,8 +27,9 @@ use crate::cli::{Cli, Command};
 use crate::failure::{Result, failed};
 
 pub(crate) fn run(cli: &Cli) -> Result<()> {
-    use Command::{Bench, Completions, Losses, Man, Users, Verify};
-    if matches!(cli.command, Losses(_) | Verify(_) | Users(_) | Bench(_) | Completions { .. } | Man { .. }) {
+    use Command::{Bench, Completions, Health, Losses, Man, Users, Verify};
+    if matches!(cli.command, Losses(_) | Health(_) | Verify(_) | Users(_) | Bench(_) | Completions { .. } | Man { .. })
+    {
         return dispatch(cli);
     }
     let reported = losses::warn_of_possible_losses(&cli.common, 0);
@@ -45,6 +47,7 @@ fn dispatch(cli: &Cli) -> Result<()> {
         Command::Queue(queue) => queue.run(&cli.common),
         Command::Log(log) => log.run(&cli.common),
         Command::Stats(stats) => stats.run(&cli.common),
+        Command::Health(health) => health.run(&cli.common),
         Command::Backup(backup) => backup.run(&cli.common),
         Command::Verify(verify) => verify.run(&cli.common),
         Command::Losses(losses) => losses.run(&cli.common),

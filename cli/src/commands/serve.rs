@@ -11,6 +11,7 @@ use thalweg::{Broker, BrokerConfig, ErrorKind};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::cli::{DEFAULT_DIR, GlobalOptions};
+use crate::directory::leave_root;
 use crate::failure::{CommandError, Result, failed};
 use crate::output::notice;
 use crate::properties;
@@ -89,7 +90,10 @@ impl Serve {
         let temporary = self.temporary.then(tempfile::tempdir).transpose()?;
         let broker = match &temporary {
             Some(dir) => Broker::open_with(dir.path(), broker_config)?,
-            None => common.with_lock(|| Broker::open_with(&common.dir, broker_config.clone()))??,
+            None => {
+                leave_root(&common.dir)?;
+                common.with_lock(|| Broker::open_with(&common.dir, broker_config.clone()))??
+            }
         };
         let server = Server::bind(&broker, server_config)?;
         if self.check {
@@ -99,7 +103,7 @@ impl Serve {
             stop.wait();
         }
         server.close();
-        common.close(broker.into())
+        Ok(broker.close()?)
     }
 
     /// Builds the configurations. Flags override `-X`, which overrides the configuration file.

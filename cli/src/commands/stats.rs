@@ -2,11 +2,12 @@
 
 use clap::Args;
 use serde_json::{Map, json};
+use thalweg::ErrorKind;
 
 use crate::cli::GlobalOptions;
-use crate::directory::report_unanswered;
 use crate::failure::Result;
 use crate::numbers::MetricsSnapshot;
+use crate::output::notice;
 use crate::table::Table;
 
 /// Print the directory's metrics under their Prometheus names
@@ -20,7 +21,18 @@ impl Stats {
         let mut out = common.output();
         let mut table = Table::new(&["NAME", "VALUE", "OF"]);
         let metrics = MetricsSnapshot::read(common)?;
-        metrics.connection_error.iter().for_each(report_unanswered);
+        match (&metrics.connection_error, metrics.is_from_running_broker) {
+            (None, true) => {}
+            (Some(_), true) => {
+                notice("the application does not answer on its socket; these figures are from its metrics file")
+            }
+            (Some(error), false) if !matches!(error.kind(), ErrorKind::NotRunning { .. }) => {
+                notice(format!("showing the stored state, because the application did not answer: {error}"));
+            }
+            (_, false) => {
+                notice("the application is not running, or has its socket turned off; showing the stored state")
+            }
+        }
         for sample in metrics.samples {
             let (labels, value) = (&sample.labels, sample.value);
             if common.json {

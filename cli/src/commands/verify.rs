@@ -18,7 +18,6 @@ pub(crate) struct Verify {}
 
 impl Verify {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        common.begin_writing()?; // the portable file layer can create the lock file
         let found = match verify(&common.dir) {
             Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => {
                 verify_beside_application(common)?

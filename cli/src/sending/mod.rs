@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use thalweg::admin::TopicDescription;
 use thalweg::producer::Ack;
-use thalweg::{Producer, ProducerConfig};
+use thalweg::{Producer, ProducerConfig, ProducerRecord};
 
 use self::input::{Lines, check_readable};
 use self::line_format::JsonRecord;
@@ -99,13 +99,46 @@ impl Display for LaterRecords<'_> {
     }
 }
 
-pub(crate) struct LineSender<'a> {
-    producer: Producer,
+/// Where the records go.
+pub(crate) trait Destination {
+    type Ack;
+
+    fn send(&mut self, record: ProducerRecord<'_>) -> Result<Self::Ack, String>;
+
+    fn try_wait(ack: &Self::Ack) -> Option<thalweg::Result<()>>;
+
+    fn wait(ack: Self::Ack) -> thalweg::Result<()>;
+
+    fn close(self) -> thalweg::Result<()>;
+}
+
+impl Destination for Producer {
+    type Ack = Ack;
+
+    fn send(&mut self, record: ProducerRecord<'_>) -> Result<Ack, String> {
+        Producer::send(self, record).map_err(|error| error.to_string())
+    }
+
+    fn try_wait(ack: &Ack) -> Option<thalweg::Result<()>> {
+        ack.try_wait().map(|sent| sent.map(drop))
+    }
+
+    fn wait(ack: Ack) -> thalweg::Result<()> {
+        ack.wait().map(drop)
+    }
+
+    fn close(self) -> thalweg::Result<()> {
+        Producer::close(&self)
+    }
+}
+
+pub(crate) struct LineSender<'a, D: Destination> {
+    destination: D,
     format: &'a LineFormat<'a>,
     partitions: i32,
     max_message_bytes: usize,
     /// The records that are not known to be durable yet, each with its size in bytes.
-    in_flight: VecDeque<(Ack, Origin<'a>, usize)>,
+    in_flight: VecDeque<(D::Ack, Origin<'a>, usize)>,
     bytes_in_flight: usize,
     /// The number of records that were stored, up to the first that was not.
     stored: u64,
@@ -115,10 +148,10 @@ pub(crate) struct LineSender<'a> {
     rate_limiter: Option<RateLimiter>,
 }
 
-impl<'a> LineSender<'a> {
+impl<'a, D: Destination> LineSender<'a, D> {
     /// Creates a sender that sends at most `rate` records per second.
     pub(crate) fn new(
-        producer: Producer,
+        destination: D,
         topic: &TopicDescription,
         format: &'a LineFormat<'a>,
         rate: Option<u32>,
@@ -126,7 +159,7 @@ impl<'a> LineSender<'a> {
     ) -> Self {
         let limit = topic.config().to_properties().into_iter().find(|(key, _)| *key == "max.message.bytes");
         LineSender {
-            producer,
+            destination,
             format,
             partitions: topic.partitions(),
             max_message_bytes: limit.and_then(|(_, bytes)| bytes.parse().ok()).unwrap_or(0),
@@ -151,7 +184,7 @@ impl<'a> LineSender<'a> {
         let (error, later) = match (self.failure, sent) {
             (Some(failure), _) => failure,
             (None, Err(error)) => (error, LaterRecords::default()),
-            (None, Ok(())) => return Ok(self.producer.close().map(|()| self.stored)?),
+            (None, Ok(())) => return Ok(self.destination.close().map(|()| self.stored)?),
         };
         let verb = |count| if count == 1 { "was" } else { "were" };
         let mut counts = format!("; {} before that {} sent", pluralize(self.stored, "record"), verb(self.stored));
@@ -194,11 +227,11 @@ impl<'a> LineSender<'a> {
         self.check_running()?;
         let (format, mut storage) = (self.format, JsonRecord::default());
         let record = format.record(line, self.partitions, &mut storage).map_err(|reason| origin.error(reason))?;
-        let ack = self.producer.send(record).map_err(|error| origin.error(error))?;
+        let ack = self.destination.send(record).map_err(|error| origin.error(error))?;
         // With compression, a large record is rejected only when its batch is written. No later line may overtake it.
         let must_wait = self.max_message_bytes / 2 < line.len()
             || self.rate_limiter.is_some()
-            || matches!(ack.try_wait(), Some(Err(_)));
+            || matches!(D::try_wait(&ack), Some(Err(_)));
         let size = line.len() + BYTES_PER_ACKNOWLEDGEMENT;
         self.in_flight.push_back((ack, origin, size));
         self.bytes_in_flight += size;
@@ -208,7 +241,7 @@ impl<'a> LineSender<'a> {
             self.wait_for_in_flight_below(MAX_IN_FLIGHT_BYTES / 2);
         }
         // Collect the finished records, so that a failed write stops the command before many more lines are sent.
-        while let Some((_, _, size)) = self.in_flight.front().filter(|(ack, ..)| ack.try_wait().is_some()) {
+        while let Some((_, _, size)) = self.in_flight.front().filter(|(ack, ..)| D::try_wait(ack).is_some()) {
             self.wait_for_in_flight_below(self.bytes_in_flight - size);
         }
         Ok(())
@@ -220,9 +253,9 @@ impl<'a> LineSender<'a> {
             && let Some((ack, origin, size)) = self.in_flight.pop_front()
         {
             self.bytes_in_flight -= size;
-            match (ack.wait(), &mut self.failure) {
-                (Ok(_), None) => self.stored += 1,
-                (Ok(_), Some((_, later))) => later.add(origin),
+            match (D::wait(ack), &mut self.failure) {
+                (Ok(()), None) => self.stored += 1,
+                (Ok(()), Some((_, later))) => later.add(origin),
                 (Err(error), failure @ None) => *failure = Some((origin.error(error), LaterRecords::default())),
                 (Err(_), Some(_)) => {}
             }

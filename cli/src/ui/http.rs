@@ -18,6 +18,7 @@ use super::Dashboard;
 use super::directory::Snapshot;
 use super::urls::Url;
 use super::view::layout::{self, Page};
+use crate::directory::is_owner_gone;
 use crate::position::Position;
 
 /// The size limit of a form, in bytes.
@@ -68,6 +69,13 @@ impl Refusal {
         Refusal::new(StatusCode::NOT_FOUND, message)
     }
 
+    pub(super) fn unread() -> Self {
+        Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The directory is still being read. This page returns when that is done.",
+        )
+    }
+
     fn outdated() -> Self {
         let message = "The directory has changed, and is being read again. This page returns when that is done.";
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -84,8 +92,8 @@ impl Refusal {
         Refusal { needs_new_snapshot: false, ..self }
     }
 
-    pub(super) fn because(self, cause: &thalweg::Error) -> Self {
-        Refusal { message: format!("{}, and the connection to it failed: {cause}", self.message), ..self }
+    pub(super) fn conflict(message: impl Display) -> Self {
+        Refusal::new(StatusCode::CONFLICT, message)
     }
 
     pub(super) fn failed(message: impl Display) -> Self {
@@ -95,8 +103,7 @@ impl Refusal {
 
 impl From<thalweg::Error> for Refusal {
     fn from(error: thalweg::Error) -> Self {
-        let is_application_gone =
-            matches!(error.kind(), ErrorKind::NotRunning { .. } | ErrorKind::ConnectionLost { .. } | ErrorKind::Closed);
+        let is_application_gone = is_owner_gone(&error);
         let status = match error.kind() {
             _ if is_application_gone => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::GroupIdNotFound { .. } | ErrorKind::UnknownTopicOrPartition { .. } => StatusCode::NOT_FOUND,

@@ -1,7 +1,7 @@
 //! The web pages of `thalweg ui`.
 //!
 //! - [`guard`] admits a request, and [`http`] passes it to a page or an action on a blocking thread.
-//! - [`directory`] reads the data directory. It takes the directory's lock only for an action while no application runs.
+//! - [`directory`] reads the data directory. Only an action opens it for writing.
 //! - [`pages`] render HTML from the parts in [`view`]. The templates escape all text.
 //!
 //! Every page works without JavaScript. The script only reloads a page in place, and helps with selections and keys.
@@ -11,12 +11,13 @@ mod directory;
 mod guard;
 mod http;
 mod pages;
+mod public_url;
 mod recent;
 mod urls;
 mod view;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +27,10 @@ use axum::{Router, middleware};
 use maud::Markup;
 
 use self::directory::Directory;
-use self::guard::AccessToken;
+pub(crate) use self::guard::Access;
 use self::http::{action, asset, page};
 use self::pages::{group, job, overview, queue, record, reset, topic};
+pub(crate) use self::public_url::PublicUrl;
 use self::recent::Recent;
 use crate::failure::Result;
 use crate::stop::StopSignal;
@@ -41,7 +43,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The state that all requests share.
 pub(crate) struct Dashboard {
     directory: Arc<Directory>,
-    token: AccessToken,
+    access: Access,
     is_read_only: bool,
     /// The reports of actions. A URL names a report instead of containing it, so that a link cannot forge one.
     reports: Recent<Markup>,
@@ -51,18 +53,15 @@ pub(crate) struct Dashboard {
 
 impl Dashboard {
     /// Reads the directory for the first time.
-    pub(crate) fn open(path: &Path, is_read_only: bool, max_wait: Duration) -> Result<Self> {
+    pub(crate) fn open(path: &Path, access: Access, is_read_only: bool, max_wait: Duration) -> Result<Self> {
+        urls::set_prefix(access.prefix());
         Ok(Dashboard {
-            directory: Arc::new(Directory::open(path, max_wait)?),
-            token: AccessToken::generate()?,
+            directory: Directory::open(path, max_wait)?,
+            access,
             is_read_only,
             reports: Recent::new(64),
             reset_plans: Recent::new(16),
         })
-    }
-
-    pub(crate) fn url(&self, address: SocketAddr) -> String {
-        format!("http://{address}/?token={}", self.token.as_str())
     }
 
     /// Serves the pages until `stop` is requested, and then waits for the actions in progress.
@@ -88,7 +87,7 @@ impl Dashboard {
 
     fn into_router(self) -> Router {
         let dashboard = Arc::new(self);
-        Router::new()
+        let pages = Router::new()
             .route("/", page(overview::show))
             .route("/queues", page(overview::list_queues))
             .route("/queues/{queue}", page(queue::show).merge(action(actions::change_queue)))
@@ -107,7 +106,8 @@ impl Dashboard {
             )
             .route("/assets/icon.svg", get(async || asset("image/svg+xml", include_str!("assets/icon.svg"))))
             .fallback(page(http::not_found))
-            .layer(middleware::from_fn_with_state(Arc::clone(&dashboard), guard::admit))
-            .with_state(dashboard)
+            .with_state(Arc::clone(&dashboard));
+        // The guard must run before the routing, because it removes the public URL's prefix.
+        Router::new().fallback_service(pages).layer(middleware::from_fn_with_state(dashboard, guard::admit))
     }
 }

@@ -1,6 +1,7 @@
 //! The URLs of the pages.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use maud::Render;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -8,6 +9,13 @@ use thalweg::Offset;
 use thalweg::queue::{JobId, JobPosition};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// The path of the public URL, with which every link begins. A process serves one set of pages.
+static PREFIX: OnceLock<String> = OnceLock::new();
+
+pub(super) fn set_prefix(prefix: &str) {
+    PREFIX.get_or_init(|| prefix.to_owned());
+}
 
 /// A path on this server with its query, in encoded form.
 #[derive(Clone, Debug)]
@@ -37,7 +45,7 @@ impl Url {
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.path, self.query)
+        write!(f, "{}{}{}", PREFIX.get().map_or("", String::as_str), self.path, self.query)
     }
 }
 

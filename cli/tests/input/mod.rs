@@ -111,7 +111,7 @@ fn json_output_is_read_back_exactly() {
 #[test]
 fn creating_a_topic_or_a_queue_is_announced_with_a_similar_name() {
     let dir = Directory::new();
-    assert!(dir.outcome("produce orders", b"a\n").1.starts_with("created the topic orders\n"));
+    assert!(dir.outcome("produce orders", b"a\n").1.contains("\ncreated the topic orders\n"));
     assert!(!dir.outcome("produce orders", b"a\n").1.contains("created"));
     assert!(dir.outcome("queue push odrers a", b"").1.starts_with("created the queue odrers; did you mean orders?\n"));
     assert!(dir.outcome("queue push orders a", b"").1.contains("is now a queue"));

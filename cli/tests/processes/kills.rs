@@ -87,7 +87,7 @@ fn no_acknowledged_job_is_lost_or_pushed_twice_when_processes_are_killed() {
         eventually("a push is acknowledged", || size_before < size());
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
         command.arg("-d").arg(root.join("data")).args(["queue", "push", "jobs", &payload]);
-        let mut command = Process(command.stderr(Stdio::null()).spawn().unwrap());
+        let mut command = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         thread::sleep(Duration::from_micros(random(20_000)));
         let (victim, role) = match random(8) {
             0 => continue, // kills the command
@@ -145,4 +145,33 @@ fn job_of_a_killed_or_stopped_worker_is_released_and_uses_an_attempt() {
     }
     assert_eq!(queue.take(LONG).unwrap().unwrap().delivery_count(), 3);
     assert_eq!(notes(&dir.path().join("runs")), ["1", "2"]);
+}
+
+#[test]
+fn job_that_crashes_a_worker_is_the_only_one_to_die_also_across_queues() {
+    const TEST: &str = "processes::kills::job_that_crashes_a_worker_is_the_only_one_to_die_also_across_queues";
+    const QUEUES: [&str; 2] = ["jobs", "others"];
+    if let Some((_, root)) = role() {
+        let connection = Broker::connect(root.join("data")).unwrap();
+        let handle = |job: &Delivery| {
+            thread::sleep(Duration::from_millis(if job.text() == "poison" { 50 } else { 300 }));
+            if job.text() == "poison" {
+                std::process::exit(9);
+            }
+        };
+        return thread::scope(|scope| {
+            for queue in QUEUES.map(|name| connection.queue(name).unwrap()) {
+                scope.spawn(move || queue.work_until_empty(3, handle).unwrap());
+            }
+        });
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path().join("data")).unwrap();
+    for (name, jobs) in QUEUES.into_iter().zip([["a", "poison", "b"], ["c", "d", "e"]]) {
+        broker.queue_with(name, QueueConfig::new().max_attempts(2)).unwrap().push_all(jobs).unwrap().wait().unwrap();
+    }
+    assert!((0..30).any(|_| Process::start(TEST, "worker", dir.path()).0.wait().unwrap().success()));
+    let dead: Vec<_> = QUEUES.iter().flat_map(|name| broker.dead_letters(name).unwrap()).collect();
+    assert_eq!(Vec::from_iter(dead.iter().map(|dead| dead.letter.value.as_deref().unwrap())), [b"poison"]);
+    assert!(dead[0].message.contains("process"), "{}", dead[0].message);
 }

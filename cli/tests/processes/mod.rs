@@ -2,7 +2,11 @@
 
 mod backup;
 mod kills;
+mod restarts;
 mod same_output;
+mod stand_in;
+#[cfg(target_os = "linux")]
+mod users;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -34,6 +38,13 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Returns the `thalweg` command for a data directory. The words of `line` are its arguments.
+fn command(data: &Path, line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
+    command.arg("-d").arg(data).args(line.split(' '));
+    command
 }
 
 /// Returns the role and the directory if this process is a child.

@@ -37,7 +37,7 @@ const COMMANDS: &[&str] = &[
     "log compact",
 ];
 
-/// Runs the commands in a directory that has two dead letters. Returns their exit codes and output, without topic ids and
+/// Runs the commands in a directory that has two dead letters. Returns their exit codes and output, without ids and
 /// without sizes, which depend on how the records happen to be batched.
 fn transcript(is_running: bool) -> Vec<String> {
     let dir = Directory::new();
@@ -53,6 +53,9 @@ fn transcript(is_running: bool) -> Vec<String> {
     let run = |command: &&str| {
         let output = dir.run_with(&command.split(' ').collect::<Vec<_>>(), b"1\n2\n3\n");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let is_job_id = |line: &&str| line.trim().parse::<thalweg::queue::JobId>().is_ok();
+        let text =
+            String::from_iter(text.split_inclusive('\n').map(|line| if is_job_id(&line) { "ID\n" } else { line }));
         let fields = text.split(',').filter(|field| !field.contains("\"id\":") && !field.contains("\"bytes\":"));
         format!("{command}: {:?} {}", output.status.code(), fields.collect::<Vec<_>>().join(","))
     };

@@ -64,14 +64,16 @@ impl Ui {
         command
             .arg("-d")
             .arg(directory)
-            .args(["ui", "--listen", "0", "--max-wait", "2m"])
+            .args(["--json", "ui", "--listen", "0"])
+            .args(if options.contains(&"--max-wait") { &[][..] } else { &["--max-wait", "3m"] })
             .args(options)
             .env("TZ", "UTC");
         let (mut process, mut url) =
             (Process(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()), String::new());
         BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut url).unwrap();
-        let (address, token) = url.trim().strip_prefix("http://").and_then(|rest| rest.split_once("/?token=")).unwrap();
-        Ui { process, address: address.to_owned(), token: token.to_owned() }
+        let [address, token] =
+            ["\"listening\":\"", "?token="].map(|start| between(&url, start, "\"").pop().unwrap_or_default());
+        Ui { process, address, token }
     }
 
     pub(crate) fn cookie(&self) -> String {

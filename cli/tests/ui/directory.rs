@@ -28,3 +28,21 @@ fn deletion_that_recovery_has_completed_is_not_shown_as_damage() {
     let page = Ui::start(dir.path(), &[]).page_with("/", "removed: old-0");
     assert!(!page.contains("found damage"), "{page}");
 }
+
+#[test]
+fn first_page_does_not_wait_for_the_figures_of_a_closed_directory() {
+    let (dir, broker) = application();
+    super::fill_orders(&broker, 3);
+    broker.queue("mails").unwrap().push("job").unwrap().wait().unwrap();
+    broker.close().unwrap();
+    // Opening the partition blocks, because this pipe has no writer.
+    let metadata = dir.path().join("orders-0/partition.metadata");
+    fs::remove_file(&metadata).unwrap();
+    if !std::process::Command::new("mkfifo").arg(&metadata).status().is_ok_and(|status| status.success()) {
+        return println!("skipped: there is no mkfifo");
+    }
+    let ui = Ui::start(dir.path(), &["--max-wait", "0"]);
+    let page = ui.page_with("/", "data-row=\"mails\"");
+    assert!(page.contains("id=\"reading\"") && page.contains("Reading the groups"), "{page}");
+    assert_eq!((ui.get("/queues/mails").status, ui.get("/groups/billing").status), (200, 503));
+}

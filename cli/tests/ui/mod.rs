@@ -1,10 +1,13 @@
 //! Tests of `thalweg ui`. The application is a broker in the test's process.
 
 mod access;
+mod agreement;
 mod browser;
 mod client;
 mod directory;
 mod pages;
+#[cfg(unix)]
+mod proxy;
 mod webdriver;
 
 use std::time::Duration;
@@ -16,6 +19,15 @@ fn application() -> (tempfile::TempDir, Broker) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     (dir, broker)
+}
+
+#[track_caller]
+fn eventually(mut condition: impl FnMut() -> bool) {
+    let started = std::time::Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out");
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// Pushes a job and rejects it, and waits until it is a dead letter. No other job may be waiting.

@@ -233,7 +233,7 @@ fn invalid_requests_get_a_reason() {
         ("/topics/orders?from=whenever", 200, "invalid position"),
         ("/topics/orders?tab=partitions&page=18446744073709551615", 200, "End offset"),
         ("/groups/nobody", 404, "no group nobody"),
-        ("/groups/billing/reset?to=1&topic=other", 200, "no offsets in that topic"),
+        ("/groups/billing/reset?to=1&topic=other", 200, "unknown topic other"),
     ] {
         let response = ui.get(path);
         assert!(
@@ -310,7 +310,8 @@ fn discarding_all_spares_later_letters_and_those_of_another_queue() {
         ui.act("/queues/mails", &format!("action=discard-all&until={until}&confirmed=1")),
         "Discarded 1 dead letter."
     );
-    let left = Vec::from_iter(broker.dead_letters("mails").unwrap().into_iter().map(|dead| dead.letter.value.unwrap()));
+    let left =
+        Vec::from_iter(broker.dead_letters("failed").unwrap().into_iter().map(|dead| dead.letter.value.unwrap()));
     assert_eq!(left, [&b"of another queue"[..], b"later"]);
 }
 

@@ -10,28 +10,34 @@ use super::client::{Process, Ui, request};
 
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-const ARGUMENTS: [&str; 9] = [
+const ARGUMENTS: [&str; 10] = [
     "--headless",
     "--no-sandbox", // it does not start as root otherwise, and loads only our pages
+    "--no-proxy-server",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--disable-quic",
     "--disable-background-networking",
     "--disable-component-update",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--window-size=1200,900",
 ];
 
 pub(super) struct Browser {
     driver_address: String,
     session: String,
-    ui_address: String,
+    origin: String,
     _driver: Process,
 }
 
 impl Browser {
     /// Opens the URL that `ui` has printed. If there is no browser, prints that and returns `None`.
     pub(super) fn open(ui: &Ui) -> Option<Self> {
+        Browser::start(format!("http://{}", ui.address)).inspect(|browser| browser.go(&format!("/?token={}", ui.token)))
+    }
+
+    /// Starts a browser for the site at `origin`. All names that end in `.test` lead to loopback.
+    pub(super) fn start(origin: String) -> Option<Self> {
         let Ok(driver) =
             Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
         else {
@@ -44,12 +50,10 @@ impl Browser {
             .map(Result::unwrap)
             .find_map(|line| Some(line.split_once("successfully on port ")?.1.replace('.', "")));
         let driver_address = format!("127.0.0.1:{}", port.unwrap());
-        let mut browser =
-            Browser { driver_address, session: String::new(), ui_address: ui.address.clone(), _driver: driver };
-        let options = json!({"goog:chromeOptions": {"args": ARGUMENTS}, "goog:loggingPrefs": {"browser": "ALL"}});
+        let mut browser = Browser { driver_address, session: String::new(), origin, _driver: driver };
+        let options = json!({"goog:chromeOptions": {"args": ARGUMENTS}, "goog:loggingPrefs": {"browser": "ALL"}, "acceptInsecureCerts": true});
         let session = browser.call("POST", "", &json!({"capabilities": {"alwaysMatch": options}})).unwrap();
         browser.session = format!("/{}", session["sessionId"].as_str().unwrap());
-        browser.go(&format!("/?token={}", ui.token));
         Some(browser)
     }
 
@@ -62,7 +66,11 @@ impl Browser {
     }
 
     pub(super) fn go(&self, path: &str) {
-        self.call("POST", "/url", &json!({"url": format!("http://{}{path}", self.ui_address)})).unwrap();
+        self.call("POST", "/url", &json!({"url": format!("{}{path}", self.origin)})).unwrap();
+    }
+
+    pub(super) fn reload(&self) {
+        self.call("POST", "/refresh", &json!({})).unwrap();
     }
 
     pub(super) fn go_back(&self) {
@@ -73,7 +81,7 @@ impl Browser {
         self.try_evaluate(expression).unwrap()
     }
 
-    fn try_evaluate(&self, expression: &str) -> Result<Value, Value> {
+    pub(super) fn try_evaluate(&self, expression: &str) -> Result<Value, Value> {
         self.call("POST", "/execute/sync", &json!({"script": format!("return {expression}"), "args": []}))
     }
 

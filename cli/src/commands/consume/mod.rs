@@ -194,8 +194,19 @@ impl Consume {
         if self.group.is_some() && !prints_all {
             notice("the group's offsets stay as they are, because not every record is printed");
         }
-        let committing_group = self.group.as_deref().filter(|_| prints_all);
-        let writer = committing_group.map(|_| common.open_existing()).transpose()?;
+        match self.group.as_deref().filter(|_| prints_all) {
+            Some(group) => common.change(|writer| self.read_and_commit(common, Some((writer, group)), printer, stop)),
+            None => self.read_and_commit(common, None, printer, stop),
+        }
+    }
+
+    fn read_and_commit(
+        &self,
+        common: &GlobalOptions,
+        group: Option<(&Connection, &str)>,
+        printer: &mut RecordPrinter<'_>,
+        stop: &StopSignal,
+    ) -> Result<()> {
         let reader = common.open_read_only()?;
         if let Some(group) = self.group.as_ref().filter(|group| reader.share_group(group).is_ok()) {
             return failed(format!(
@@ -204,12 +215,7 @@ impl Consume {
         }
         let committed =
             self.group.as_ref().map(|group| committed_offsets(&reader, group)).transpose()?.unwrap_or_default();
-        let mut reading = Reading {
-            cursors: self.open_cursors(&reader, &committed)?,
-            group: writer.as_ref().zip(committing_group),
-            printer,
-            stop,
-        };
+        let mut reading = Reading { cursors: self.open_cursors(&reader, &committed)?, group, printer, stop };
         let waits = self.follow || self.timeout_ms.is_some();
         let mut last_arrival = Instant::now();
         while 0 < reading.printer.remaining_records && !stop.is_requested() {
@@ -225,7 +231,7 @@ impl Consume {
         if stop.is_requested() && !waits && self.group.is_none() {
             return failed("interrupted");
         }
-        writer.map_or(Ok(()), |broker| common.close(broker))
+        Ok(())
     }
 
     fn open_cursor(&self, broker: &ReadOnlyBroker, partition: &TopicPartition) -> Result<Cursor> {

@@ -1,11 +1,14 @@
 //! Listing, redriving and discarding dead letters.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use clap::Args;
 use serde_json::json;
 use thalweg::queue::{DeadLetter, JobId, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind};
 
-use super::{preview, unknown_queue_error};
+use super::{check_none_missing, preview, unknown_queue_error};
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
 use crate::output::Output;
@@ -36,27 +39,26 @@ impl LetterSelection {
         if !self.execute {
             return self.preview(common, "sent again", out);
         }
-        let redriven =
-            self.change(common, |broker| Ok(broker.redrive(&self.queue, |letter| self.includes(letter), to)?))?;
+        let (redriven, all_found) = self.change(common, |broker, filter| broker.redrive(&self.queue, filter, to))?;
         let (sent, missing, conflicts) = (redriven.sent, redriven.missing, redriven.conflicts);
-        let object = json!({"queue": self.queue, "sent": sent, "missing": missing, "conflicts": conflicts});
-        out.report(&object, format!("sent {sent} again"))?;
-        if 0 < missing {
-            out.text(format!("{missing} had no copy, and their records are gone"))?;
-        }
-        if 0 < conflicts {
-            out.text(format!("{conflicts} were kept, because other jobs hold their unique keys"))?;
-        }
-        Ok(())
+        let mut text = vec![format!("sent {sent} again")];
+        text.extend((0 < missing).then(|| format!("{missing} had no copy, and their records are gone")));
+        text.extend(
+            (0 < conflicts).then(|| format!("{conflicts} were kept, because other jobs hold their unique keys")),
+        );
+        let printed = out.json(&json!({"queue": self.queue, "sent": sent, "missing": missing, "conflicts": conflicts}));
+        let printed = printed.and_then(|()| text.iter().try_for_each(|line| out.text(line)));
+        all_found.and_then(|()| Ok(printed?))
     }
 
     pub(super) fn discard(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
         if !self.execute {
             return self.preview(common, "discarded", out);
         }
-        let count = self.change(common, |broker| Ok(broker.discard(&self.queue, |letter| self.includes(letter))?))?;
+        let (count, all_found) = self.change(common, |broker, filter| broker.discard(&self.queue, filter))?;
         let text = format!("discarded {}", pluralize(count as u64, "dead letter"));
-        Ok(out.report(&json!({"queue": self.queue, "discarded": count}), text)?)
+        let printed = out.report(&json!({"queue": self.queue, "discarded": count}), text);
+        all_found.and_then(|()| Ok(printed?))
     }
 
     fn includes(&self, letter: &DeadLetter) -> bool {
@@ -64,14 +66,28 @@ impl LetterSelection {
             && (self.id.is_empty() || letter.job_id().is_some_and(|id| self.id.contains(&id)))
     }
 
-    /// Runs `change`, unless the queue does not exist.
-    fn change<T>(&self, common: &GlobalOptions, change: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
-        common.change(|broker| {
+    /// Runs `change` with the selection as its filter, unless the queue does not exist. Also returns whether it has found each id.
+    fn change<T>(
+        &self,
+        common: &GlobalOptions,
+        change: impl FnOnce(&Connection, &dyn Fn(&DeadLetter) -> bool) -> thalweg::Result<T>,
+    ) -> Result<(T, Result<()>)> {
+        let missing = RefCell::new(BTreeSet::from_iter(self.id.iter().copied()));
+        let filter = |letter: &DeadLetter| {
+            let is_included = self.includes(letter);
+            if let Some(id) = letter.job_id().filter(|_| is_included) {
+                missing.borrow_mut().remove(&id);
+            }
+            is_included
+        };
+        let changed = common.change(|broker| {
             check_exists(&self.queue, &broker.dead_letters_page(&self.queue, None, 1)?, || {
                 broker.share_group(&self.queue)
             })?;
-            change(broker)
-        })
+            Ok(change(broker, &filter)?)
+        })?;
+        let noun = if self.reason.is_some() { "dead letter for that reason" } else { "dead letter" };
+        Ok((changed, check_none_missing(&self.queue, noun, missing.take().into_iter())))
     }
 
     /// Prints how many dead letters would be `done`.

@@ -2,24 +2,26 @@
 
 mod dead_letters;
 mod jobs;
+mod push;
+mod removal;
+mod wait;
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use thalweg::queue::{JobId, JobInfo, ShareGroupDescription};
+use thalweg::queue::{JobBrowser, JobId, JobInfo, JobStatus, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind};
 
 use self::dead_letters::LetterSelection;
+use self::push::Push;
+use self::removal::Removal;
 use super::topics::holds_jobs;
 use crate::cli::GlobalOptions;
-use crate::directory::{find_or_create_topic, report_unanswered};
-use crate::failure::{CommandError, Result};
+use crate::directory::{is_owner_gone, report_unanswered};
+use crate::failure::{CommandError, Result, failed};
 use crate::output::{Output, notice};
 use crate::record_format::Format;
-use crate::sending::{LineFormat, LineSender, check_input_files, producer_config};
-use crate::stop::StopSignal;
 use crate::table::Table;
 use crate::units::{self, pluralize};
 
@@ -31,6 +33,7 @@ Examples:
   thalweg queue                                        list the queues and their backlog
   thalweg queue peek mails -n 3                        print the next three jobs
   thalweg queue jobs mails                             list the jobs with their ids
+  thalweg queue push reports daily --unique daily --until-done
   thalweg queue cancel mails 1x3k9ab-lp0ql8w0-0-2f
   thalweg queue dead-letters mails                     print the failed jobs and the reasons
   thalweg queue redrive mails --reason timeout --execute";
@@ -58,22 +61,8 @@ enum QueueCommand {
         #[arg(long, value_enum, default_value_t)]
         format: Format,
     },
-    /// Add jobs from the arguments, or from the lines of files or standard input
-    Push {
-        /// The name of the queue
-        queue: String,
-        /// The jobs to add, one per argument
-        jobs: Vec<String>,
-        /// A file with one job per line; can be repeated
-        #[arg(short, long, value_name = "FILE")]
-        file: Vec<PathBuf>,
-        /// Split the input at each LF, and change nothing else
-        #[arg(long)]
-        raw: bool,
-        /// How long to delay the jobs before workers receive them, such as 10m
-        #[arg(long, value_parser = units::parse_duration, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
-        delay: Option<Duration>,
-    },
+    /// Add jobs from the arguments, or from the lines of files or standard input, and print their ids
+    Push(Push),
     /// List the jobs that are waiting, running or retrying, with their ids
     Jobs(JobListing),
     /// List the jobs that are not due yet, with their ids
@@ -82,7 +71,15 @@ enum QueueCommand {
     Recurring(QueueArg),
     /// Print the status of jobs
     Status(JobArgs),
-    /// Cancel jobs, and print their resulting status
+    /// Wait for jobs to end, and print their status. Exits with 1 unless all are done
+    Wait {
+        #[command(flatten)]
+        jobs: JobArgs,
+        /// The longest time to wait. The jobs stay in the queue
+        #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
+        timeout: Option<Duration>,
+    },
+    /// Cancel jobs, and print their resulting status. Exits with 1 if one is unknown
     Cancel(JobArgs),
     /// Keep workers from starting jobs, until `resume`
     Pause(QueueArg),
@@ -100,6 +97,10 @@ enum QueueCommand {
     },
     /// Count the dead letters that would be discarded, or discard them with --execute
     Discard(LetterSelection),
+    /// Count the unfinished and scheduled jobs, or remove them with --execute. Settings and dead letters stay
+    Purge(Removal),
+    /// Preview the deletion of a queue with everything that belongs to it, or delete it with --execute
+    Delete(Removal),
 }
 
 #[derive(Args, Debug)]
@@ -121,12 +122,12 @@ impl JobListing {
     fn print(
         &self,
         common: &GlobalOptions,
-        list: impl FnOnce(&thalweg::queue::Queue, usize) -> thalweg::Result<Vec<JobInfo>>,
+        list: impl Fn(&JobBrowser, &str, usize) -> thalweg::Result<Vec<JobInfo>>,
         out: &mut Output,
     ) -> Result<()> {
         let JobListing { queue: name, count } = self;
         let (jobs, is_paused) =
-            with_queue(common, name, |queue| Ok((list(queue, count.saturating_add(1))?, queue.is_paused()?)))?;
+            read_queue(common, name, |jobs| Ok((list(jobs, name, count.saturating_add(1))?, jobs.is_paused(name)?)))?;
         jobs::print_jobs(jobs.get(..*count).unwrap_or(&jobs), out)?;
         out.flush()?;
         if *count < jobs.len() {
@@ -154,35 +155,30 @@ struct JobArgs {
 
 impl Queue {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        if let Some(QueueCommand::Push(push)) = &self.command {
+            return push.run(common); // its thread needs the lock of standard output
+        }
         let mut out = common.output();
         match self.command.as_ref().unwrap_or(&QueueCommand::List) {
             QueueCommand::List => list_queues(common, &mut out)?,
             QueueCommand::Peek { queue, count, format } => jobs::peek(common, queue, *count, *format, &mut out)?,
-            QueueCommand::Push { queue, jobs, file, raw, delay } => {
-                check_input_files(file)?;
-                if let Some(job) = jobs.iter().find(|job| *job == "-" || Path::new(job).is_file()) {
-                    notice(format!("the job is the text {job:?}; to push the lines of that input, use --file"));
-                }
-                let format = LineFormat { topic: queue, is_raw: *raw, ..LineFormat::default() };
-                let count = common.create_and_change(|broker| push_jobs(broker, &format, jobs, file, *delay))?;
-                notice(format!("added {} to {queue}", pluralize(count, "job")));
-                out.json(&json!({"queue": queue, "added": count}))?;
-            }
-            QueueCommand::Jobs(listing) => listing.print(common, thalweg::queue::Queue::unfinished_jobs, &mut out)?,
-            QueueCommand::Scheduled(listing) => {
-                listing.print(common, thalweg::queue::Queue::scheduled_jobs, &mut out)?
-            }
+            QueueCommand::Push(_) => {}
+            QueueCommand::Jobs(listing) => listing.print(common, JobBrowser::unfinished_jobs, &mut out)?,
+            QueueCommand::Scheduled(listing) => listing.print(common, JobBrowser::scheduled_jobs, &mut out)?,
             QueueCommand::Recurring(QueueArg { queue }) => {
-                jobs::print_recurring(&with_queue(common, queue, |queue| Ok(queue.recurring_jobs()?))?, &mut out)?;
+                jobs::print_recurring(&read_queue(common, queue, |jobs| jobs.recurring_jobs(queue))?, &mut out)?;
             }
-            QueueCommand::Status(JobArgs { queue, ids }) => with_queue(common, queue, |queue| {
-                ids.iter().try_for_each(|id| jobs::print_status(*id, &queue.status(*id)?, &mut out))
-            })?,
-            QueueCommand::Cancel(JobArgs { queue, ids }) => with_queue(common, queue, |queue| {
-                ids.iter().try_for_each(|id| queue.status(*id).map(drop))?; // so that a wrong id changes nothing
-                let cancelled = ids.iter().map(|id| Ok((*id, queue.cancel(*id)?))).collect::<Result<Vec<_>>>()?;
-                cancelled.iter().try_for_each(|(id, status)| jobs::print_status(*id, status, &mut out))
-            })?,
+            QueueCommand::Status(JobArgs { queue, ids }) => {
+                let statuses: Vec<_> =
+                    read_queue(common, queue, |jobs| ids.iter().map(|id| jobs.status(queue, *id)).collect())?;
+                ids.iter().zip(&statuses).try_for_each(|(id, status)| jobs::print_status(*id, status, &mut out))?;
+            }
+            QueueCommand::Wait { jobs: JobArgs { queue, ids }, timeout } => {
+                wait::wait_for_jobs(common, queue, ids, *timeout, &mut out)?
+            }
+            QueueCommand::Cancel(JobArgs { queue, ids }) => cancel(common, queue, ids, &mut out)?,
+            QueueCommand::Purge(removal) => removal.purge(common, &mut out)?,
+            QueueCommand::Delete(removal) => removal.delete(common, &mut out)?,
             QueueCommand::Pause(QueueArg { queue }) => {
                 with_queue(common, queue, |queue| Ok(queue.pause()?))?;
                 out.report(&json!({"queue": queue, "paused": true}), format!("paused {queue}"))?;
@@ -197,6 +193,43 @@ impl Queue {
         }
         Ok(out.flush()?)
     }
+}
+
+fn cancel(common: &GlobalOptions, name: &str, ids: &[JobId], out: &mut Output) -> Result<()> {
+    let statuses: Vec<_> = with_queue(common, name, |queue| {
+        ids.iter().try_for_each(|id| queue.status(*id).map(drop))?; // so that an id of another queue changes nothing
+        Ok(ids.iter().map(|id| queue.cancel(*id)).collect::<thalweg::Result<_>>()?)
+    })?;
+    let printed = ids.iter().zip(&statuses).try_for_each(|(id, status)| jobs::print_status(*id, status, out));
+    let unknown = ids.iter().zip(&statuses).filter(|(_, status)| **status == JobStatus::Unknown);
+    check_none_missing(name, "job", unknown.map(|(id, _)| *id)).and(printed)
+}
+
+/// Fails if a command has not found a job that it was asked to change.
+fn check_none_missing(queue: &str, noun: &str, missing: impl Iterator<Item = JobId>) -> Result<()> {
+    let missing: Vec<_> = missing.map(|id| id.to_string()).collect();
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        failed(format!("{queue} has no {noun} with the id {}", missing.join(" or ")))
+    }
+}
+
+/// Asks the process that has the directory open about a queue, or else reads the files. It takes no lock.
+fn read_queue<T>(common: &GlobalOptions, name: &str, read: impl Fn(&JobBrowser) -> thalweg::Result<T>) -> Result<T> {
+    let reader = common.open_read_only()?;
+    let found = match common.connect().map(|owner| read(&owner.browse_jobs())) {
+        Ok(Err(error)) if is_owner_gone(&error) => read(&reader.browse_jobs()?),
+        Ok(answer) => answer,
+        Err(error) => {
+            report_unanswered(&error);
+            read(&reader.browse_jobs()?)
+        }
+    };
+    found.map_err(|error| match error.kind() {
+        ErrorKind::GroupIdNotFound { .. } => unknown_queue_error(name),
+        _ => error.into(),
+    })
 }
 
 /// Runs `action` on an existing queue. Opening a missing one would create it.
@@ -277,30 +310,4 @@ fn list_queues(common: &GlobalOptions, out: &mut Output) -> Result<()> {
         notice(pause_notice(&group.listing.group));
     }
     Ok(())
-}
-
-fn push_jobs(
-    broker: &Connection,
-    format: &LineFormat<'_>,
-    jobs: &[String],
-    files: &[PathBuf],
-    delay: Option<Duration>,
-) -> Result<u64> {
-    let name = format.topic;
-    let topic = find_or_create_topic(broker, name, "queue", || broker.queue(name).map(drop))?;
-    let (was_queue, queue) = (is_queue(broker, name)?, broker.queue(name)?);
-    if !was_queue {
-        notice(format!("the topic {name} is now a queue: its records are jobs, and stay until they are finished"));
-    }
-    if let Some(delay) = delay {
-        for (count, job) in jobs.iter().enumerate() {
-            queue.push_after(delay, job).and_then(|ack| ack.wait()).map_err(|error| {
-                CommandError::from(error)
-                    .append_to_message(&format!("; {} added before that", pluralize(count as u64, "job")))
-            })?;
-        }
-        return Ok(jobs.len() as u64);
-    }
-    let stop = StopSignal::on_signals()?;
-    LineSender::new(broker.producer(producer_config())?, &topic, format, None, &stop).send_all(jobs, files)
 }

@@ -54,8 +54,7 @@ impl History {
             counter: counter.map(|count| (count, snapshot.finished_at)),
         };
         let queues = snapshot.queues.iter();
-        let queues =
-            queues.map(|queue| (&queue.name, point(queue.waiting + queue.running + queue.retrying, queue.done)));
+        let queues = queues.map(|queue| (&queue.name, point(snapshot.backlog(queue), queue.done)));
         let groups = snapshot.groups.iter().filter(|(_, group)| !group.is_unavailable);
         let groups = groups.map(|(name, group)| (name, point(group.lag, None)));
         let topics = snapshot.topics.iter().filter(|(_, topic)| !topic.is_unavailable);

@@ -13,13 +13,15 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use thalweg::admin::TopicDescription;
-use thalweg::{Broker, Connection, ConnectionConfig, ErrorKind, Partition, ReadOnlyBroker, TopicPartition};
+use thalweg::admin::{OwnerKind, TopicDescription};
+use thalweg::{Connection, ErrorKind, Partition, ReadOnlyBroker, TopicPartition};
 
 use self::history::History;
 pub(super) use self::history::{Series, Subject};
-pub(super) use self::snapshot::{GroupSummary, Snapshot, TopicSummary};
+pub(super) use self::snapshot::{GroupSummary, Progress, Snapshot, TopicSummary};
 use super::http::{Refusal, Result};
+use crate::directory::{Unopened, connect, run_change};
+use crate::failure::CommandError;
 use crate::output::notice;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +31,9 @@ const SAMPLING_DUTY_DIVISOR: u32 = 20;
 
 /// How long the application may take for a snapshot before pages stop waiting for it.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an action waits for another process that is opening or closing the directory.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many partitions are kept open between requests, and for how long. An open partition can pin deleted segments.
 const OPEN_PARTITIONS_MAX: usize = 128;
@@ -56,8 +61,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(path: &Path, max_wait: Duration) -> std::io::Result<Self> {
-        let directory = Directory {
+    /// Starts to read the directory. If that takes long, the first snapshots are [incomplete](Progress).
+    pub(super) fn open(path: &Path, max_wait: Duration) -> std::io::Result<Arc<Self>> {
+        let directory = Arc::new(Directory {
             path: std::path::absolute(path)?,
             max_wait,
             snapshot: Mutex::new(Arc::new(Snapshot::empty())),
@@ -67,9 +73,13 @@ impl Directory {
             history: Mutex::default(),
             partitions: Mutex::default(),
             changing: Mutex::default(),
-        };
-        let snapshot = directory.refresh();
-        directory.history.lock().record(&snapshot);
+        });
+        let (own, (done, finished)) = (Arc::clone(&directory), mpsc::channel::<()>());
+        std::thread::Builder::new().spawn(move || {
+            let (_done, snapshot) = (done, own.refresh());
+            own.history.lock().record(&snapshot);
+        })?;
+        let _ = finished.recv_timeout(max_wait / 3);
         Ok(directory)
     }
 
@@ -93,10 +103,13 @@ impl Directory {
         loop {
             std::thread::sleep(SAMPLE_INTERVAL);
             let mut snapshot = self.snapshot();
+            if snapshot.progress != Progress::Complete {
+                continue;
+            }
             let is_due =
                 !snapshot.is_closed_cleanly && snapshot.cost * SAMPLING_DUTY_DIVISOR < snapshot.finished_at.elapsed();
             let has_started =
-                || snapshot.application.is_none() && !snapshot.has_application_failed && self.connect().is_ok();
+                || snapshot.application.is_none() && !snapshot.has_application_failed && self.connect().is_some();
             if is_due || !snapshot.is_current(&self.path) || has_started() {
                 snapshot = self.refresh();
             }
@@ -136,14 +149,19 @@ impl Directory {
     fn refresh_locked(&self, _refreshing: &MutexGuard<'_, ()>) -> Arc<Snapshot> {
         let previous = self.snapshot();
         *self.asking_since.lock() = Some(Instant::now());
-        let ask = |connection| Snapshot::from_connection(&self.path, connection);
-        let live = previous.application.as_ref().map(|application| ask(Arc::clone(&application.connection)));
-        let live = live.filter(Result::is_ok).or_else(|| self.connect().ok().map(Arc::new).map(ask));
+        let ask = |connection| Snapshot::from_connection(&self.path, connection).transpose();
+        let live = previous.application.as_ref().and_then(|application| ask(Arc::clone(&application.connection)));
+        let live = live.filter(Result::is_ok).or_else(|| self.connect().map(Arc::new).and_then(ask));
         *self.asking_since.lock() = None;
+        let publish_part = |part: &Snapshot| {
+            if previous.progress != Progress::Complete {
+                *self.snapshot.lock() = Arc::new(part.clone());
+            }
+        };
         let snapshot = Arc::new(match live {
             Some(Ok(snapshot)) => snapshot,
-            Some(Err(error)) => Snapshot::from_files(&self.path).with_application_error(&error),
-            None => Snapshot::from_files(&self.path),
+            Some(Err(error)) => Snapshot::from_files(&self.path, publish_part).with_application_error(&error),
+            None => Snapshot::from_files(&self.path, publish_part),
         });
         *self.snapshot.lock() = Arc::clone(&snapshot);
         if snapshot.may_have_recovered_since(&previous) {
@@ -152,8 +170,13 @@ impl Directory {
         snapshot
     }
 
-    fn connect(&self) -> thalweg::Result<Connection> {
-        Broker::connect_with(&self.path, ConnectionConfig::new().reconnect_timeout(Duration::ZERO))
+    /// Connects to the application. A command that has the directory open instead is about to end.
+    fn connect(&self) -> Option<Connection> {
+        connect(&self.path, Duration::ZERO).ok().filter(|owner| !matches!(owner.owner_kind(), Ok(OwnerKind::Tool)))
+    }
+
+    pub(super) fn max_wait(&self) -> Duration {
+        self.max_wait
     }
 
     /// Returns a partition for reading. Opening one reads the end of its log, so recent ones are kept.
@@ -182,59 +205,37 @@ impl Directory {
     }
 
     /// Runs `change` in the application, or else opens the directory for it. An application that starts meanwhile waits.
-    pub(super) fn change<T>(self: &Arc<Self>, change: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+    pub(super) fn change<T: Send>(self: &Arc<Self>, change: impl Fn(&Connection) -> Result<T> + Send) -> Result<T> {
         let _changing = self.changing.lock();
-        let changed = match self.connect() {
-            Ok(application) => change(&application),
-            Err(cause) => self.change_closed(&change, &cause),
-        };
+        let changed = self.change_locked(change);
         self.replace_snapshot(None);
         changed.map_err(Refusal::after_change)
     }
 
-    fn change_closed<T>(
-        &self,
-        change: &impl Fn(&Connection) -> Result<T>,
-        connect_error: &thalweg::Error,
-    ) -> Result<T> {
+    fn change_locked<T: Send>(&self, change: impl Fn(&Connection) -> Result<T> + Send) -> Result<T> {
         // An empty directory, such as an unmounted volume, must not become a data directory.
         ReadOnlyBroker::open(&self.path)?;
-        #[cfg(unix)]
-        let foreign = crate::ownership::ForeignDirectory::open(&self.path);
-        let hand_over_new_files = || -> Result<(), String> {
-            #[cfg(unix)]
-            if let Some(Err(error)) = foreign.as_ref().map(|directory| directory.hand_over_new_files()) {
-                return Err(format!(
-                    "the new files cannot be given to the directory's owner: {error}; run chown -R on it"
-                ));
-            }
-            Ok(())
-        };
-        let mut changed = None;
-        let closed = Broker::borrow(&self.path, |broker| {
-            changed = Some(change(broker));
-            let _ = hand_over_new_files(); // before a waiting application gets the lock; the next call reports an error
+        // On a thread of its own, because the change may give up root for its thread.
+        let changed = std::thread::scope(|scope| {
+            let thread =
+                std::thread::Builder::new().spawn_scoped(scope, || run_change(&self.path, LOCK_TIMEOUT, change));
+            thread.map_err(Refusal::failed)?.join().map_err(|_| Refusal::failed("This action has a bug."))
         });
-        let handed_over = hand_over_new_files();
-        // If an action that has run were only reported as failed, the user would repeat it.
-        let has_run = |problem| Refusal::failed(format!("The action has run, but {problem}"));
-        match (changed, closed) {
-            (Some(Err(refusal)), _) => Err(refusal),
-            (Some(Ok(_)), Err(error)) if *error.kind() != ErrorKind::StorageFull => {
-                Err(has_run(format!("the directory could not be closed: {error}")))
+        match changed? {
+            // If an action that has run were only reported as failed, the user would repeat it.
+            Ok((Ok(_), Err(error))) if *error.kind() != ErrorKind::StorageFull => {
+                Err(Refusal::failed(format!("The action has run, but the directory could not be closed: {error}")))
             }
-            (Some(Ok(changed)), closed) => {
-                if let Err(error) = closed {
-                    notice(format!("could not mark the directory as closed cleanly: {error}"));
-                }
-                handed_over.map(|()| changed).map_err(has_run)
+            Ok((changed, closed)) => {
+                closed
+                    .unwrap_or_else(|error| notice(format!("could not mark the directory as closed cleanly: {error}")));
+                changed
             }
-            (None, Ok(())) => Err(Refusal::failed("The action did not run.")),
-            (None, Err(error)) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
-                Ok(application) => change(&application),
-                Err(_) => Err(Refusal::from(error).because(connect_error)),
-            },
-            (None, Err(error)) => Err(error.into()),
+            Err(Unopened::Locked(message)) => Err(Refusal::conflict(message)),
+            Err(Unopened::Failed(CommandError::Failed(message) | CommandError::Damage(Some(message)))) => {
+                Err(Refusal::failed(message))
+            }
+            Err(Unopened::Failed(_)) => Err(Refusal::failed("The action did not run.")),
         }
     }
 }

@@ -19,6 +19,7 @@ const PROBLEMS_MAX: usize = 50;
 const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 
 /// The process that has the directory open.
+#[derive(Clone)]
 pub(in crate::ui) struct Application {
     pub(super) connection: Arc<Connection>,
     pub(in crate::ui) process_id: u32,
@@ -26,9 +27,22 @@ pub(in crate::ui) struct Application {
     pub(in crate::ui) recovery: Vec<String>,
 }
 
+/// How much of the directory a snapshot covers. Only the first ones of a large, closed directory are incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::ui) enum Progress {
+    Nothing,
+    TopicNames,
+    Queues,
+    Complete,
+}
+
+#[derive(Clone)]
 pub(in crate::ui) struct Snapshot {
+    pub(in crate::ui) progress: Progress,
     pub(in crate::ui) application: Option<Application>,
     pub(in crate::ui) queues: Vec<QueueSummary>,
+    /// The backlog of each queue, unless it is unknown.
+    backlogs: BTreeMap<String, u64>,
     pub(in crate::ui) groups: BTreeMap<String, GroupSummary>,
     pub(in crate::ui) topics: BTreeMap<String, TopicSummary>,
     pub(in crate::ui) store_bytes: u64,
@@ -37,7 +51,7 @@ pub(in crate::ui) struct Snapshot {
     pub(in crate::ui) problems: Vec<String>,
     /// Whether an application has accepted a connection but failed a request, as one of another release does.
     pub(super) has_application_failed: bool,
-    reader: Result<ReadOnlyBroker, String>,
+    reader: Result<Arc<ReadOnlyBroker>, String>,
     jobs: Result<JobBrowser, String>,
     stored_groups: BTreeMap<String, GroupDescription>,
     stored_share_groups: BTreeMap<String, ShareGroupDescription>,
@@ -50,7 +64,7 @@ pub(in crate::ui) struct Snapshot {
     pub(super) cost: Duration,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::ui) struct GroupSummary {
     /// `None` for a share group.
     pub(in crate::ui) members: Option<u64>,
@@ -60,7 +74,7 @@ pub(in crate::ui) struct GroupSummary {
     pub(in crate::ui) topics: Vec<String>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::ui) struct TopicSummary {
     /// The number of records that were ever appended.
     pub(in crate::ui) appended: u64,
@@ -92,6 +106,8 @@ impl Snapshot {
     pub(super) fn empty() -> Self {
         let unread = || "The directory has not been read.".to_owned();
         Snapshot {
+            progress: Progress::Nothing,
+            backlogs: BTreeMap::new(),
             application: None,
             queues: Vec::new(),
             groups: BTreeMap::new(),
@@ -113,15 +129,18 @@ impl Snapshot {
 
     /// Reads the possible losses that are on record now.
     pub(in crate::ui) fn possible_losses(&self) -> Vec<PossibleLoss> {
-        self.reader.as_ref().map(ReadOnlyBroker::possible_losses).unwrap_or_default()
+        self.reader.as_ref().map(|reader| reader.possible_losses()).unwrap_or_default()
     }
 
     /// Asks for the process and its recovery each time, because a connection moves on to a restarted application.
-    pub(super) fn from_connection(path: &Path, connection: Arc<Connection>) -> thalweg::Result<Self> {
+    pub(super) fn from_connection(path: &Path, connection: Arc<Connection>) -> thalweg::Result<Option<Self>> {
         let (started, jobs) = (Instant::now(), connection.browse_jobs());
         let recovery = summary_and_findings(&connection.recovery_report()?);
         let application = Application { process_id: connection.owner_process_id().unwrap_or(0), connection, recovery };
         let metrics = MetricsSnapshot::from_connection(&application.connection)?;
+        if !metrics.is_from_running_broker {
+            return Ok(None); // the connection has moved on to a command
+        }
         let queues = match jobs.queues() {
             Err(error) if !error.is_storage() => return Err(error),
             queues => queues,
@@ -129,7 +148,7 @@ impl Snapshot {
         let mut snapshot = Snapshot {
             store_bytes: metrics.sum("thalweg_store_bytes").unwrap_or(0.0) as u64,
             store_max_bytes: metrics.sum("thalweg_store_max_bytes").map(|bytes| bytes as u64),
-            reader: ReadOnlyBroker::open(path).map_err(|error| error.to_string()),
+            reader: ReadOnlyBroker::open(path).map(Arc::new).map_err(|error| error.to_string()),
             jobs: Ok(jobs),
             application: Some(application),
             ..Snapshot::empty()
@@ -159,31 +178,46 @@ impl Snapshot {
                 _ => {}
             }
         }
-        Ok(snapshot.finish(started))
+        Ok(Some(snapshot.finish(started)))
     }
 
-    /// Reads as much as it can, and lists the rest as problems.
-    pub(super) fn from_files(path: &Path) -> Self {
+    /// Reads as much as it can, and lists the rest as problems. `publish_part` gets the incomplete snapshots on the way.
+    pub(super) fn from_files(path: &Path, publish_part: impl Fn(&Snapshot)) -> Self {
         let (started, mut snapshot) =
             (Instant::now(), Snapshot { directory_changed_at: modification_time(path), ..Snapshot::empty() });
         // A change within the same tick of the file system's clock would not show in the modification time.
         let is_settled = |time: SystemTime| time.elapsed().is_ok_and(|age| Duration::from_secs(2) < age);
         snapshot.is_closed_cleanly =
             path.join(CLEAN_SHUTDOWN_FILE).is_file() && snapshot.directory_changed_at.is_some_and(is_settled);
-        let reader = ReadOnlyBroker::open(path);
-        snapshot.jobs = snapshot.check(reader.as_ref().map_err(Clone::clone).and_then(ReadOnlyBroker::browse_jobs));
-        if let Ok(reader) = &reader {
+        snapshot.reader = snapshot.check(ReadOnlyBroker::open(path).map(Arc::new));
+        let reader = match snapshot.reader.clone() {
+            Ok(reader) => reader,
+            Err(problem) => return Snapshot { jobs: Err(problem), ..snapshot }.finish(started),
+        };
+        let names = snapshot.check(reader.topic_names()).unwrap_or_default();
+        let unknown = TopicSummary { appended: 0, bytes: 0, is_unavailable: true };
+        let with_names = |part: Snapshot, progress| Snapshot {
+            topics: names.iter().map(|name| (name.clone(), unknown.clone())).collect(),
+            progress,
+            ..part.finish(started)
+        };
+        publish_part(&with_names(snapshot.clone(), Progress::TopicNames));
+        let measure = |name: &String| reader.topic(name).and_then(|topic| measure_topic(&reader, &topic));
+        let sizes = std::thread::scope(|scope| {
+            let measure_all = || Vec::from_iter(names.iter().map(measure));
+            let measuring = std::thread::Builder::new().spawn_scoped(scope, measure_all);
+            snapshot.jobs = snapshot.check(reader.browse_jobs());
             let queues = snapshot.jobs.as_ref().map_or(Ok(Vec::new()), JobBrowser::queues);
             snapshot.queues = snapshot.check(queues).unwrap_or_default();
-            for name in snapshot.check(reader.topic_names()).unwrap_or_default() {
-                let summary = reader.topic(&name).and_then(|topic| measure_topic(reader, &topic));
-                *snapshot.topic_mut(&name) =
-                    snapshot.check(summary).unwrap_or(TopicSummary { appended: 0, bytes: 0, is_unavailable: true });
-            }
-            snapshot.store_bytes = snapshot.topics.values().map(|topic| topic.bytes).sum();
-            snapshot.read_stored_groups(reader);
+            snapshot.read_share_groups(&reader);
+            publish_part(&with_names(snapshot.clone(), Progress::Queues));
+            snapshot.read_consumer_groups(&reader);
+            measuring.ok().and_then(|thread| thread.join().ok()).unwrap_or_else(measure_all)
+        });
+        for (name, size) in names.iter().zip(sizes) {
+            *snapshot.topic_mut(name) = snapshot.check(size).unwrap_or_else(|_| unknown.clone());
         }
-        snapshot.reader = reader.map_err(|error| error.to_string());
+        snapshot.store_bytes = snapshot.topics.values().map(|topic| topic.bytes).sum();
         snapshot.finish(started)
     }
 
@@ -196,36 +230,50 @@ impl Snapshot {
         Snapshot { has_application_failed: true, ..self }
     }
 
-    fn read_stored_groups(&mut self, reader: &ReadOnlyBroker) {
-        let unsigned = |count: Option<i64>| count.unwrap_or(0).max(0).unsigned_abs();
+    fn read_consumer_groups(&mut self, reader: &ReadOnlyBroker) {
         for group in self.check(reader.describe_groups()).unwrap_or_default() {
             let name = group.listing.group.clone();
             self.group_mut(&name).members = Some(0); // stored members have ended with their process
-            group
-                .offsets
-                .iter()
-                .for_each(|offset| self.add_lag(&name, offset.partition.topic(), unsigned(offset.lag())));
+            group.lag_by_topic().for_each(|(topic, lag)| self.add_lag(&name, topic, lag));
             self.stored_groups.insert(name, group);
         }
+    }
+
+    fn read_share_groups(&mut self, reader: &ReadOnlyBroker) {
         for group in self.check(reader.describe_share_groups()).unwrap_or_default() {
             let name = group.listing.group.clone();
-            group
-                .partitions
-                .iter()
-                .for_each(|share| self.add_lag(&name, share.partition.topic(), unsigned(share.backlog)));
+            group.topics().for_each(|topic| self.add_lag(&name, topic.topic, topic.backlog.unwrap_or(0)));
+            self.group_mut(&name).is_unavailable = group.backlog().is_none();
             self.stored_share_groups.insert(name, group);
         }
     }
 
     fn finish(mut self, started: Instant) -> Self {
+        for group in self.groups.values_mut() {
+            group.is_unavailable |=
+                group.topics.iter().any(|topic| self.topics.get(topic).is_some_and(|it| it.is_unavailable));
+        }
+        let backlog = |queue: &QueueSummary| {
+            Some((queue.name.clone(), self.groups.get(&queue.name).filter(|it| !it.is_unavailable)?.lag))
+        };
+        self.backlogs = self.queues.iter().filter_map(backlog).collect();
         let queues: HashSet<_> = self.queues.iter().map(|queue| queue.name.as_str()).collect();
         let is_internal = |name: &str, group: &GroupSummary| match group.members {
             Some(_) => name.starts_with("__"),
             None => name.starts_with("redrive.") || queues.contains(name),
         };
         self.groups.retain(|name, group| !is_internal(name, group));
-        (self.finished_at, self.cost) = (Instant::now(), started.elapsed());
+        (self.progress, self.finished_at, self.cost) = (Progress::Complete, Instant::now(), started.elapsed());
         self
+    }
+
+    /// Returns the backlog of a queue as the metrics have it. If they lack it, the queue's own counts are a lower bound.
+    pub(in crate::ui) fn backlog(&self, queue: &QueueSummary) -> u64 {
+        self.backlogs.get(&queue.name).copied().unwrap_or(queue.waiting + queue.running + queue.retrying)
+    }
+
+    fn check_progress(&self, needed: Progress) -> Result<()> {
+        if self.progress < needed { Err(Refusal::unread()) } else { Ok(()) }
     }
 
     /// Lists an error as a problem.
@@ -252,9 +300,7 @@ impl Snapshot {
     }
 
     fn add_lag(&mut self, group: &str, topic: &str, lag: u64) {
-        let is_unavailable = self.is_topic_unavailable(topic);
         let group = self.group_mut(group);
-        group.is_unavailable |= is_unavailable;
         group.lag += lag;
         if group.topics.last().is_none_or(|last| last != topic) {
             group.topics.push(topic.to_owned());
@@ -279,10 +325,12 @@ impl Snapshot {
     }
 
     pub(in crate::ui) fn reader(&self) -> Result<&ReadOnlyBroker> {
-        self.reader.as_ref().map_err(Refusal::failed)
+        self.check_progress(Progress::TopicNames)?;
+        self.reader.as_deref().map_err(Refusal::failed)
     }
 
     pub(in crate::ui) fn jobs(&self) -> Result<&JobBrowser> {
+        self.check_progress(Progress::Queues)?;
         self.jobs.as_ref().map_err(Refusal::failed)
     }
 
@@ -292,6 +340,7 @@ impl Snapshot {
 
     /// Describes a consumer group, or returns `None` if there is none with this name.
     pub(in crate::ui) fn consumer_group(&self, name: &str) -> Result<Option<GroupDescription>> {
+        self.check_progress(Progress::Complete)?;
         let Some(connection) = self.connection() else {
             let mut group = self.stored_groups.get(name).cloned();
             if group.is_none() && !self.problems.is_empty() {

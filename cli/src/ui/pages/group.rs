@@ -56,8 +56,8 @@ fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Markup>
     let (group_name, (rows, pager)) = (&group.listing.group, paginate(request, group.offsets.len())?);
     let mut without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
     let is_known = !without_end.any(|offset| request.snapshot.is_topic_unavailable(offset.partition.topic()));
-    let lag = is_known.then(|| group.offsets.iter().map(|offset| unsigned(offset.lag())).sum());
-    let highest_lag = group.offsets.iter().map(|offset| unsigned(offset.lag())).max().unwrap_or(0);
+    let lag = is_known.then(|| group.lag_by_topic().map(|(_, lag)| lag).sum());
+    let highest_lag = group.offsets.iter().map(|offset| unsigned(offset.unread())).max().unwrap_or(0);
     let extras = html! {
         @if group.members.is_empty() { span.pill { "no members" } } @else { span.pill.done { (group.listing.state.to_string().to_lowercase()) } }
         @if request.may_change() && !group.offsets.is_empty() { a.button.push href=(urls::group(group_name).join("reset")) { "Reset offsets" } }
@@ -77,8 +77,8 @@ fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Markup>
                             td.name { (partition_link(&offset.partition, committed)) }
                             td.number { (optional(committed)) }
                             td.number.wide { (optional(offset.end)) }
-                            td.number { @match offset.lag() { Some(lag) => (count(unsigned(Some(lag)))), None => "–" } }
-                            td.trend.wide { progress max=(highest_lag.max(1)) value=(unsigned(offset.lag())) aria-hidden="true" {} }
+                            td.number { @match offset.unread() { Some(lag) => (count(unsigned(Some(lag)))), None => "–" } }
+                            td.trend.wide { progress max=(highest_lag.max(1)) value=(unsigned(offset.unread())) aria-hidden="true" {} }
                         }
                     } }
                 } }
@@ -119,7 +119,7 @@ fn members(group: &GroupDescription) -> Markup {
 
 fn share_group(request: &Request, group: &ShareGroupDescription) -> Result<Markup> {
     let (rows, pager) = paginate(request, group.partitions.len())?;
-    let backlog = group.partitions.iter().map(|share| share.backlog.map(|backlog| unsigned(Some(backlog)))).sum();
+    let backlog = group.backlog();
     Ok(html! {
         (top(request, &group.listing.group, html! { span.pill { "share group" } }, backlog, group.members.len(), group.partitions.len()))
         section.card {

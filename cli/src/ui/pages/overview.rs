@@ -6,9 +6,9 @@ use std::path::Path;
 use maud::{Markup, html};
 use thalweg::queue::QueueSummary;
 
-use crate::ui::directory::{GroupSummary, Subject, TopicSummary};
+use crate::ui::directory::{GroupSummary, Progress, Subject, TopicSummary};
 use crate::ui::http::{Reply, Request, Result};
-use crate::ui::urls;
+use crate::ui::urls::{self, Url};
 use crate::ui::view::chart::sparkline;
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{age, count_of, name, number, prose, rate};
@@ -18,24 +18,30 @@ use crate::units::bytes_text;
 /// The number of queues and of groups on the overview.
 const OVERVIEW_ROWS: usize = 15;
 
-pub(super) fn backlog(queue: &QueueSummary) -> u64 {
-    queue.waiting + queue.running + queue.retrying
-}
+/// Stands for a figure that has not been read yet.
+const PENDING: &str = "…";
 
 pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let snapshot = &request.snapshot;
     let (mut queues, mut groups) = (Vec::from_iter(&snapshot.queues), Vec::from_iter(&snapshot.groups));
     // Rows keep their order while all of them fit.
     if OVERVIEW_ROWS < queues.len() {
-        queues.sort_by_key(|queue| Reverse((backlog(queue), queue.dead)));
+        queues.sort_by_key(|queue| Reverse((request.snapshot.backlog(queue), queue.dead)));
     }
     if OVERVIEW_ROWS < groups.len() {
         groups.sort_by_key(|(_, group)| Reverse(group.lag));
     }
     let (unfinished, dead) =
-        queues.iter().fold((0, 0), |(jobs, dead), queue| (jobs + backlog(queue), dead + queue.dead));
+        queues.iter().fold((0, 0), |(jobs, dead), queue| (jobs + request.snapshot.backlog(queue), dead + queue.dead));
     let is_complete = snapshot.problems.is_empty() && queues.iter().all(|queue| queue.error.is_none());
-    let total = |count: u64| format!("{}{}", if is_complete { "" } else { "at least " }, number(count));
+    let has_queues = Progress::Queues <= snapshot.progress;
+    let total = |count: u64| match has_queues {
+        true => format!("{}{}", if is_complete { "" } else { "at least " }, number(count)),
+        false => PENDING.to_owned(),
+    };
+    let in_queues = |count: u64| if has_queues { format!("in {}", count_of(count, "queue")) } else { String::new() };
+    let disk_use =
+        if snapshot.progress == Progress::Complete { bytes_text(snapshot.store_bytes) } else { PENDING.to_owned() };
     let failing = queues.iter().filter(|queue| 0 < queue.dead).count() as u64;
     let body = html! {
         (heading(&[], "Overview", html! {}))
@@ -45,13 +51,13 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                 Some(application) => (tile("Application", "Running", format!("process {}", application.process_id))),
                 None => (tile("Application", "Not running", "showing the stored state")),
             }
-            (tile("Unfinished jobs", total(unfinished), format!("in {}", count_of(queues.len() as u64, "queue"))))
+            (tile("Unfinished jobs", total(unfinished), in_queues(queues.len() as u64)))
             (tile(
                 "Dead letters",
                 html! { span.bad[0 < dead] { (total(dead)) } },
-                if dead == 0 && is_complete { "nothing to retry".to_owned() } else { format!("in {}", count_of(failing, "queue")) },
+                if dead == 0 && is_complete && has_queues { "nothing to retry".to_owned() } else { in_queues(failing) },
             ))
-            (tile("Disk use", bytes_text(snapshot.store_bytes), disk_limit(request)))
+            (tile("Disk use", disk_use, disk_limit(request)))
         }
         section.card {
             (card_head("Queues", "/queues", queues.len()))
@@ -69,7 +75,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
 }
 
 fn card_head(title: &str, path: &str, total: usize) -> Markup {
-    html! { .card-head { h2 { (title) } @if OVERVIEW_ROWS < total { a.push href=(path) { "Show all " (number(total as u64)) } } } }
+    html! { .card-head { h2 { (title) } @if OVERVIEW_ROWS < total { a.push href=(Url::from_encoded_path(path)) { "Show all " (number(total as u64)) } } } }
 }
 
 /// Lists the damage that recovery has reported, and whatever cannot be read now.
@@ -109,6 +115,9 @@ fn free_bytes(_: &Path) -> Option<u64> {
 }
 
 fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
+    if request.snapshot.progress < Progress::Queues {
+        return empty("Reading the queues", html! {});
+    }
     if queues.is_empty() && !request.snapshot.problems.is_empty() {
         return empty("No readable queues", html! { "Some may be in the part of the directory that is not usable." });
     }
@@ -134,7 +143,7 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
                         @if queue.error.is_some() { " " span.pill.dead { "error" } }
                     }
                     td.trend { (sparkline("Backlog", &series.levels())) }
-                    td.number { @if queue.error.is_some() && backlog(queue) == 0 { "unknown" } @else { (count(backlog(queue))) } }
+                    td.number { @if queue.error.is_some() && request.snapshot.backlog(queue) == 0 { "unknown" } @else { (count(request.snapshot.backlog(queue))) } }
                     td.number.wide { (count(queue.running)) }
                     td.number.wide { (count(queue.retrying)) }
                     td.number {
@@ -151,6 +160,9 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
 }
 
 fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup {
+    if request.snapshot.progress < Progress::Complete {
+        return empty("Reading the groups", html! {});
+    }
     if groups.is_empty() && !request.snapshot.problems.is_empty() {
         return empty("No readable groups", html! { "Some may be in the part of the directory that is not usable." });
     }
@@ -180,6 +192,10 @@ fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup
 }
 
 fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup {
+    if request.snapshot.progress < Progress::TopicNames {
+        return empty("Reading the topics", html! {});
+    }
+    let unknown = if request.snapshot.progress == Progress::Complete { "unknown" } else { PENDING };
     if topics.is_empty() {
         return empty(
             "No topics yet",
@@ -198,8 +214,8 @@ fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup
                     }
                     td.trend.wide { (sparkline("Records per second", &series.rates())) }
                     td.number { (rate(series.rate())) }
-                    td.number.wide { @if topic.is_unavailable { "unknown" } @else { (count(topic.appended)) } }
-                    td.number { @if topic.is_unavailable { "unknown" } @else { (bytes_text(topic.bytes)) } }
+                    td.number.wide { @if topic.is_unavailable { (unknown) } @else { (count(topic.appended)) } }
+                    td.number { @if topic.is_unavailable { (unknown) } @else { (bytes_text(topic.bytes)) } }
                 }
             } }
         } }

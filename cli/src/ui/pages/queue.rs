@@ -4,7 +4,6 @@ use maud::{Markup, html};
 use thalweg::ErrorKind;
 use thalweg::queue::{BrowsedJob, JobState, JobStatus, Priority, QueueSummary, RecurringJob};
 
-use super::overview::backlog;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
@@ -44,6 +43,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         None => return Err(Refusal::bad_input(format!("A job has no state {selected}."))),
     };
     let (url, series) = (urls::queue(&queue.name), request.dashboard.directory.series(Subject::Queue, &queue.name));
+    let backlog = request.snapshot.share_group(&queue.name).ok().flatten().and_then(|group| group.backlog());
     let extras = html! {
         @if queue.is_paused { span.pill.retrying { "paused" } }
         @if request.may_change() {
@@ -57,7 +57,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
         .charts {
-            (chart::card("Backlog", &number(backlog(&queue)), &series.levels()))
+            (chart::card("Backlog", &backlog.map_or("unknown".to_owned(), number), &series.levels()))
             (chart::card("Throughput", &rate(series.rate()), &series.rates()))
             .stack {
                 (tile("Oldest job", age(queue.oldest), ""))

@@ -1,12 +1,13 @@
 //! Resetting the offsets of a consumer group: the form, its preview, and the change.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use thalweg::admin::{GroupDescription, GroupOffset, OffsetReset};
-use thalweg::{Offset, OffsetAndMetadata, Timestamp, TopicPartition};
+use thalweg::{Offset, OffsetAndMetadata, TopicPartition};
 
 use super::group::{optional, partition_link};
 use crate::failure::CommandError;
@@ -40,7 +41,15 @@ fn effect(moves: &[Move]) -> String {
     let distances = || moves.iter().filter_map(|step| Some(step.new - step.old?));
     let total =
         |sign: i64| distances().filter(|distance| distance.signum() == sign).map(i64::unsigned_abs).sum::<u64>();
-    format!("The group reads {} again, and skips {}.", count_of(total(-1), "record"), count_of(total(1), "record"))
+    let first_commits = match moves.iter().filter(|step| step.old.is_none()).count() as u64 {
+        0 => String::new(),
+        count => format!(" That leaves out {} in which it had no offset.", count_of(count, "partition")),
+    };
+    format!(
+        "The group reads {} again, and skips {}.{first_commits}",
+        count_of(total(-1), "record"),
+        count_of(total(1), "record")
+    )
 }
 
 fn expired() -> Refusal {
@@ -107,39 +116,36 @@ pub(in crate::ui) fn preview(request: &Request) -> Result<Reply> {
     Ok(Reply::Page(if pending.is_some() { page.with_fast_updates() } else { page.without_updates() }))
 }
 
+/// Covers the same partitions as `thalweg groups reset-offsets`: all of the chosen topic, or else those of the group.
 fn start_plan(request: &Request, group: &GroupDescription, position: Position) -> Result<Plan> {
-    let is_selected = |offset: &&GroupOffset| {
-        offset.end.is_some() && request.field("topic").is_none_or(|topic| topic == offset.partition.topic())
+    let described: HashMap<_, _> = group.offsets.iter().map(|offset| (&offset.partition, offset)).collect();
+    let exists =
+        |offset: &&GroupOffset| offset.end.is_some() || request.snapshot.is_topic_unavailable(offset.partition.topic());
+    let partitions: Vec<_> = match request.field("topic") {
+        Some(topic) => (0..request.snapshot.reader()?.topic(topic)?.partitions())
+            .map(|number| TopicPartition::new(topic, number))
+            .collect(),
+        None => group.offsets.iter().filter(exists).map(|offset| offset.partition.clone()).collect(),
     };
-    let offsets: Vec<_> = group.offsets.iter().filter(is_selected).collect();
-    let Some(highest_end) = offsets.iter().filter_map(|offset| offset.end).max() else {
-        return Err(Refusal::bad_input("The group has no offsets in that topic."));
-    };
-    if let Err(CommandError::Usage(message)) = position.check_unambiguous(highest_end) {
+    if partitions.is_empty() {
+        return Err(Refusal::bad_input("The group has no offsets. Choose a topic."));
+    }
+    let highest_end = partitions.iter().filter_map(|partition| described.get(partition)?.end).max();
+    if let Some(Err(CommandError::Usage(message))) = highest_end.map(|end| position.check_unambiguous(end)) {
         return Err(Refusal::bad_input(message));
     }
-    let committed = |offset: &GroupOffset| offset.committed.as_ref().map(OffsetAndMetadata::offset);
-    // Only a time needs the logs. The description has the bounds for everything else.
-    let within_log = |offset: &&GroupOffset| {
-        let (start, end) = (offset.start.unwrap_or(0), offset.end.unwrap_or(0));
-        let target = match position {
-            Position::Offset(target) => target,
-            Position::Relative(distance) => committed(offset).unwrap_or(start).saturating_add(distance),
-            Position::End => end,
-            Position::Beginning | Position::Time(_) => start,
-        };
-        target.min(end).max(start)
-    };
-    let to_move = |offset: &&GroupOffset| Move {
-        partition: offset.partition.clone(),
-        old: committed(offset),
-        new: within_log(offset),
-    };
-    let (moves, plan) =
-        (offsets.iter().map(to_move).collect(), Plan { group: group.listing.group.clone(), moves: Arc::default() });
-    let Position::Time(time) = position else {
+    let (to, mut moves, mut unresolved) = (position.to_reset(), Vec::new(), Vec::new());
+    for partition in partitions {
+        let offset = described.get(&partition);
+        let new = offset.map(|offset| to.apply_to(offset)).transpose()?.flatten();
+        unresolved.extend(new.is_none().then_some(moves.len()));
+        let old = offset.and_then(|offset| offset.committed.as_ref()).map(OffsetAndMetadata::offset);
+        moves.push(Move { partition, old, new: new.unwrap_or(0) });
+    }
+    let plan = Plan { group: group.listing.group.clone(), moves: Arc::default() };
+    if unresolved.is_empty() {
         return Ok(Plan { moves: Arc::new(Ok(moves).into()), ..plan });
-    };
+    }
     let (snapshot, own_plan, (done, finished)) = (Arc::clone(&request.snapshot), plan.clone(), mpsc::channel::<()>());
     let look_up = move || {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -147,22 +153,31 @@ fn start_plan(request: &Request, group: &GroupDescription, position: Position) -
         let is_wanted = 1 < Arc::strong_count(&own_plan.moves);
         if is_wanted {
             own_plan.moves.get_or_init(|| {
-                move_to_time(&snapshot, &own_plan.group, moves, time).map_err(|refusal| refusal.message)
+                resolve(&snapshot, &own_plan.group, moves, &unresolved, to).map_err(|refusal| refusal.message)
             });
         }
     };
     std::thread::Builder::new().spawn(look_up).map_err(Refusal::failed)?;
-    let _ = finished.recv_timeout(LOOKUP_TIMEOUT);
+    let is_search = matches!(position, Position::Time(_));
+    let _ = finished.recv_timeout(if is_search { LOOKUP_TIMEOUT } else { request.dashboard.directory.max_wait() / 3 });
     Ok(plan)
 }
 
-fn move_to_time(snapshot: &Snapshot, group: &str, moves: Vec<Move>, time: Timestamp) -> Result<Vec<Move>> {
-    let (partitions, to) = (Vec::from_iter(moves.iter().map(|step| step.partition.clone())), OffsetReset::ToTime(time));
+/// Looks up the new offsets of the moves at the indexes `unresolved` in the logs.
+fn resolve(
+    snapshot: &Snapshot,
+    group: &str,
+    mut moves: Vec<Move>,
+    unresolved: &[usize],
+    to: OffsetReset,
+) -> Result<Vec<Move>> {
+    let partitions = Vec::from_iter(unresolved.iter().map(|index| moves[*index].partition.clone()));
     let planned = match snapshot.connection() {
         Some(application) => application.plan_group_offsets(group, &partitions, to)?,
         None => snapshot.reader()?.plan_group_offsets(group, &partitions, to)?,
     };
-    Ok(moves.into_iter().zip(planned).map(|(step, (_, new))| Move { new, ..step }).collect())
+    unresolved.iter().zip(planned).for_each(|(index, (_, new))| moves[*index].new = new);
+    Ok(moves)
 }
 
 fn plan_table(request: &Request, group: &GroupDescription, plan_number: u64, plan: &Plan) -> Result<Markup> {
@@ -203,7 +218,7 @@ pub(in crate::ui) fn apply(request: &Request) -> Result<Reply> {
     let Some(Ok(moves)) = plan.moves.get() else { return Err(expired()) };
     let offsets: Vec<_> = moves.iter().map(|step| (step.partition.clone(), step.new.into())).collect();
     request.dashboard.directory.change(|broker| {
-        let current: std::collections::HashMap<_, _> = (broker.group(&plan.group)?.offsets.into_iter())
+        let current: HashMap<_, _> = (broker.group(&plan.group)?.offsets.into_iter())
             .map(|offset| (offset.partition, offset.committed.map(|committed| committed.offset())))
             .collect();
         if moves.iter().any(|step| current.get(&step.partition).copied().flatten() != step.old) {

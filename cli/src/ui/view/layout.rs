@@ -4,7 +4,9 @@ use axum::http::StatusCode;
 use maud::{DOCTYPE, Markup, html};
 
 use super::text::{name, prose};
+use crate::ui::directory::Progress;
 use crate::ui::http::{Reply, Request};
+use crate::ui::urls::Url;
 
 const UPDATE_INTERVAL_MS: u32 = 2000;
 
@@ -66,19 +68,19 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (name(&page.title)) " · thalweg" }
-                link rel="icon" href="/assets/icon.svg";
-                link rel="stylesheet" href="/assets/app.css";
-                script type="module" src="/assets/app.js" {}
+                link rel="icon" href=(Url::from_encoded_path("/assets/icon.svg"));
+                link rel="stylesheet" href=(Url::from_encoded_path("/assets/app.css"));
+                script type="module" src=(Url::from_encoded_path("/assets/app.js")) {}
                 @if page.reloads && page.update_interval_ms.is_some() { noscript { meta http-equiv="refresh" content="2"; } }
             }
             body data-update=[page.update_interval_ms] {
                 a.skip href="#main" { "Skip to the content" }
                 header #header {
                     .bar {
-                        a.brand href="/" { img src="/assets/icon.svg" alt="" width="24" height="24"; "thalweg" }
+                        a.brand href=(Url::from_encoded_path("/")) { img src=(Url::from_encoded_path("/assets/icon.svg")) alt="" width="24" height="24"; "thalweg" }
                         nav aria-label="Sections" {
                             @for (section, path, label, key) in NAVIGATION {
-                                a href=(path) data-key=(key) aria-current=[(section == page.section).then_some("page")] { (label) }
+                                a href=(Url::from_encoded_path(path)) data-key=(key) aria-current=[(section == page.section).then_some("page")] { (label) }
                             }
                         }
                         .states {
@@ -101,6 +103,9 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                             "A possible loss of records is on record: " (name(&newest.to_string())) ". "
                             code { "thalweg losses" } " lists and clears them."
                         }
+                    }
+                    @if request.snapshot.progress != Progress::Complete {
+                        p #reading.notice { "The directory is still being read. The missing figures follow in a moment." }
                     }
                     (page.body)
                 }
@@ -127,7 +132,7 @@ pub(in crate::ui) fn failure(status: StatusCode, message: &str, is_action: bool)
         .card.dialog {
             h1 { (title) }
             p.wrap { (prose(message)) }
-            .buttons { a.button href="/" { "Go to the overview" } }
+            .buttons { a.button href=(Url::from_encoded_path("/")) { "Go to the overview" } }
         }
     };
     let page = Page { reloads: status == StatusCode::SERVICE_UNAVAILABLE, ..Page::new(Section::None, title, body) };
