@@ -8,7 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::content::scan_offsets_allowing_gaps;
+use super::content::{SegmentFileScan, scan_offsets_allowing_gaps};
 use crate::record::BatchHeader;
 use crate::segment::{SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode, is_out_of_handles};
@@ -57,7 +57,11 @@ fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_b
                     || merged.record_count() < old.record_count()
                     || merged.delete_horizon().is_some())
         }
-        None => end_offset(disk, dir, *last_inside)?.is_some_and(|old_end| old_end <= merged.base_offset()),
+        // A deleted file is shortened in steps, so it can return with only its first batches intact.
+        None => {
+            let path = segment_path(dir, *last_inside, SegmentFile::Log);
+            SegmentFileScan::read(disk, &path, *last_inside, 0)?.valid_end.offset <= merged.base_offset()
+        }
     };
     Ok(if is_merged { count } else { 0 })
 }
@@ -75,4 +79,40 @@ fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io
         ControlFlow::Break(())
     })?;
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{BatchBuilder, Compression, assign_offsets};
+    use crate::sys::RealDisk;
+
+    fn segment(offsets: impl IntoIterator<Item = Offset>) -> Vec<u8> {
+        let batch = |offset| {
+            let mut builder = BatchBuilder::new();
+            builder.push(1000, Some(b"key"), Some(b"value"), std::iter::empty());
+            let batch = builder.finish(Compression::None, None).unwrap();
+            assign_offsets(batch, offset, 0);
+            batch.to_vec()
+        };
+        offsets.into_iter().flat_map(batch).collect()
+    }
+
+    #[test]
+    fn merged_segment_that_returns_partly_shortened_is_superseded() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |base, content: &[u8]| std::fs::write(segment_path(dir.path(), base, SegmentFile::Log), content);
+        write(0, &segment([3, 19])).unwrap();
+        write(20, &segment(20..30)).unwrap();
+        let old = segment(10..20);
+        for at in (0..old.len()).step_by(7) {
+            let mut with_hole = old.clone();
+            with_hole.iter_mut().skip(at).take(5).for_each(|byte| *byte = 0);
+            for content in [&old[..at], &with_hole] {
+                write(10, content).unwrap();
+                let found = find_superseded_segments(&RealDisk::default(), dir.path(), &[0, 10, 20], 20).unwrap();
+                assert_eq!(found, [10], "byte {at} of {}", content.len());
+            }
+        }
+    }
 }
