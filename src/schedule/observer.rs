@@ -78,8 +78,8 @@ impl Schedule {
         Ok(self.topic()?.and_then(|topic| topic.partition(id.wheel_slot()).ok().cloned()))
     }
 
-    /// Returns false once the wheel has deleted all entries of the record `id`.
-    pub(crate) fn may_still_store(&self, id: ScheduledId) -> Result<bool> {
+    /// Returns false once the wheel has passed the record `id` and deleted its first entry. A deferred copy can remain.
+    pub(crate) fn may_be_in_first_slot(&self, id: ScheduledId) -> Result<bool> {
         let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };
         let hour = self.overdue.lock().wheel_progress().hour;
         Ok(hour <= hour_of(id.at()) || slot.log_start()? <= id.offset() || !self.left_slots.lock().slots().is_empty())

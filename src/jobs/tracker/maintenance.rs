@@ -180,10 +180,8 @@ impl Tracker {
         partitions: &[(JobLocation, Arc<Partition>)],
         jobs: &mut BTreeMap<JobId, Copies>,
     ) -> Result<u32> {
-        let (shares, mut count) = (&self.context.shares, 0_u32);
-        for (id, copies) in jobs.iter_mut().filter(|_| !partitions.is_empty()) {
-            copies.has_record = id.scheduled_id().map_or(Ok(false), |id| self.context.schedule.may_still_store(id))?;
-        }
+        let shares = &self.context.shares;
+        let mut count = if partitions.is_empty() { 0 } else { self.find_scheduled_copies(jobs)? };
         for (first, partition) in partitions {
             let share = self.share_of(partition)?;
             let next_ended =
@@ -203,6 +201,26 @@ impl Tracker {
             })?);
             shares.sync_delivery_state(&redrive_tracking_group_id(letters.name().topic()))?;
         }
+        Ok(count)
+    }
+
+    /// Looks for `jobs` in the schedule. Returns the number of entries that it has read.
+    fn find_scheduled_copies(&self, jobs: &mut BTreeMap<JobId, Copies>) -> Result<u32> {
+        let (schedule, mut overdue, mut count) = (&self.context.schedule, Vec::new(), 0_u32);
+        for (id, copies) in jobs.iter_mut() {
+            let Some(scheduled) = id.scheduled_id() else { continue };
+            copies.has_record = schedule.may_be_in_first_slot(scheduled)?;
+            overdue.extend((!copies.has_record).then_some(scheduled));
+        }
+        if overdue.is_empty() {
+            return Ok(0);
+        }
+        // While a job's partition fails, the wheel defers its entry to later slots.
+        let report = schedule.scan(|entry| {
+            count = count.saturating_add(1);
+            jobs.entry(JobId::scheduled(self.tag(), entry.id)).and_modify(|copies| copies.has_record = true);
+        })?;
+        overdue.into_iter().try_for_each(|id| report.unread.check_none_holds(id))?;
         Ok(count)
     }
 }

@@ -1,7 +1,7 @@
 //! When outcomes and the windows of keys end.
 
 use thalweg::queue::{End, JobStatus, QueueConfig};
-use thalweg::simulation::{Background, Survival};
+use thalweg::simulation::{Background, Fault, OperationKind, Survival};
 
 use super::world::{DAY, DONE, HOUR, MINUTE, Restart, SECOND, World};
 
@@ -64,4 +64,21 @@ fn job_that_never_finishes_holds_back_no_other_and_is_not_forgotten() {
         w.advance(59 * MINUTE);
         assert_eq!(w.status(stuck), DONE);
     }
+}
+
+#[test]
+fn cancellation_outlives_its_retention_while_the_scheduled_job_is_deferred() {
+    let w = World::with(QueueConfig::new().outcome_retention(MINUTE));
+    let id = w.q.job("cancelled").delay(10 * MINUTE).push().wait().unwrap().id;
+    w.q.cancel(id).unwrap();
+    w.push("first");
+    w.disk.fail(Fault::of(OperationKind::Sync));
+    w.q.job("fails its partition").push().wait().unwrap_err();
+    for _ in 0..30 {
+        w.advance(10 * MINUTE);
+        let _ = Background::of(&w.broker).run(); // it reports the failed partition
+    }
+    let w = w.restart(Restart::Kill);
+    w.advance(2 * HOUR);
+    assert!(!w.run_all().contains(&"cancelled".to_owned()));
 }
