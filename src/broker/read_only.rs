@@ -239,9 +239,10 @@ impl ReadOnlyBroker {
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
         let overdue = read_overdue_counts(&self.layout)?;
-        let mut groups = describe_all_stored_groups(&self.layout)?;
+        let groups = describe_all_stored_groups(&self.layout)?.into_iter();
+        let mut groups: Vec<_> = groups.map(|group| add_overdue_records_to_backlog(group, &overdue)).collect();
         subtract_cancelled_jobs(&self.layout, &mut groups);
-        Ok(groups.into_iter().map(|group| add_overdue_records_to_backlog(group, &overdue)).collect())
+        Ok(groups)
     }
 
     /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
@@ -289,8 +290,8 @@ impl ReadOnlyBroker {
     /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         let overdue = read_overdue_counts(&self.layout)?;
-        let mut group = describe_stored_group(&self.layout, group)?;
+        let mut group = add_overdue_records_to_backlog(describe_stored_group(&self.layout, group)?, &overdue);
         subtract_cancelled_jobs(&self.layout, std::slice::from_mut(&mut group));
-        Ok(add_overdue_records_to_backlog(group, &overdue))
+        Ok(group)
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct StoredQueueView {
     errors: BTreeMap<(Priority, Option<i32>), Error>,
     /// The dead-letter topic, and its partitions.
     dead_letters: Result<(String, Vec<StoredPartition>)>,
-    scheduled: BTreeMap<JobId, EntryPosition>,
+    scheduled: BTreeMap<JobId, (Priority, EntryPosition)>,
 }
 
 #[derive(Debug)]
@@ -121,8 +121,9 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             let topic = priority.topic_of(name);
             view.add_topic(priority, open_topic(name, &topic));
             let entries = schedule.remove(&*topic).into_iter().flatten();
-            view.scheduled
-                .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
+            view.scheduled.extend(
+                entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), (priority, position))),
+            );
         }
         let state = &mut view.queue.state;
         state.set_time(read_clocks(&*layout.clock, boot_of(&*layout.clock)));
@@ -162,10 +163,10 @@ pub(crate) fn subtract_cancelled_jobs(layout: &DirectoryLayout, groups: &mut [Sh
     for group in groups {
         let Some(view) = queues.get(&group.listing.group) else { continue };
         for share in &mut group.partitions {
-            let cancelled = view
-                .as_ref()
-                .ok()
-                .map(|view| view.find_partition(&share.partition).map_or(0, |it| view.cancelled_in(it)));
+            let cancelled = view.as_ref().ok().map(|view| {
+                view.find_partition(&share.partition)
+                    .map_or(0, |it| view.cancelled_in(it) + view.cancelled_overdue_in(it.0))
+            });
             share.backlog =
                 share.backlog.zip(cancelled).map(|(all, cancelled)| all.saturating_sub_unsigned(cancelled).max(0));
         }
@@ -175,6 +176,15 @@ pub(crate) fn subtract_cancelled_jobs(layout: &DirectoryLayout, groups: &mut [Sh
 impl StoredQueueView {
     fn find_partition(&self, name: &TopicPartition) -> Option<&(JobLocation, StoredPartition)> {
         self.partitions.iter().find(|(_, stored)| stored.log.name() == name)
+    }
+
+    /// Counts the cancelled jobs that are due, but still in the schedule. Those count toward the backlog of partition 0.
+    fn cancelled_overdue_in(&self, first: JobLocation) -> u64 {
+        let overdue =
+            self.scheduled.iter().take_while(|(id, _)| first.partition == 0 && id.timestamp() <= self.read_at);
+        overdue
+            .filter(|(id, (priority, _))| *priority == first.priority && !self.queue.state.is_scheduled(**id))
+            .count() as u64
     }
 
     /// Counts the cancelled jobs that no worker has passed, which the delivery state does not show.
@@ -284,7 +294,8 @@ impl QueueView for StoredQueueView {
     fn status(&self, id: JobId) -> Result<JobStatus> {
         if id.queue() != QueueTag::of(self.topic_id) {
             return Err(Error::illegal_argument(format!(
-                "job {id} is of another queue, or of a deleted one with this name"
+                "job {id} does not belong to queue {}: it is of another queue, or of a deleted one with this name",
+                self.name
             )));
         }
         let progress = match (self.find(id), id.first_location()) {
@@ -327,7 +338,9 @@ impl QueueView for StoredQueueView {
     }
 
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
-        ids.iter().filter_map(|id| self.scheduled.get(id)).try_for_each(|position| read_entry_at(position, &mut *visit))
+        ids.iter()
+            .filter_map(|id| self.scheduled.get(id))
+            .try_for_each(|(_, position)| read_entry_at(position, &mut *visit))
     }
 
     #[cfg(feature = "cron")]

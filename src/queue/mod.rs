@@ -61,6 +61,6 @@ pub use job_record::JobRecord;
 #[cfg(feature = "kafka")]
 pub(crate) use job_record::owned_headers;
 pub use queue::{Queue, QueueConfig};
-pub(crate) use remote::LentJobs;
+pub(crate) use remote::{LentJobs, WorkerProcesses};
 pub use share_consumer::{AcknowledgeType, ShareConsumer};
 pub use signal::StopCause;

@@ -155,8 +155,12 @@ impl ShareGroups {
 
     /// Gives the workers in other processes `grace` to claim the jobs that they had from the previous broker.
     pub(crate) fn start_grace_period(&self, grace: std::time::Duration, was_closed_cleanly: bool) {
-        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
-            share.start_grace_period(grace, was_closed_cleanly);
+        let mut holding = self.all();
+        holding.retain(|group| group.share_partitions().iter().any(|share| share.has_held_records()));
+        // As for this process's own jobs, a crash counts unless it has interrupted several queues.
+        let blame = if holding.len() == 1 { super::Blame::Culprit } else { super::Blame::UnprovenAcrossOwners };
+        for share in holding.iter().flat_map(|group| group.share_partitions()) {
+            share.start_grace_period(grace, (!was_closed_cleanly).then_some(blame));
         }
     }
 

@@ -15,8 +15,8 @@ use crate::ipc::{
 };
 use crate::primitive::Malformed;
 use crate::producer::calls::*;
-use crate::queue::LentJobs;
 use crate::queue::calls::*;
+use crate::queue::{LentJobs, WorkerProcesses};
 use crate::sync::Arc;
 use crate::sys::PeerRights;
 
@@ -41,6 +41,7 @@ pub(super) enum Handling {
 pub(super) struct RequestContext<'a> {
     pub(super) broker: &'a Broker,
     pub(super) jobs: &'a Rc<LentJobs>,
+    pub(super) workers: &'a WorkerProcesses,
     pub(super) rights: PeerRights,
     pub(super) is_repeated: bool,
     pub(super) exports: &'a Arc<SessionExports>,
@@ -159,7 +160,7 @@ requests! { |call, session, engine|
     RenewJob => respond(session.jobs.renew(&call)),
     SetJobProgress => respond(session.jobs.set_progress(call)),
     WatchJobs => task(Rc::clone(session.jobs).watch(call)),
-    ReclaimJobs => respond(session.jobs.reclaim(&call)),
+    ReclaimJobs => respond(session.jobs.reclaim(&call, session.workers)),
     ClosePool => respond(session.jobs.close_pool(&call)),
 
     ListTopics => administer(call),

@@ -25,7 +25,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{FrameReader, FrameWriter, Hello, PROTOCOL_VERSION, RequestHeader, Welcome, encode, encode_response};
-use crate::queue::LentJobs;
+use crate::queue::{LentJobs, WorkerProcesses};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{FileId, PeerRights, Poller, Stream};
 
@@ -51,6 +51,7 @@ pub(super) struct SessionContext {
     pub(super) directory: PathBuf,
     directory_id: FileId,
     terms: Welcome,
+    workers: WorkerProcesses,
     /// Set once, before the threads of the socket are notified.
     pub(super) is_stopping: AtomicBool,
 }
@@ -64,8 +65,15 @@ impl SessionContext {
             request_bytes_max: config.get_local_socket_request_max_bytes(),
             timeout: config.get_local_socket_timeout(),
         };
-        let is_stopping = AtomicBool::new(false);
-        SessionContext { broker: broker.view(), directory: directory.to_owned(), directory_id, terms, is_stopping }
+        let (is_stopping, workers) = Default::default();
+        SessionContext {
+            broker: broker.view(),
+            directory: directory.to_owned(),
+            directory_id,
+            terms,
+            workers,
+            is_stopping,
+        }
     }
 }
 
@@ -263,6 +271,7 @@ impl<'env> Session<'env> {
         let context = RequestContext {
             broker: &self.context.broker,
             jobs: &self.jobs,
+            workers: &self.context.workers,
             rights: self.rights,
             is_repeated,
             exports: &self.exports,

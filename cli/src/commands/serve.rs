@@ -83,7 +83,7 @@ impl Serve {
         log.with_ansi(false).with_max_level(self.log_level).init();
         let (server_config, broker_config) = self.build_configs()?;
         let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
-        let stop = StopSignal::on_signals()?;
+        self.temporary.then(StopSignal::on_signals).transpose()?; // otherwise a signal may end an open that waits
         if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
             notice(format!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display()));
         }
@@ -95,6 +95,7 @@ impl Serve {
                 common.with_lock(|| Broker::open_with(&common.dir, broker_config.clone()))??
             }
         };
+        let stop = StopSignal::on_signals()?;
         let server = Server::bind(&broker, server_config)?;
         if self.check {
             server.advertised_addrs().iter().try_for_each(|address| check_server_is_reachable(address, common.json))?;

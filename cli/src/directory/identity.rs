@@ -58,7 +58,7 @@ fn is_in_group(user: u32, group: u32) -> bool {
 
 #[cfg(target_os = "linux")]
 fn has_default_acl(path: &Path) -> bool {
-    rustix::fs::getxattr(path, "system.posix_acl_default", &mut [0_u8; 0][..]).is_ok_and(|len| 0 < len)
+    rustix::fs::getxattr(path, "system.posix_acl_default", &mut [0_u8; 0][..]).is_ok()
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -86,8 +86,13 @@ pub(crate) fn leave_root(path: &Path) -> Result<()> {
 
 /// Like [`leave_root`], and fails for another user whose files the application could not write.
 pub(crate) fn write_for_application(path: &Path) -> Result<()> {
-    leave_root(path)?;
-    let Some(user) = OtherUser::of(path) else { return Ok(()) };
+    // A new directory is for the user who owns the place where it is created.
+    let absolute = std::path::absolute(path)?;
+    leave_root(absolute.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(path))?;
+    let Some(user) = OtherUser::of(path) else {
+        share_with_group(path);
+        return Ok(());
+    };
     if !user.can_use_files_of_this_user(path) {
         let (owner, path) = (user.file.uid(), path.display());
         return failed(format!(
@@ -97,6 +102,23 @@ pub(crate) fn write_for_application(path: &Path) -> Result<()> {
     }
     set_umask(user.mask());
     Ok(())
+}
+
+/// A volume that belongs to root and to the application's group, as with `fsGroup` in Kubernetes, gets files that this group can write.
+fn share_with_group(path: &Path) {
+    let is_of_group = |found: &Metadata| found.uid() == 0 && found.gid() != 0 && found.mode() & 0o020 != 0;
+    if let Some(directory) = path.metadata().ok().filter(is_of_group)
+        && path.join("meta.properties").metadata().ok().is_none_or(|file| is_of_group(&file))
+    {
+        set_umask(set_umask(0o077) & 0o007);
+        #[cfg(target_os = "linux")]
+        if directory.mode() & SETGID == 0 {
+            let group = rustix::process::Gid::from_raw(directory.gid());
+            let _ = rustix::thread::set_thread_res_gid(group, group, group); // only root may
+        }
+        #[cfg(not(target_os = "linux"))]
+        let _ = directory; // new files get the group of their directory anyway
+    }
 }
 
 /// Linux has credentials per thread, so the others still read the command's input and write its backup as root.

@@ -224,7 +224,9 @@ pub(crate) fn find_or_create_topic(
     let similar = broker
         .topics()?
         .into_iter()
-        .filter(|other| distance(other) <= name.len().div_ceil(4).min(3).min(name.len().saturating_sub(1)))
+        .filter(|other| {
+            other.name() != name && distance(other) <= name.len().div_ceil(4).min(3).min(name.len().saturating_sub(1))
+        })
         .min_by_key(distance);
     match create() {
         // Another command of the same pipeline was faster.

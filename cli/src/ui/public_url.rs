@@ -72,10 +72,10 @@ impl PublicUrl {
             || host.as_str().eq_ignore_ascii_case(&format!("{}:{port}", self.host))
     }
 
-    /// The cookie goes along with a link from another site, so that a team can share links.
+    /// The cookie goes along with a link from another site, so that a team can share links. It lasts for 30 days.
     pub(super) fn cookie_attributes(&self) -> String {
         let path = if self.prefix.is_empty() { "/" } else { &self.prefix };
-        format!("Path={path}; HttpOnly; SameSite=Lax{}", if self.is_https { "; Secure" } else { "" })
+        format!("Path={path}; Max-Age=2592000; HttpOnly; SameSite=Lax{}", if self.is_https { "; Secure" } else { "" })
     }
 
     /// Returns the request's target without the prefix, if it has that.

@@ -152,7 +152,6 @@ fn job_that_crashes_a_worker_is_the_only_one_to_die_also_across_queues() {
     const TEST: &str = "processes::kills::job_that_crashes_a_worker_is_the_only_one_to_die_also_across_queues";
     const QUEUES: [&str; 2] = ["jobs", "others"];
     if let Some((_, root)) = role() {
-        let connection = Broker::connect(root.join("data")).unwrap();
         let handle = |job: &Delivery| {
             thread::sleep(Duration::from_millis(if job.text() == "poison" { 50 } else { 300 }));
             if job.text() == "poison" {
@@ -160,14 +159,14 @@ fn job_that_crashes_a_worker_is_the_only_one_to_die_also_across_queues() {
             }
         };
         return thread::scope(|scope| {
-            for queue in QUEUES.map(|name| connection.queue(name).unwrap()) {
+            for queue in QUEUES.map(|name| Broker::connect(root.join("data")).unwrap().queue(name).unwrap()) {
                 scope.spawn(move || queue.work_until_empty(3, handle).unwrap());
             }
         });
     }
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path().join("data")).unwrap();
-    for (name, jobs) in QUEUES.into_iter().zip([["a", "poison", "b"], ["c", "d", "e"]]) {
+    for (name, jobs) in QUEUES.into_iter().zip([&["a", "poison", "b"][..], &["alone in its connection"]]) {
         broker.queue_with(name, QueueConfig::new().max_attempts(2)).unwrap().push_all(jobs).unwrap().wait().unwrap();
     }
     assert!((0..30).any(|_| Process::start(TEST, "worker", dir.path()).0.wait().unwrap().success()));

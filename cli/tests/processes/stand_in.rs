@@ -33,7 +33,8 @@ fn long_command_hands_the_directory_over_and_takes_it_back() {
     for _ in 0..2 {
         wait_for_stand_in(&data);
         assert!(dir.run_failing(&["health"]).1.contains("a command has the directory open"));
-        let broker = Broker::open(&data).unwrap();
+        let _others = [(); 101].map(|()| Broker::connect(&data).unwrap());
+        let broker = Broker::open_with(&data, BrokerConfig::new().local_socket_max_connections(200)).unwrap();
         pushed.push(send("beside"));
         broker.close().unwrap();
         pushed.push(send("after"));

@@ -149,3 +149,41 @@ fn member_of_the_group_writes_only_files_that_the_service_can_use() {
         host.succeeds(SERVICE, "queue push audit second");
     }
 }
+
+#[test]
+fn group_from_outside_a_user_namespace_is_not_taken_for_the_group_of_the_directory() {
+    let Some(host) = Host::new(60001, 0o775) else { return };
+    let container = "setpriv --reuid=60001 --regid=60004 --clear-groups unshare --user";
+    if !host.run(container, "--version").status.success() {
+        return println!("skipped: this system does not allow user namespaces");
+    }
+    let _server = host.serve(container);
+    host.succeeds(ROOT, "health");
+    assert!(!host.run("setpriv --reuid=60005 --regid=60004 --clear-groups", "health").status.success());
+}
+
+#[test]
+fn service_gets_the_directory_from_the_command_of_the_user_who_owns_it() {
+    let Some(host) = Host::new(60003, 0o777) else { return };
+    let service = "umask 0; setpriv --reuid=60002 --regid=60002 --clear-groups";
+    drop(host.serve(service));
+    let mut push = Process(
+        host.command(STRANGER, "queue push mails").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(),
+    );
+    writeln!(push.0.stdin.as_ref().unwrap(), "job").unwrap();
+    BufReader::new(push.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    host.serve(service);
+}
+
+#[test]
+fn root_prepares_a_group_volume_and_a_new_directory_for_the_service() {
+    for mode in [Some(0o2770), Some(0o770), None] {
+        let Some(host) = Host::new(0, mode.unwrap_or(0o700)) else { return };
+        if mode.is_none() {
+            fs::remove_dir(host.data()).and_then(|()| chown(host.0.path(), Some(60001), Some(60001))).unwrap();
+        }
+        for (prefix, queue) in [("umask 077; env", "a"), (SERVICE, "a"), ("umask 077; env", "b"), (SERVICE, "b")] {
+            host.succeeds(prefix, &format!("queue push {queue} job"));
+        }
+    }
+}

@@ -35,7 +35,8 @@ fn fill_queue(broker: &Broker, name: &str, random: &mut Random) -> (u64, u64) {
     for _ in 0..random.below(20) {
         let job =
             queue.job("job").priority([Priority::Low, Priority::Normal, Priority::High][random.below(3) as usize]);
-        match random.below(4) {
+        match random.below(5) {
+            4 => _ = queue.cancel(job.delay(Duration::from_secs(2)).push().wait().unwrap()).unwrap(), // due after the close
             0 => _ = queue.cancel(job.push().wait().unwrap()).unwrap(),
             1 => _ = job.delay(HOUR).push().wait().unwrap(),
             _ => backlog += job.push().wait().map(|_| 1).unwrap(),

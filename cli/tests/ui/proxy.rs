@@ -28,7 +28,7 @@ fn public_url_admits_its_own_host_and_origin_only() {
     let first = send(&format!("GET /thalweg?token={TOKEN}"), &[host]);
     assert_eq!(
         format!("Cookie: {}", first.header("set-cookie").unwrap()),
-        format!("{cookie}; Path=/thalweg; HttpOnly; SameSite=Lax; Secure")
+        format!("{cookie}; Path=/thalweg; Max-Age=2592000; HttpOnly; SameSite=Lax; Secure")
     );
     assert_eq!(first.text().matches("=\"/").count(), first.text().matches("=\"/thalweg/").count());
     let (other_site, navigates) = ("Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate");

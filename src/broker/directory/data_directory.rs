@@ -50,7 +50,7 @@ impl DataDirectory {
     pub(in crate::broker) fn open_within(path: &Path, disk: &Arc<dyn Disk>, config: &BrokerConfig) -> Result<Self> {
         let started = SystemClock.instant();
         // The mark may have been removed between a failed attempt and the check, so one more attempt follows.
-        let mut was_borrowed = !config.is_borrowing();
+        let (mut was_borrowed, mut warn_at) = (!config.is_borrowing(), Some(started + Duration::from_secs(1)));
         loop {
             let opened = DataDirectory::open(path, Arc::clone(disk));
             if !opened.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. })) {
@@ -60,6 +60,9 @@ impl DataDirectory {
             let is_borrowed = !config.is_borrowing() && now < started + BORROW_TIMEOUT && BorrowMark::is_set(path);
             if is_borrowed {
                 notify_owner(path, &WantDirectory {});
+                if let Some(error) = opened.as_ref().err().filter(|_| warn_at.take_if(|at| *at <= now).is_some()) {
+                    tracing::warn!("waiting up to {BORROW_TIMEOUT:?} for a command that is busy or suspended: {error}");
+                }
             }
             if is_borrowed || now < started + config.get_lock_timeout() {
                 Waiter::default().wait_until(Some(now + LOCK_RETRY_INTERVAL));

@@ -44,7 +44,7 @@ impl BrokerConfig {
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) or [`Io`](crate::ErrorKind::Io) if the file `thalweg.settings` cannot be read.
+    /// [`Io`](crate::ErrorKind::Io) if the file `thalweg.settings` cannot be read.
     /// The application writes it again at its next start.
     pub fn for_tool(directory: impl AsRef<Path>) -> Result<Self> {
         let path = directory.as_ref().join(SETTINGS);
@@ -52,12 +52,38 @@ impl BrokerConfig {
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => String::new(), // the open reports it
             text => text.map_err(|error| Error::io("read", &path, error))?,
         };
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty());
+        let text = text.trim_start_matches('\u{feff}').to_ascii_lowercase();
+        let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let known = BrokerConfig::new().to_properties();
         // A later release may store more keys.
-        let is_newer =
-            |line: &&str| line.split_once('=').is_some_and(|(key, _)| known.iter().all(|it| it.0 != key.trim()));
-        let settings = lines.filter(|line| !is_newer(line)).map(|line| line.split_once('=').unwrap_or((line, "")));
-        Ok(BrokerConfig::from_properties(settings).map_err(|error| error.at_file(&path))?.into_tool_config())
+        let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
+        let is_newer = |(key, _): &(&str, &str)| is_key(key.trim()) && known.iter().all(|it| it.0 != key.trim());
+        let settings: Option<Vec<_>> = lines.map(|line| line.split_once('=')).collect();
+        let config =
+            settings.and_then(|all| BrokerConfig::from_properties(all.into_iter().filter(|it| !is_newer(it))).ok());
+        let reason = "the file with the application's settings is damaged: start the application, which writes it again, or delete it";
+        config
+            .map(BrokerConfig::into_tool_config)
+            .ok_or_else(|| Error::io("read", &path, io::Error::new(io::ErrorKind::InvalidData, reason)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edited_file_is_read_and_a_damaged_one_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            std::fs::write(dir.path().join(SETTINGS), text).map(|()| BrokerConfig::for_tool(dir.path())).unwrap()
+        };
+        assert_eq!(
+            read("\u{feff}# a note\rSTORE.MAX.BYTES = 5\rof.a.later.release=1").unwrap().get_store_max_bytes(),
+            Some(5)
+        );
+        for damaged in ["\0\0\0", "s\0t\0=\01\0", "store.max.bytes=\"5\"", "store.max"] {
+            assert!(read(damaged).unwrap_err().to_string().contains("start the application"), "{damaged:?}");
+        }
     }
 }

@@ -670,6 +670,7 @@ impl BrokerConfig {
     /// application. Its socket serves the tool itself, so it has no lower limit on records than a producer.
     pub(crate) fn into_borrowing_config(self) -> Self {
         let config = self.log_retention_check_interval(Duration::MAX).log_cleaner_backoff(Duration::MAX);
+        let config = config.local_socket_max_connections(I32_MAX as usize); // or an application could not ask for the directory
         BrokerConfig { is_borrowing: true, ..config.local_socket_request_max_bytes(I32_MAX as usize) }
     }
 

@@ -20,6 +20,9 @@ use crate::share::{AcquireRequest, ShareMember, StagedAcquisition};
 use crate::sync::Arc;
 use crate::wait::{Deadlines, Waiter, Waiters};
 
+/// The end or the renewal that follows a claim may have been sent in time, while no broker was open.
+const CLAIM_LOCK_MIN: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(in crate::queue) struct WorkerPool {
     pub(super) engine: Arc<Engine>,
@@ -55,7 +58,8 @@ impl WorkerPool {
     /// Returns a delivery for a job that a worker in another process has been running since before it connected.
     pub(in crate::queue) fn reclaim(self: &Arc<Self>, claim: &Claim) -> Result<Option<LocalDelivery>> {
         let request = self.acquire_request(claim.is_for_handler);
-        let request = AcquireRequest { lock_duration: request.lock_duration.min(claim.time_left), ..request };
+        let request =
+            AcquireRequest { lock_duration: request.lock_duration.min(claim.time_left.max(CLAIM_LOCK_MIN)), ..request };
         let is_same_job =
             |topic_id, record: &Record<'_>| JobId::of_record(topic_id, claim.location, record) == claim.id;
         let found =

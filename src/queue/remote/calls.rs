@@ -30,7 +30,8 @@ calls! {
     /// Releases the jobs of a pool without using attempts, and returns their number.
     55 Idempotent ClosePool { pool: u64 } -> u64;
     /// Takes back the jobs of an earlier session, and returns those that are gone. It also announces that the client makes such claims.
-    56 Opening ReclaimJobs { pool: PoolSpec, claims: Vec<Claim> } -> Vec<DeliveryNumber>;
+    /// `process` is equal for the clients of one process, which crash together.
+    56 Opening ReclaimJobs { pool: PoolSpec, process: u64, claims: Vec<Claim> } -> Vec<DeliveryNumber>;
 }
 
 /// A job that a worker has received and not ended.

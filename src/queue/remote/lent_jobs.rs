@@ -1,6 +1,6 @@
 //! The owner's side of the workers of one session.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::queue::local::{LocalDelivery, WorkerPool};
 use crate::queue::source::{Lease, Pool};
 use crate::random::random_uuid;
 use crate::share::{AckAction, Blame, DeliveryStanding};
-use crate::sync::Arc;
+use crate::sync::{Arc, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::check_topic_name;
 use crate::wait::Waiter;
 
@@ -26,6 +26,21 @@ const POOLS_MAX: usize = 1000;
 /// The largest number of jobs that a session may hold.
 const DELIVERIES_MAX: usize = 20_000;
 
+/// The number of sessions with workers that each connected process has opened, while any of them lasts.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerProcesses(Mutex<HashMap<u64, Weak<AtomicUsize>>>);
+
+impl WorkerProcesses {
+    fn add_session(&self, process: u64) -> Arc<AtomicUsize> {
+        let mut processes = self.0.lock();
+        processes.retain(|_, sessions| 0 < sessions.strong_count());
+        let sessions = processes.get(&process).and_then(Weak::upgrade).unwrap_or_default();
+        processes.insert(process, Arc::downgrade(&sessions));
+        sessions.fetch_add(1, Ordering::Relaxed);
+        sessions
+    }
+}
+
 /// The pools and deliveries that the owner keeps for one session. Dropping it ends the jobs as in a crash of their process.
 #[derive(Debug)]
 pub(crate) struct LentJobs {
@@ -33,8 +48,8 @@ pub(crate) struct LentJobs {
     pools: RefCell<HashMap<u64, Arc<WorkerPool>>>,
     deliveries: RefCell<HashMap<DeliveryNumber, Lent>>,
     last_delivery: Cell<DeliveryNumber>,
-    /// Whether the client claims its jobs from the next owner. Those of release 58814e4d do not.
-    reclaims: Cell<bool>,
+    /// Set if the client claims its jobs from the next owner. Those of release 58814e4d do not.
+    sessions_of_process: OnceCell<Arc<AtomicUsize>>,
     is_closed: Cell<bool>,
 }
 
@@ -53,7 +68,7 @@ impl LentJobs {
             pools: RefCell::default(),
             deliveries: RefCell::default(),
             last_delivery: Cell::new(random_uuid().as_u64_pair().0),
-            reclaims: Cell::new(false),
+            sessions_of_process: OnceCell::new(),
             is_closed: Cell::new(false),
         })
     }
@@ -71,7 +86,7 @@ impl LentJobs {
         check_topic_name(&spec.queue)?;
         let member = self.engine.share_groups.join_queue(&spec.queue, None)?;
         member.subscribe(&[&spec.queue])?;
-        let pool = WorkerPool::for_other_process(Arc::clone(&self.engine), member, self.reclaims.get());
+        let pool = WorkerPool::for_other_process(Arc::clone(&self.engine), member, self.reclaims());
         self.pools.borrow_mut().insert(spec.number, Arc::clone(&pool));
         Ok(pool)
     }
@@ -91,8 +106,12 @@ impl LentJobs {
         Ok(Some(self.lend(delivery, request.pool.number)))
     }
 
-    pub(crate) fn reclaim(&self, request: &ReclaimJobs) -> Result<Vec<DeliveryNumber>> {
-        self.reclaims.set(true);
+    fn reclaims(&self) -> bool {
+        self.sessions_of_process.get().is_some()
+    }
+
+    pub(crate) fn reclaim(&self, request: &ReclaimJobs, processes: &WorkerProcesses) -> Result<Vec<DeliveryNumber>> {
+        self.sessions_of_process.get_or_init(|| processes.add_session(request.process));
         let mut gone = Vec::new();
         for claim in &request.claims {
             let is_acceptable =
@@ -205,7 +224,7 @@ impl LentJobs {
 
     /// Leaves the jobs to the client, or releases them if it cannot claim them from the next owner.
     pub(crate) fn close_for_shutdown(&self) {
-        if self.reclaims.get() {
+        if self.reclaims() {
             self.deliveries.take().into_values().for_each(|lent| lent.delivery.leave_acquired());
         }
         self.close();
@@ -223,9 +242,12 @@ impl Drop for LentJobs {
     fn drop(&mut self) {
         let judged = |lent: Lent| (lent.delivery.is_poison_suspect(), lent.delivery);
         let jobs: Vec<_> = self.deliveries.take().into_values().map(judged).collect();
-        let (count, suspects) = (jobs.len(), jobs.iter().filter(|(is_suspect, _)| *is_suspect).count());
+        let has_other_sessions =
+            self.sessions_of_process.get().is_some_and(|sessions| 1 < sessions.load(Ordering::Relaxed));
+        let (is_alone, suspects) =
+            (jobs.len() == 1 && !has_other_sessions, jobs.iter().filter(|(is_suspect, _)| *is_suspect).count());
         for (is_suspect, delivery) in jobs {
-            delivery.abandon(AckAction::WorkerCrashed(Blame::of(is_suspect, count, suspects)));
+            delivery.abandon(AckAction::WorkerCrashed(Blame::of(is_alone, is_suspect, suspects)));
         }
     }
 }

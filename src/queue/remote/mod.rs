@@ -10,5 +10,5 @@ mod lent_jobs;
 mod pool;
 
 pub(super) use delivery::RemoteDelivery;
-pub(crate) use lent_jobs::LentJobs;
+pub(crate) use lent_jobs::{LentJobs, WorkerProcesses};
 pub(super) use pool::RemotePool;

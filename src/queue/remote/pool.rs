@@ -211,7 +211,8 @@ impl RemotePool {
             drop(state);
             pool.watchers().wake_all();
         };
-        let _ = self.client.submit(&ReclaimJobs { pool: self.spec.clone(), claims }, on_response); // fails once it is closed
+        let _ =
+            self.client.submit(&ReclaimJobs { pool: self.spec.clone(), process: process_token(), claims }, on_response); // fails once it is closed
     }
 
     fn watch_standings(self: &Arc<Self>, state: &mut PoolState) {
@@ -304,6 +305,12 @@ impl SessionHook for RemotePool {
             (false, false) => self.watch_standings(&mut state),
         }
     }
+}
+
+/// Process ids repeat across containers, so this adds an address, which the system randomizes.
+fn process_token() -> u64 {
+    static ANCHOR: u8 = 0;
+    (std::ptr::from_ref(&ANCHOR).addr() as u64).rotate_left(20) ^ u64::from(std::process::id())
 }
 
 /// The end of a delivery that the owner has not answered yet.

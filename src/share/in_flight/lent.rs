@@ -5,6 +5,7 @@
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{DeliveryRange, InFlightRecords, LockRequest, Micros, StateAfterDelivery};
+use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
@@ -14,16 +15,24 @@ pub(super) const LENT: Timestamp = -2;
 /// The part that a job had in the crash of its worker's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blame {
-    /// It was the only job of the process, or the only one that was already suspected.
+    /// It was the only job of the process.
     Culprit,
+    /// It was the only job that was already suspected. A new job beside it can be the cause, but is suspected after two crashes.
+    OnlySuspect,
     /// Another job can be the cause.
     Unproven,
+    /// The same, but the owner has crashed too, and has forgotten the earlier interruptions.
+    UnprovenAcrossOwners,
 }
 
 impl Blame {
-    /// Judges one of the `jobs` that a crash has interrupted, of which `suspects` were delivered as suspected poison records.
-    pub(crate) fn of(is_suspect: bool, jobs: usize, suspects: usize) -> Self {
-        if jobs == 1 || is_suspect && suspects == 1 { Blame::Culprit } else { Blame::Unproven }
+    /// Judges a job that a crash has interrupted. `suspects` of the interrupted jobs were delivered as suspected poison records.
+    pub(crate) fn of(is_alone: bool, is_suspect: bool, suspects: usize) -> Self {
+        match is_suspect && suspects == 1 {
+            _ if is_alone => Blame::Culprit,
+            true => Blame::OnlySuspect,
+            false => Blame::Unproven,
+        }
     }
 }
 
@@ -97,6 +106,28 @@ impl InFlightRecords {
             .is_some_and(|(_, run)| run.delivery_id == range.delivery_id && run.is_poison_suspect)
     }
 
+    /// Decides whether the only suspect in a crash is its culprit.
+    pub(in crate::share) fn settle_blame(&self, range: DeliveryRange, blame: Blame) -> Blame {
+        let exemptions = || self.annotations.largest_exemption_within(range.first, range.last).exempted_delivery_count;
+        if blame == Blame::OnlySuspect && CRASHES_BEFORE_ISOLATED_DELIVERY <= exemptions() {
+            Blame::Culprit
+        } else {
+            blame
+        }
+    }
+
+    pub(in crate::share) fn has_held_records(&self) -> bool {
+        self.acquired.iter().any(|(_, run)| run.is_held())
+    }
+
+    /// Returns the delivery count with which a handler that has lost its record can still accept it. A release without an attempt has
+    /// lowered the count.
+    pub(in crate::share) fn count_for_late_success(&self, offset: Offset, delivery_count: i16) -> i16 {
+        self.delivery_count_of_waiting_record(offset)
+            .filter(|count| *count == delivery_count.saturating_sub(1))
+            .unwrap_or(delivery_count)
+    }
+
     /// Notes that a worker's crash has interrupted the acquired record of `range`, and returns its next state if it has attempts left.
     ///
     /// The second interruption makes it a suspect, and a group delivers one suspect at a time. Suspects of several groups can still
@@ -114,12 +145,12 @@ impl InFlightRecords {
                 StateAfterDelivery::Suspected { raises_count: true }
             }
             Blame::Culprit => StateAfterDelivery::Available,
-            Blame::Unproven if was_suspect => {
+            _ if was_suspect || blame == Blame::UnprovenAcrossOwners => {
                 self.annotations.exempt_from_delivery_limit(range.first, range.last, delivery_count);
                 StateAfterDelivery::Suspected { raises_count: true }
             }
-            Blame::Unproven if was_interrupted => StateAfterDelivery::Suspected { raises_count: false },
-            Blame::Unproven => StateAfterDelivery::AvailableUncounted,
+            _ if was_interrupted => StateAfterDelivery::Suspected { raises_count: false },
+            _ => StateAfterDelivery::AvailableUncounted,
         }
     }
 }

@@ -34,7 +34,7 @@ pub(in crate::share) struct AcquiredOffsetRun {
     /// Whether a job handler in this process is processing the record.
     pub(super) has_handler: bool,
     /// Whether its worker can [claim it](super::lent) from the next broker.
-    pub(super) is_lent: bool,
+    pub(in crate::share) is_lent: bool,
     pub(super) pending_change: PendingChange,
 }
 

@@ -130,6 +130,10 @@ impl SharePartition {
         let since = state.in_flight.acquired_at(range.first).unwrap_or(now);
         state.counters.processing_time =
             state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
+        let action = match action {
+            AckAction::WorkerCrashed(blame) => AckAction::WorkerCrashed(state.in_flight.settle_blame(range, blame)),
+            action => action,
+        };
         let may_be_retried =
             matches!(action, AckAction::Release | AckAction::Fail(_) | AckAction::WorkerCrashed(Blame::Culprit));
         let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
@@ -244,10 +248,13 @@ impl SharePartition {
                 if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
                     overrunning.push(range.first);
                     // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock
-                    // would dead-letter the record, which could not be undone if the handler then succeeded.
-                    if rules.as_ref().is_some_and(|rules| {
-                        rules.delivery_limit <= state.in_flight.counted_delivery_attempts_of(range)
-                    }) {
+                    // would dead-letter the record, which could not be undone if the handler then succeeded. A handler in
+                    // another process keeps it too, so that the next broker knows of the handler.
+                    if held.is_lent
+                        || rules.as_ref().is_some_and(|rules| {
+                            rules.delivery_limit <= state.in_flight.counted_delivery_attempts_of(range)
+                        })
+                    {
                         let elapsed = now.saturating_sub(held.acquired_at).max(1);
                         state.in_flight.renew_lock(range, now.saturating_add(elapsed));
                         continue;

@@ -11,10 +11,14 @@ use crate::sync::Arc;
 use crate::types::Offset;
 
 impl SharePartition {
-    /// Lets the held records wait `grace` for their workers. Without a clean close before, an unclaimed one counts as a crash.
-    pub(in crate::share) fn start_grace_period(&self, grace: Duration, was_closed_cleanly: bool) {
+    pub(in crate::share) fn has_held_records(&self) -> bool {
+        self.state.lock().in_flight.has_held_records()
+    }
+
+    /// Lets the held records wait `grace` for their workers. With a `blame`, an unclaimed one counts as a crash.
+    pub(in crate::share) fn start_grace_period(&self, grace: Duration, blame: Option<Blame>) {
         let mut state = self.state.lock();
-        state.unclaimed_end = (!was_closed_cleanly).then_some(AckAction::WorkerCrashed(Blame::Culprit));
+        state.unclaimed_end = blame.map(AckAction::WorkerCrashed);
         state.in_flight.limit_holds(self.now().saturating_add(micros(grace)));
         self.schedule_timer(&state);
     }
@@ -26,7 +30,7 @@ impl SharePartition {
     pub(in crate::share) fn reclaim(
         self: &Arc<Self>,
         offset: Offset,
-        delivery_count: i16,
+        mut delivery_count: i16,
         may_be_held: bool,
         request: AcquireRequest,
         is_same_job: impl FnOnce(&Record<'_>) -> bool,
@@ -49,6 +53,7 @@ impl SharePartition {
             Some(range) => range,
             None if !has_handler || state.in_flight.is_finished(offset) => return Ok(None),
             None => {
+                delivery_count = state.in_flight.count_for_late_success(offset, delivery_count);
                 let range = state.in_flight.new_delivery(offset);
                 state.handlers_outliving_delivery.add(range.delivery_id, offset, key);
                 range

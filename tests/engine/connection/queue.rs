@@ -208,6 +208,31 @@ fn workers_continue_after_a_restart_of_the_owner() {
 }
 
 #[test]
+fn handler_that_overruns_keeps_its_job_across_a_restart() {
+    let mut pair = Pair::new();
+    let config = QueueConfig::new().job_timeout(Duration::from_millis(20)).retry_backoff(Duration::from_millis(1));
+    let (queue, (stage, gate)) =
+        (pair.connection.queue_with("q", config).unwrap(), (AtomicUsize::new(0), Mutex::new(())));
+    let (id, closed) = (queue.job("slow").push().wait().unwrap().id, gate.lock().unwrap());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            queue.work_until_empty(1, |job| {
+                eventually("the handler is signalled", || job.is_cancelled());
+                thread::sleep(Duration::from_millis(50)); // for the owner's timer
+                stage.fetch_add(1, Ordering::SeqCst);
+                drop(gate.lock());
+            })
+        });
+        eventually("the handler overruns", || stage.load(Ordering::SeqCst) == 1);
+        pair.stop();
+        pair.start();
+        assert_eq!(pair.broker.queue("q").unwrap().run_due(|_| ()).unwrap(), 0);
+        drop(closed);
+    });
+    assert_eq!((queue.status(id).unwrap().name(), stage.into_inner()), ("done", 1));
+}
+
+#[test]
 fn handle_of_a_deleted_queue_does_not_recreate_it() {
     let mut pair = Pair::new();
     let queue = pair.connection.queue("q").unwrap();

@@ -150,6 +150,13 @@ impl Machine {
     fn cut_power(&mut self, process: &Process, survival: Survival) {
         let cut = Cut { at: self.disk.operations(), survival, seed: below(1 << 20) as u64 };
         process.note(format!("* power {cut}"));
+        if std::env::var_os("THALWEG_SHOW").is_some_and(|shown| shown == "history") {
+            self.disk
+                .history()
+                .iter()
+                .enumerate()
+                .for_each(|(index, operation)| println!("operation {index}: {operation}"));
+        }
         if cut.at == 0 {
             return; // the disk has not seen the directory since the previous cut
         }

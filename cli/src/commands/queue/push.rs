@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use thalweg::producer::Ack;
@@ -42,7 +43,7 @@ pub(super) struct Push {
     #[arg(long, value_parser = parse_duration, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
     delay: Option<Duration>,
     /// Add the job only if no unfinished job has this unique key. Otherwise print the id of that job
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     unique: Option<String>,
     /// How long the job keeps its unique key after it is done
     #[arg(long, value_parser = parse_duration, value_name = "TIME", requires = "unique")]

@@ -71,9 +71,22 @@ impl Removal {
             true => format!("{queue} would be deleted with {jobs}, {rest}"),
             false => format!("{queue} would lose {jobs}, and keep {rest}"),
         };
-        let object = json!({"queue": queue, "executed": false, "waiting": waiting, "running": running, "retrying": retrying,
+        let readers = if deletes { other_readers(common, queue)? } else { Vec::new() };
+        let object = json!({"queue": queue, "other_groups": readers, "executed": false, "waiting": waiting, "running": running, "retrying": retrying,
             "scheduled": scheduled, "dead": dead, "recurring": recurring});
         out.report(&object, text)?;
+        if !readers.is_empty() {
+            out.text(format!("these groups read its topic too, and would lose the records: {}", readers.join(", ")))?;
+        }
         Ok(out.preview_note()?)
     }
+}
+
+fn other_readers(common: &GlobalOptions, queue: &str) -> Result<Vec<String>> {
+    let reader = common.open_read_only()?;
+    let consumers =
+        reader.describe_groups()?.into_iter().filter(|group| group.lag_by_topic().any(|(topic, _)| topic == queue));
+    let shares = reader.describe_share_groups()?.into_iter().filter(|group| group.topics().any(|it| it.topic == queue));
+    let names = consumers.map(|group| group.listing.group).chain(shares.map(|group| group.listing.group));
+    Ok(names.filter(|name| name != queue).collect())
 }

@@ -10,11 +10,14 @@ use super::{is_queue, read_queue};
 use crate::cli::GlobalOptions;
 use crate::directory::connect;
 use crate::failure::{Result, failed};
-use crate::output::Output;
+use crate::output::{Output, notice};
 use crate::stop::StopSignal;
 use crate::units::pluralize;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long the last look at the jobs may take after the timeout.
+const OVERRUN_MAX: Duration = Duration::from_secs(5);
 
 /// Reading the files takes at most one part in this many of the time.
 const READING_DUTY_DIVISOR: u32 = 20;
@@ -28,6 +31,14 @@ pub(super) fn wait_for_jobs(
     out: &mut Output,
 ) -> Result<()> {
     let (started, mut read_again_at, mut left, mut not_done) = (Instant::now(), Instant::now(), ids, 0);
+    if let Some(timeout) = timeout {
+        // A call to a suspended application would not return.
+        std::thread::Builder::new().spawn(move || {
+            std::thread::sleep(timeout.saturating_add(OVERRUN_MAX));
+            notice("thalweg: the timeout has passed without an answer; a job that has not ended stays in the queue");
+            std::process::exit(1)
+        })?;
+    }
     let must_stop = || StopSignal::was_received() || timeout.is_some_and(|timeout| timeout <= started.elapsed());
     let mut report = |id: JobId, status: &JobStatus| {
         not_done += u64::from(!matches!(status, JobStatus::Done { .. }));

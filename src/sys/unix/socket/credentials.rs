@@ -1,10 +1,11 @@
 //! The two checks that admit only the writers of a data directory to its socket: the file's mode, and the peer's credentials.
 //!
-//! Writers are root, the user of this process, the directory's owner, and its group if that has write permission. A
-//! directory that everyone may write does not admit everyone, because the files in it may still be private.
+//! Writers are root, the user of this process, the directory's owner, its group if that has write permission, and
+//! the application's user while a command stands in for it. A directory that everyone may write does not admit everyone, because the files in it may still be private.
 //!
 //! Inside a user namespace, all users without an id there look alike, including the host's root. Only the mode tells them apart.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -16,6 +17,7 @@ use rustix::fs::{AtFlags, Gid, Mode, Stat, Uid, chmodat, chownat, statat};
 use crate::sys::socket_access::PeerRights;
 
 const GROUP_WRITE_AND_SEARCH: u32 = 0o030;
+const SETGID: u32 = 0o2000;
 
 /// Whom the file of a socket admits.
 #[derive(Debug)]
@@ -38,16 +40,24 @@ impl SocketAccess {
         let admits_owner = [0, socket.st_uid].contains(&metadata.uid())
             || overflow_user == Some(metadata.uid()) // it cannot be named
             || socket.st_uid == 0 && change(Some(Uid::from_raw(metadata.uid())), None);
-        let is_group_writer = is_group_writable(directory, metadata.mode());
+        // Inside a user namespace, all groups without an id there look alike. Only an inherited one is known to be the directory's.
+        let is_group_known = overflow_user.is_none() || metadata.gid() != overflow_id("gid");
+        let has_inherited_group = metadata.mode() & SETGID != 0 && socket.st_gid == metadata.gid();
+        let is_group_writer = is_group_writable(directory, metadata.mode()) && (is_group_known || has_inherited_group);
         let has_group =
             is_group_writer && (socket.st_gid == metadata.gid() || change(None, Some(Gid::from_raw(metadata.gid()))));
         // After a failure, the mode stays that of the umask, and the check of the credentials still applies.
         let set = |mode| set_mode(directory, name, Mode::from_raw_mode(mode)).is_ok();
         let mut admits_group = set(if has_group { 0o660 } else { 0o600 }).then_some(has_group);
-        let (user, group) =
-            ((!admits_owner).then(|| metadata.uid()), (is_group_writer && !has_group).then(|| metadata.gid()));
-        if user.or(group).is_some() {
-            if set_access_control_list(directory, name, has_group, user, group).is_ok() {
+        let application =
+            application_user(directory, metadata.mode()).filter(|user| ![0, socket.st_uid].contains(user));
+        let users = (!admits_owner)
+            .then(|| metadata.uid())
+            .into_iter()
+            .chain(application.filter(|user| overflow_user != Some(*user)));
+        let (users, group) = (BTreeSet::from_iter(users), (is_group_writer && !has_group).then(|| metadata.gid()));
+        if !users.is_empty() || group.is_some() {
+            if set_access_control_list(directory, name, has_group, &users, group).is_ok() {
                 admits_group = Some(is_group_writer);
             } else if overflow_user.is_none() && set(0o666) {
                 admits_group = None;
@@ -69,6 +79,9 @@ impl SocketAccess {
     pub(super) fn peer_rights(&self, socket: &UnixStream, directory: &File, name: &str) -> io::Result<PeerRights> {
         let ((user, groups), metadata) = (peer_user_and_groups(socket)?, directory.metadata()?);
         let is_group_writer = is_group_writable(directory, metadata.mode());
+        // Any group from outside the user namespace would match one that has no id in it.
+        let is_group_known = self.overflow_user.is_none() || metadata.gid() != overflow_id("gid");
+        let is_member = groups.contains(&metadata.gid()) && (is_group_known || self.admits_group == Some(true));
         Ok(if self.overflow_user == Some(user) {
             let is_unchanged = |found: Stat| (found.st_mode, found.st_gid) == (self.file.st_mode, self.file.st_gid);
             match self.admits_group.filter(|_| self.current_file(directory, name).is_some_and(is_unchanged)) {
@@ -78,7 +91,10 @@ impl SocketAccess {
             }
         } else if user == 0 || user == rustix::process::geteuid().as_raw() {
             PeerRights::SameUser
-        } else if user == metadata.uid() || is_group_writer && groups.contains(&metadata.gid()) {
+        } else if user == metadata.uid()
+            || Some(user) == application_user(directory, metadata.mode())
+            || is_group_writer && is_member
+        {
             PeerRights::DirectoryWriter
         } else {
             PeerRights::None { user }
@@ -86,11 +102,23 @@ impl SocketAccess {
     }
 }
 
+/// Returns the user who has created the data directory, if the directory lets others than its owner write.
+fn application_user(directory: &File, mode: u32) -> Option<u32> {
+    statat(directory, "meta.properties", AtFlags::SYMLINK_NOFOLLOW)
+        .ok()
+        .filter(|_| mode & 0o022 != 0)
+        .map(|file| file.st_uid)
+}
+
 fn overflow_user() -> Option<u32> {
-    const DEFAULT: u32 = 65534;
     let map = std::fs::read_to_string("/proc/self/uid_map").ok()?;
-    let configured = || std::fs::read_to_string("/proc/sys/kernel/overflowuid").ok()?.trim().parse().ok();
-    map.split_whitespace().ne(["0", "0", "4294967295"]).then(|| configured().unwrap_or(DEFAULT))
+    map.split_whitespace().ne(["0", "0", "4294967295"]).then(|| overflow_id("uid"))
+}
+
+fn overflow_id(kind: &str) -> u32 {
+    const DEFAULT: u32 = 65534;
+    let configured = std::fs::read_to_string(format!("/proc/sys/kernel/overflow{kind}"));
+    configured.ok().and_then(|id| id.trim().parse().ok()).unwrap_or(DEFAULT)
 }
 
 /// A seccomp filter, such as systemd's `~@privileged`, can kill the process that calls `chown`.
@@ -123,26 +151,21 @@ fn set_mode(directory: &File, name: &str, mode: Mode) -> io::Result<()> {
     change_socket(directory, name, |path| chmodat(directory, path, mode, AtFlags::empty()))
 }
 
-/// Lets the socket's owner connect, its group if `has_group` is set, and a further `user` and `group`.
+/// Lets the socket's owner connect, its group if `has_group` is set, and further `users` and a `group`.
 #[cfg(target_os = "linux")]
 fn set_access_control_list(
     directory: &File,
     name: &str,
     has_group: bool,
-    user: Option<u32>,
+    users: &BTreeSet<u32>,
     group: Option<u32>,
 ) -> io::Result<()> {
     const VERSION: u32 = 2;
     const READ_WRITE: u16 = 6;
-    // The owner, a named user, the group, a named group, the mask, and the others.
-    let entries: [(u16, bool, _); 6] = [
-        (1, true, Some(0)),
-        (2, true, user),
-        (4, has_group, Some(0)),
-        (8, true, group),
-        (16, true, Some(0)),
-        (32, false, Some(0)),
-    ];
+    // The owner, the named users, the group, a named group, the mask, and the others.
+    let named = users.iter().map(|user| (2, true, Some(*user)));
+    let rest = [(4, has_group, Some(0)), (8, true, group), (16, true, Some(0)), (32, false, Some(0))];
+    let entries = [(1_u16, true, Some(0))].into_iter().chain(named).chain(rest);
     let mut list = VERSION.to_le_bytes().to_vec();
     for (tag, is_admitted, id) in entries {
         let Some(id) = id else { continue };
@@ -154,7 +177,7 @@ fn set_access_control_list(
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_access_control_list(_: &File, _: &str, _: bool, _: Option<u32>, _: Option<u32>) -> io::Result<()> {
+fn set_access_control_list(_: &File, _: &str, _: bool, _: &BTreeSet<u32>, _: Option<u32>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
