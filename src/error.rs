@@ -21,7 +21,7 @@ mod shorten;
 
 pub(crate) use context::ErrorContext;
 pub(crate) use exhausted::ExhaustedResource;
-pub use kind::ErrorKind;
+pub use kind::{ErrorKind, ReplicaFailure};
 pub use record_error::RecordError;
 use shorten::{shorten, shorten_strings, shorten_topic_name};
 
@@ -164,6 +164,7 @@ impl Error {
             | ErrorKind::RetriableCommitFailed
             | ErrorKind::NotRunning { .. }
             | ErrorKind::ConcurrentTransactions { .. }
+            | ErrorKind::Replica { failure: ReplicaFailure::Unavailable, .. }
             | ErrorKind::Cluster { is_retriable: true, .. } => true,
             ErrorKind::Io { .. } => self.io_source().is_some_and(is_transient),
             _ => false,
@@ -224,6 +225,7 @@ impl Error {
             ErrorKind::InvalidRecordState { .. } => 121,
             ErrorKind::IllegalState { .. }
             | ErrorKind::Cluster { .. }
+            | ErrorKind::Replica { .. }
             | ErrorKind::CallbackFailed { .. }
             | ErrorKind::RetriableCommitFailed
             | ErrorKind::Serialization { .. }

@@ -110,3 +110,8 @@ pub fn offsets(bytes: &[u8]) {
 pub fn request(bytes: &[u8]) {
     crate::server::decode_request(bytes);
 }
+
+/// Decodes `bytes` as each part of the objects of a replica.
+pub fn replica(bytes: &[u8]) {
+    crate::replica::decode_for_fuzzing(bytes);
+}

@@ -56,7 +56,7 @@
 //! # Limits
 //!
 //! - Only one process has a directory open at a time. [Others](manual::processes) send it requests.
-//! - Records are not replicated.
+//! - There is no failover. A [continuous backup](manual::replica) survives the loss of the machine, except for about the last second.
 //! - The crate is made for Linux and local file systems. It supports [macOS and Windows](manual::systems) for development.
 //!
 //! # Features
@@ -72,6 +72,7 @@
 //! | `kafka` | off | clients for a Kafka [cluster](manual::cluster), and a mirror to one; needs a C compiler |
 //! | `kafka-ssl` | off | TLS and SCRAM for `kafka`; needs OpenSSL |
 //! | `server` | off | a [server](manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
+//! | `s3` | off | a [replica](manual::replica) in S3-compatible storage; needs Rust 1.95 and a C compiler |
 //! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
 //! | `simulation` | off | a disk with simulated power cuts and faults, a `TestBroker` with a manual clock, and a `MockConsumer`, for tests |
 
@@ -113,6 +114,7 @@ pub mod producer;
 pub mod queue;
 mod random;
 mod record;
+pub mod replica;
 mod schedule;
 #[cfg(feature = "_scheduler")]
 #[doc(hidden)]

@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::broker::{BackgroundMode, Broker, store_settings};
-use crate::clock::SystemClock;
 use crate::config::{BrokerConfig, ConnectionConfig};
 use crate::error::{Error, Result};
+use crate::replica::{Host, open_broker};
 use crate::socket::{Connection, SocketListener};
-use crate::sync::Arc;
 use crate::sys::{BorrowMark, Disk, RealDisk};
 
 impl Broker {
@@ -45,14 +44,13 @@ impl Broker {
     /// # Errors
     ///
     /// The errors of [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    /// [`Replica`](crate::ErrorKind::Replica) if the replica's settings are unusable, or a missing directory cannot be restored.
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());
         #[cfg(feature = "_scheduler")]
         let is_listening = is_listening && !crate::scheduler::is_active(); // few simulations need its threads
-        let disk = RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier());
-        let broker =
-            Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, BackgroundMode::Threads)?;
+        let broker = open_broker(&path, &Host::real(&config), config, BackgroundMode::Threads)?;
         let config = &broker.engine().config;
         if !config.is_for_tool()
             && let Err(error) = store_settings(&*broker.engine().topics.layout().disk, &path, config)

@@ -8,7 +8,8 @@ use clap::{Args, Parser, Subcommand};
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
 use crate::commands::{
-    backup, bench, consume, groups, health, log, losses, produce, queue, serve, stats, top, topics, ui, users, verify,
+    backup, bench, consume, groups, health, log, losses, produce, queue, replica, serve, stats, top, topics, ui, users,
+    verify,
 };
 use crate::output::Output;
 use crate::units::parse_duration;
@@ -65,6 +66,7 @@ pub(crate) enum Command {
     Queue(queue::Queue),
     Log(log::Log),
     Backup(backup::Backup),
+    Replica(replica::ReplicaCommand),
     Verify(verify::Verify),
     Losses(losses::Losses),
     #[cfg(feature = "mirror")]

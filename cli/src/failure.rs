@@ -61,7 +61,10 @@ impl From<thalweg::Error> for CommandError {
             thalweg::ErrorKind::DirectoryLocked { .. } => {
                 CommandError::Failed(format!("{error}: stop that process, or pass --wait to wait for it"))
             }
-            thalweg::ErrorKind::CorruptRecord { .. } => CommandError::Damage(Some(error.to_string())),
+            thalweg::ErrorKind::CorruptRecord { .. }
+            | thalweg::ErrorKind::Replica { failure: thalweg::replica::ReplicaFailure::Damaged, .. } => {
+                CommandError::Damage(Some(error.to_string()))
+            }
             thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
                 CommandError::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
             }

@@ -9,6 +9,7 @@ mod output;
 mod position;
 mod properties;
 mod record_format;
+mod replica_status;
 mod sending;
 mod stop;
 mod table;

@@ -9,6 +9,8 @@ mod positions;
 mod processes;
 mod released;
 #[cfg(unix)]
+mod replica;
+#[cfg(unix)]
 mod scripts;
 mod ui;
 #[cfg(unix)]

@@ -44,6 +44,19 @@ fn write(corpus: &Path) {
     ] {
         save("journal", name, bytes);
     }
+    for name in
+        ["claims/0000000002", "0000000002/manifests/00000000000000000000", "0000000002/increments/00000000000000000001"]
+    {
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/replica-1/replica");
+        let (object, kind) = (fs::read(fixture.join(name)).unwrap(), name.rsplit('/').nth(1).unwrap());
+        let head_len = u32::from_be_bytes(object[27..31].try_into().unwrap()) as usize;
+        let (head, body) = object[47..].split_at(head_len);
+        for (part, bytes) in
+            [("object", &object[..]), ("head", head), ("body", body)].into_iter().filter(|it| !it.1.is_empty())
+        {
+            save("replica", &format!("{kind}-{part}"), bytes);
+        }
+    }
     save("job_state", "id", b"1x3k9ab-lp0ql8w0-0-2f");
     for (key_type, key_len, value_len) in [(0, 18, 35), (1, 36, 17), (2, 30, 28), (3, 19, 60)] {
         let mut record = vec![0; 1 + usize::from(key_len) + value_len];

@@ -23,14 +23,14 @@ pub mod runner;
 pub use {
     caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, journal::journal, ops::ops,
     recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::job_state, thalweg::fuzzing::local_socket,
-    thalweg::fuzzing::offsets, thalweg::fuzzing::request,
+    thalweg::fuzzing::offsets, thalweg::fuzzing::replica, thalweg::fuzzing::request,
 };
 
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
-pub const TARGETS: [(&str, Target); 13] = [
+pub const TARGETS: [(&str, Target); 14] = [
     ("batch", batch),
     ("checkpoint", checkpoint),
     ("compact", compact),
@@ -43,5 +43,6 @@ pub const TARGETS: [(&str, Target); 13] = [
     ("offsets", offsets),
     ("ops", ops),
     ("recover", recover),
+    ("replica", replica),
     ("request", request),
 ];

@@ -19,7 +19,7 @@ use crate::jobs::Jobs;
 use crate::log::{DiskUsage, JournalContext, JournalDirectory, OnMissingFiles, SpaceReclaimUrgency};
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
     CheckpointReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition,
@@ -236,6 +236,7 @@ impl Broker {
             schemas: Mutex::default(),
             consumers_created: AtomicU64::new(0),
             mirror_metrics: Mutex::default(),
+            replica: OnceLock::new(),
             auto_commit_consumer_refcount: Arc::default(),
             closed,
             is_wanted: AtomicBool::new(false),
@@ -417,7 +418,8 @@ impl Broker {
     /// # Errors
     ///
     /// The first error that occurred while making the data durable. The call unlocks the directory anyway, and the next open
-    /// recovers it.
+    /// recovers it. With a [replica](crate::manual::replica), [`ErrorKind::Replica`] if the last
+    /// changes were not uploaded within `replica.close.timeout.ms`. The directory itself is then durable and cleanly closed.
     pub fn close(self) -> Result<()> {
         self.shutdown()
     }
@@ -489,6 +491,7 @@ impl Broker {
         self.engine.coordinator.close();
         self.engine.linger_timer.run_all_tasks_now(&*self.engine.clock); // producers write their open batches
         self.engine.transactions.close(); // aborts the transactions that are still open
+        let replicated = self.engine.replica.get().map_or(Ok(()), |replica| replica.close());
         let journal = &self.engine.topics.flusher().journal;
         journal.begin_close();
         let closed = self.engine.topics.close().and(journal.close());
@@ -499,12 +502,13 @@ impl Broker {
         // If a partition failed to open or is corrupt, omit the clean-shutdown marker, so that the next open runs
         // recovery again. It also rebuilds producer state that could not be written.
         if !self.recovery.are_partitions_whole() || self.engine.topics.lacks_producer_snapshot() {
-            return Ok(());
+            return replicated;
         }
         reserve.retry_releasing_space(
             || directory.write_clean_shutdown_marker(),
             |error| *error.kind() == ErrorKind::StorageFull,
-        )
+        )?;
+        replicated
     }
 }
 

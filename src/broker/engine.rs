@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::directory::producer_ids::ProducerIds;
+use super::monitoring::replica::ReplicaHook;
 use super::schemas::SchemaCache;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
@@ -12,7 +13,7 @@ use crate::group::GroupCoordinator;
 use crate::jobs::Jobs;
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering};
 use crate::sys::ForkGuard;
 use crate::topic::{DeferredAppends, Topics};
 use crate::transaction::TransactionCoordinator;
@@ -45,6 +46,8 @@ pub(crate) struct Engine {
     pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
     pub(crate) mirror_metrics: Mutex<BTreeMap<String, MirrorMetrics>>,
+    /// The writer of the replica, if there is one.
+    pub(crate) replica: OnceLock<Arc<dyn ReplicaHook>>,
     /// Counts the open consumers that have automatic commits enabled. Each holds a clone of this `Arc`, and shutdown
     /// reads the reference count.
     pub(crate) auto_commit_consumer_refcount: Arc<()>,

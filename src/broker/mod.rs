@@ -35,11 +35,14 @@ pub(crate) use background::threads::BackgroundMode;
 pub use broker::Broker;
 pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
 pub(crate) use directory::backup_export::{BackupExport, ExportGuard};
-pub(crate) use directory::backup_target::BackupTarget;
+pub(crate) use directory::backup_target::{BackupTarget, resolve_symlinks};
+pub(crate) use directory::image::{finish_restore, has_data, is_image_file, with_image};
 pub(crate) use directory::settings_file::store_settings;
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;
+pub(crate) use monitoring::replica::ReplicaHook;
+pub use monitoring::replica::{ReplicaState, ReplicaStats};
 pub use monitoring::stats::BrokerStats;
 pub use possible_losses::{clear_possible_losses, possible_losses};
 pub use read_only::ReadOnlyBroker;

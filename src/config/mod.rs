@@ -26,6 +26,10 @@ mod topic;
 
 pub use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType};
 pub use broker::config::StoreFullPolicy;
+pub(crate) use broker::replica::ReplicaLocation;
+pub use broker::replica::S3Credentials;
+#[cfg(feature = "s3")]
+pub(crate) use broker::replica::{CredentialSource, S3Settings};
 pub use broker::settings::BrokerConfig;
 pub use connection::ConnectionConfig;
 pub use consumer::assignment_strategy::AssignmentStrategy;

@@ -354,9 +354,36 @@ pub enum ErrorKind {
         /// What failed and what to do.
         reason: String,
     },
+    /// A call on a [replica](crate::manual::replica) failed. From `close`, it means that the directory itself is closed and durable.
+    Replica {
+        /// The class of the failure.
+        failure: ReplicaFailure,
+        /// What failed and what to do.
+        reason: String,
+    },
     /// An operation on a file or directory failed in the operating system.
     Io {
         /// The operation, such as `open` or `create directory`.
         operation: &'static str,
     },
+}
+
+/// Why a call on a replica has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicaFailure {
+    /// The store did not answer in time, or failed in a way that may pass.
+    Unavailable,
+    /// The store or its settings need a change: credentials are rejected, or the bucket or directory does not exist.
+    Rejected,
+    /// The replica belongs to another directory, or is ahead of this one. Only a takeover lets this directory write to it.
+    Fenced,
+    /// An object is missing or damaged.
+    Damaged,
+    /// A newer release has written the replica.
+    NewerFormat,
+    /// The replica has no point, or none at or before the requested time.
+    NoPoint,
+    /// The data directory cannot be copied, because a partition is corrupt or has failed.
+    Source,
 }

@@ -211,7 +211,7 @@ impl fmt::Display for ErrorKind {
                      records, shorten retention or raise the limit, and try again"
                 )
             }
-            ErrorKind::Storage { reason } => f.write_str(reason),
+            ErrorKind::Storage { reason } | ErrorKind::Replica { reason, .. } => f.write_str(reason),
             ErrorKind::Io { operation } => write!(f, "could not {operation}"),
         }
     }

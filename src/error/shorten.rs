@@ -66,6 +66,7 @@ fn user_supplied_strings_mut(kind: &mut ErrorKind) -> [Option<&mut String>; 2] {
         | ErrorKind::CorruptRecord { reason, .. }
         | ErrorKind::Serialization { reason }
         | ErrorKind::Storage { reason }
+        | ErrorKind::Replica { reason, .. }
         | ErrorKind::Timeout { what: reason } => [Some(reason), None],
         _ => [None, None],
     }

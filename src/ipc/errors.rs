@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::wire::{Decoder, Wire, encode, encode_bytes, wire_enum, wire_struct};
-use crate::error::{Error, ErrorContext, ErrorKind, ExhaustedResource};
+use crate::error::{Error, ErrorContext, ErrorKind, ExhaustedResource, ReplicaFailure};
 use crate::primitive::Malformed;
 use crate::sync::Mutex;
 
@@ -11,6 +11,7 @@ wire_struct! { ErrorContext { partition, file, file_pos, exhausted_resource, sou
 
 wire_enum! {
     ExhaustedResource { 0 Space, 1 Inodes, 2 Quota }
+    ReplicaFailure { 0 Unavailable, 1 Rejected, 2 Fenced, 3 Damaged, 4 NewerFormat, 5 NoPoint, 6 Source }
     ErrorKind {
         0 IllegalArgument { reason },
         1 IllegalState { reason },
@@ -72,6 +73,7 @@ wire_enum! {
         57 Io { operation },
         58 NotRunning { directory },
         59 ConnectionLost { directory },
+        60 Replica { failure, reason },
     }
 }
 

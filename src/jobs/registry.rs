@@ -218,6 +218,18 @@ impl Jobs {
         trackers
     }
 
+    /// Durably pauses every queue, and returns their names.
+    pub(crate) fn pause_all(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for topic in self.context.topics.matching(|_| true)? {
+            if let Some(tracker) = self.tracker_of_topic(topic.name())?.filter(|it| it.topic_id() == topic.id()) {
+                tracker.set_paused(true)?;
+                names.push(topic.name().to_string());
+            }
+        }
+        Ok(names)
+    }
+
     /// Returns the tracker of a queue, unless the queue was deleted.
     pub(crate) fn tracker_of_controls(&self, queue: &QueueControls) -> Option<Arc<Tracker>> {
         self.existing_tracker(queue.topic_id()).or_else(|| {

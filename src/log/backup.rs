@@ -17,9 +17,7 @@ use std::path::Path;
 
 use super::cut::{LogCut, SegmentContent};
 use super::flush::checkpoint::Checkpoint;
-use super::leader_epochs::LEADER_EPOCH_FILE;
 use super::log::Log;
-use super::producer::snapshot::snapshot_name;
 use super::producer::txn_index::write_txn_index_copy;
 use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
@@ -79,14 +77,8 @@ impl Log {
             };
             copy().map_err(|error| io_error("copy the segment to", &to, error))?;
         }
-        if let Some((offset, content)) = &cut.snapshot {
-            write_backup_file(disk, &target.join(snapshot_name(*offset)), content)
-                .map_err(|error| io_error("copy the producer snapshot to", target, error))?;
-        }
-        write_backup_file(disk, &target.join(LEADER_EPOCH_FILE), self.leader_epochs.to_text().as_bytes())
-            .map_err(|error| io_error("copy the leader epochs to", target, error))?;
-        // The checkpoint comes last, because it declares the segments durable.
-        checkpoint.store(disk, target).map_err(|error| io_error("write the checkpoint", target, error))?;
+        let written = self.metadata_of(cut).write_to(disk, target);
+        written.map_err(|error| io_error("write the metadata of the log to", target, error))?;
         Ok(stats)
     }
 

@@ -107,21 +107,26 @@ impl SavedLog {
         found.ok().and_then(|index| self.segments().get(index)).is_some_and(|other| Arc::ptr_eq(other, segment))
     }
 
-    fn open(&self, segment: &Arc<Segment>, mode: ReadMode) -> io::Result<Option<SegmentContent>> {
+    fn len_of(&self, segment: &Arc<Segment>) -> FilePos {
         let is_last = Arc::ptr_eq(segment, self.view.active());
-        let len: FilePos = if is_last { self.checkpoint.active_segment_size } else { segment.written_end().file_pos };
+        if is_last { self.checkpoint.active_segment_size } else { segment.written_end().file_pos }
+    }
+
+    fn open(&self, segment: &Arc<Segment>, mode: ReadMode) -> io::Result<Option<SegmentContent>> {
+        let len = self.len_of(segment);
         if len == 0 {
             return Ok(None);
         }
         let txn_index = read_txn_index(segment)?;
-        Ok(Some(SegmentContent { batches: FileBytes::with_fixed_len(mode, segment.open_file()?, len)?, txn_index }))
+        let batches = Arc::new(FileBytes::with_fixed_len(mode, segment.open_file()?, len)?);
+        Ok(Some(SegmentContent { batches, txn_index }))
     }
 }
 
 /// The content of a segment in a cut. It stays readable if the segment is deleted.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SegmentContent {
-    pub(super) batches: FileBytes,
+    pub(super) batches: Arc<FileBytes>,
     /// The transaction index, which may have entries from after the cut.
     pub(super) txn_index: Option<Vec<u8>>,
 }
@@ -144,6 +149,21 @@ impl LogCut {
     /// Returns the checkpoint of a cleanly closed log with this content.
     pub(super) fn checkpoint(&self) -> Checkpoint {
         self.saved.checkpoint
+    }
+
+    /// Returns the segments with their lengths in the cut.
+    pub(super) fn segments(&self) -> impl Iterator<Item = (&Arc<Segment>, FilePos)> {
+        self.saved.segments().iter().map(|segment| (segment, self.saved.len_of(segment)))
+    }
+
+    /// Opens one of the [segments](Self::segments). This can be repeated, and frees nothing.
+    pub(super) fn open_segment(&self, segment: &Arc<Segment>) -> io::Result<Option<SegmentContent>> {
+        let opened = self.saved.open(segment, ReadMode::Pread);
+        match self.joined.kept.lock().by_base.get(&segment.base()) {
+            Some(Ok(kept)) => Ok(kept.clone()),
+            Some(Err(_)) => Err(self.joined.instant.overtake()),
+            None => opened,
+        }
     }
 
     /// Opens the segments one by one. An empty segment has no content. A cut can be read only once.

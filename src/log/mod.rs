@@ -57,6 +57,7 @@ mod entry_points;
 mod fetch;
 mod flush;
 mod follow;
+mod image;
 mod journal;
 mod leader_epochs;
 mod lock_order;
@@ -92,6 +93,7 @@ pub(crate) use fetch::read::{FetchBudget, FetchStopReason};
 pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint};
 pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA_FILE;
+pub(crate) use image::{CutSegment, LogMetadata, SegmentId, create_segment_copy};
 pub(crate) use journal::{
     CLEAN_SHUTDOWN, JournalContent, JournalContext, JournalDirectory, JournalScope, JournaledLog, LogId, LogOwner,
     OnMissingFiles, SharedJournal,

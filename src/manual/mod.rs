@@ -30,6 +30,7 @@
 //! | [Retention and compaction](self::retention) | When are records deleted? |
 //! | [Compaction in detail](self::compaction) | When does compaction run, and what does it cost? |
 //! | [Operations](self::operations) | How do I back up and repair? What if the disk is full? |
+//! | [Continuous backup](self::replica) | How do I survive the loss of the machine? |
 //! | [Other processes](self::processes) | How do scripts, workers and operators use a running application? |
 //! | [Metrics](self::metrics) | What should I monitor? |
 //! | [The `thalweg` command](self::command) | How do I inspect a directory from a shell? |
@@ -87,6 +88,8 @@ pages! {
     delivery,
     /// What survives which failure, and what an application sees.
     durability,
+    /// How to survive the loss of the machine.
+    replica,
     /// How to read by offset, without a group.
     fetch,
     /// The files in a data directory, and their layout.

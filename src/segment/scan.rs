@@ -142,6 +142,21 @@ pub(crate) fn scan_until(
     Ok(result)
 }
 
+/// Like [`scan_valid_prefix`], for bytes in memory. An incomplete batch after a complete one is not damage.
+pub(crate) fn scan_bytes(
+    bytes: &[u8],
+    offsets: ExpectedOffsets,
+    mut visit: impl FnMut(FilePos, &Batch<'_>),
+) -> ScanResult {
+    let (next_offset, nonzero_data_end) = (offsets.first_batch_offset, bytes.len() as FilePos);
+    let mut result = ScanResult { valid_end: 0, next_offset, batch_count: 0, damage: None, nonzero_data_end };
+    let outcome = scan_chunk(bytes, offsets, &mut result, &mut |file_pos, batch| {
+        visit(file_pos, batch);
+        ControlFlow::Continue(())
+    });
+    ScanResult { damage: outcome.break_value().flatten(), ..result }
+}
+
 /// Scans the complete batches in one chunk. Returns `Continue` if the next batch extends beyond the chunk,
 /// `Break(Some)` on an invalid or torn batch, and `Break(None)` if `visit` breaks.
 fn scan_chunk(
@@ -283,7 +298,7 @@ fn parse_and_verify_batch(
 }
 
 /// Returns the total size that the batch at the start of `bytes` declares, without validating it.
-fn declared_batch_size(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn declared_batch_size(bytes: &[u8]) -> Option<usize> {
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
     usize::try_from(length).ok()?.checked_add(12)
 }

@@ -61,6 +61,12 @@ impl<'a> Background<'a> {
         self.0.start_journal();
     }
 
+    /// Does the work of the [replica's](crate::manual::replica) writer that is due on the simulated clock. Its `flush` needs no such
+    /// call, and makes one attempt.
+    pub fn replicate(self) {
+        self.0.replica().iter().for_each(|replica| replica.run_due());
+    }
+
     /// Runs the periodic retention check of `log.retention.check.interval.ms`.
     ///
     /// # Errors

@@ -57,6 +57,7 @@ pub use test_broker::TestBroker;
 use crate::broker::{self, Broker};
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
+use crate::replica::{Host, Replica, open_broker};
 use crate::sync::Arc;
 
 impl SimulatedDisk {
@@ -74,8 +75,8 @@ impl SimulatedDisk {
     #[doc(hidden)]
     pub fn open_broker_with_threads(&self, directory: &Path, config: BrokerConfig) -> Result<Broker> {
         config.check()?;
-        let (disk, clock) = (Arc::new(self.clone()), Arc::new(crate::clock::SystemClock));
-        Broker::open_configured(directory, disk, clock, config, broker::BackgroundMode::Threads)
+        let host = Host { clock: Arc::new(crate::clock::SystemClock), ..self.host() };
+        open_broker(directory, &host, config, broker::BackgroundMode::Threads)
     }
 
     /// Like [`open_broker_with_threads`](Self::open_broker_with_threads), with a socket, which is in memory in a simulation.
@@ -90,8 +91,28 @@ impl SimulatedDisk {
     fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {
         config.check()?;
         let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
-        let (disk, clock) = (Arc::new(self.clone()), Arc::new(self.clock().clone()));
-        Broker::open_configured(&path, disk, clock, config, mode)
+        open_broker(&path, &self.host(), config, mode)
+    }
+
+    fn host(&self) -> Host {
+        let (disk, store_disk) = (self.clone(), Arc::new(self.replica_disk()));
+        Host { new_disk: Arc::new(move || Arc::new(disk.clone())), store_disk, clock: Arc::new(self.clock().clone()) }
+    }
+
+    /// Like [`Replica::open_with`], but restores onto this disk, and finds a directory on the [replica's disk](Self::set_replica_disk).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Replica::open_with`].
+    pub fn open_replica(&self, config: &BrokerConfig) -> Result<Replica> {
+        let host = self.host();
+        #[cfg(feature = "_scheduler")]
+        let host = if crate::scheduler::is_active() {
+            Host { clock: Arc::new(crate::clock::SystemClock), ..host }
+        } else {
+            host
+        };
+        Replica::open_on(host, config)
     }
 
     /// Simulates killing the process that has `broker` open. Nothing already written is lost, and nothing more is

@@ -1,8 +1,9 @@
 //! The administrative calls of a [`Connection`](super::Connection).
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use crate::broker::{Broker, Compacted, OffsetReset};
+use crate::broker::{Broker, Compacted, OffsetReset, ReplicaStats};
 use crate::client::OffsetAndMetadata;
 use crate::config::TopicConfig;
 use crate::error::Result;
@@ -68,6 +69,9 @@ calls! {
     81 AtMostOnce Checkpoint { target: PathBuf } -> CheckpointReport = |broker: &Broker| broker.checkpoint(target);
     82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
     86 Idempotent GetRecoveryReport {} -> String = |broker: &Broker| Ok(broker.recovery().to_string());
+    113 Idempotent FlushReplica { timeout: Duration } -> () = |broker: &Broker| broker.replica()?.flush(timeout);
+    114 AtMostOnce TakeOverReplica { timeout: Duration } -> () = |broker: &Broker| broker.replica()?.take_over(timeout);
+    115 Idempotent GetReplicaStats {} -> Option<ReplicaStats> = |broker: &Broker| Ok(broker.replica().ok().map(|it| it.stats()));
     5 Idempotent IsBorrowed {} -> bool = |broker: &Broker| Ok(broker.engine().config.is_borrowing());
 }
 

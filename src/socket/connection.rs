@@ -127,6 +127,24 @@ impl Connection {
         }
     }
 
+    /// See [`ReplicaWriter::stats`](crate::replica::ReplicaWriter::stats). Returns `None` if the owner writes no replica.
+    pub fn replica_stats(&self) -> Result<Option<crate::replica::ReplicaStats>> {
+        match self.administer(GetReplicaStats {}) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => Ok(None),
+            stats => stats,
+        }
+    }
+
+    /// See [`ReplicaWriter::flush`](crate::replica::ReplicaWriter::flush).
+    pub fn flush_replica(&self, timeout: Duration) -> Result<()> {
+        self.administer(FlushReplica { timeout })
+    }
+
+    /// See [`ReplicaWriter::take_over`](crate::replica::ReplicaWriter::take_over).
+    pub fn take_over_replica(&self, timeout: Duration) -> Result<()> {
+        self.administer(TakeOverReplica { timeout })
+    }
+
     /// See [`Broker::producer`].
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         match &self.0 {

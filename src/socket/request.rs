@@ -192,6 +192,9 @@ requests! { |call, session, engine|
         exports.remove(&call.name);
         Ok(())
     }),
+    FlushReplica => wait_for_replica(session.broker, false, call.timeout),
+    TakeOverReplica => wait_for_replica(session.broker, true, call.timeout),
+    GetReplicaStats => administer(call),
     GetMetrics => administer(call),
     GetRecoveryReport => administer(call),
     IsBorrowed => respond(call.run(session.broker)),
@@ -206,6 +209,12 @@ fn respond<T: Wire>(result: Result<T>) -> Handling {
 
 fn task<T: Wire>(future: impl Future<Output = Result<T>> + 'static) -> Handling {
     Handling::Task(future.map(|result| result.map(|response| encode(&response))).boxed_local())
+}
+
+/// The store can hang, so this wait occupies no thread.
+fn wait_for_replica(broker: &Broker, takes_over: bool, timeout: std::time::Duration) -> Handling {
+    let replica = broker.replica();
+    task(async move { replica?.request_async(takes_over, timeout).await })
 }
 
 fn blocking<C: Run<Engine> + Send + 'static>(call: C) -> Handling {

@@ -3,9 +3,9 @@
 //! If one append or deletion finished before another began, no cut has only the second. Topic changes wait while the logs join
 //! the cut, which does no I/O. Nothing waits while the cut is read. `log::cut` explains how a log takes part.
 
-use super::directory::restores::EndsByTopic;
+use super::directory::restores::ends_with_job_ids;
 use super::directory::topic_file::TopicFile;
-use super::{Partition, RestoreHistory, SCHEDULE_TOPIC, Topics, none_if_unknown};
+use super::{Partition, RestoreHistory, Topics, none_if_unknown};
 use crate::error::{Error, Result};
 use crate::log::{CutInstant, Log, LogCut};
 use crate::sync::Arc;
@@ -24,18 +24,8 @@ pub(crate) struct ConsistentCut {
 impl ConsistentCut {
     /// Returns the content of `thalweg.restores` for a copy of this cut. `history` is that of the original.
     pub(crate) fn restores_text(&self, history: &RestoreHistory) -> Result<String> {
-        let with_ids = self
-            .topics
-            .iter()
-            .filter(|(name, file)| **name == *SCHEDULE_TOPIC || file.config.get_retention_share_hold());
-        let mut ends: EndsByTopic = with_ids.map(|(name, _)| (name.to_string(), vec![0])).collect();
-        for (partition, log) in &self.partitions {
-            if let Some(ends) = ends.get_mut(partition.name().topic()) {
-                ends.resize(usize::try_from(partition.name().partition()).unwrap_or(0), 0);
-                ends.push(log.end());
-            }
-        }
-        history.text_for_backup(ends)
+        let ends = self.partitions.iter().map(|(partition, log)| (partition.name(), log.end()));
+        history.text_for_backup(ends_with_job_ids(&self.topics, ends))
     }
 
     pub(crate) fn has_topic(&self, name: &str) -> bool {

@@ -40,17 +40,18 @@ pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
 pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
-pub(crate) use directory::backup::reject_incomplete_backup;
+pub(crate) use directory::backup::{create_partition_copy, reject_incomplete_backup};
 pub(crate) use directory::expected_topics::ExpectedTopic;
 pub(crate) use directory::file_names::{
     BACKUP_EXPORT_PREFIX, BACKUP_MARKER, CLEAN_SHUTDOWN, DROPPED_JOBS_FILE, INCOMPLETE_BACKUP_MARKER,
     INCOMPLETE_BACKUP_SUFFIX, KAFKA_CLEANER_CHECKPOINT, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS,
-    METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, RESTORES_FILE,
-    RESTORES_TEMP, SETTINGS, SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY,
-    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties,
-    topic_name_from_file_name,
+    METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, REPLICA_WRITER_FILE,
+    REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP, SETTINGS, SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME,
+    TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory,
+    is_backup_export, is_meta_properties, topic_name_from_file_name,
 };
 pub(crate) use directory::file_names::{RECOVERED_ENDS, RECOVERED_ENDS_COPY};
+pub(crate) use directory::image::{ChangeMark, DirectoryImage, ImageTopics, SmallFiles};
 pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};
 pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};

@@ -26,6 +26,7 @@ mod jobs;
 mod producer;
 mod queue;
 mod recovery;
+mod replica;
 mod schedule;
 mod share;
 mod storage;

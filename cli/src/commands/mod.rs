@@ -11,6 +11,7 @@ pub(crate) mod losses;
 pub(crate) mod mirror;
 pub(crate) mod produce;
 pub(crate) mod queue;
+pub(crate) mod replica;
 pub(crate) mod serve;
 pub(crate) mod stats;
 pub(crate) mod top;
@@ -49,6 +50,7 @@ fn dispatch(cli: &Cli) -> Result<()> {
         Command::Stats(stats) => stats.run(&cli.common),
         Command::Health(health) => health.run(&cli.common),
         Command::Backup(backup) => backup.run(&cli.common),
+        Command::Replica(replica) => replica.run(&cli.common),
         Command::Verify(verify) => verify.run(&cli.common),
         Command::Losses(losses) => losses.run(&cli.common),
         #[cfg(feature = "mirror")]

@@ -3,7 +3,7 @@
 mod access;
 mod agreement;
 mod browser;
-mod client;
+pub(crate) mod client;
 mod directory;
 mod pages;
 #[cfg(unix)]

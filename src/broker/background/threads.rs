@@ -44,8 +44,7 @@ use crate::wait::{PanicCounter, Timer};
 pub(crate) enum BackgroundMode {
     /// Background threads run the work when it is due.
     Threads,
-    /// No thread is started, and the caller runs the work explicitly. See [`manual`](super::manual).
-    #[cfg(feature = "simulation")]
+    /// No thread is started, and the caller runs the work explicitly. A restore runs none of it.
     Manual,
     /// Like `Manual`, but `thalweg-flush` runs, so that a task can await an acknowledgement.
     #[cfg(feature = "simulation")]
@@ -65,7 +64,6 @@ impl BackgroundMode {
     fn runs_thread(self, name: &str) -> bool {
         match self {
             BackgroundMode::Threads => true,
-            #[cfg(feature = "simulation")]
             BackgroundMode::Manual => false,
             #[cfg(feature = "simulation")]
             BackgroundMode::FlushThreadOnly => name == FLUSH_THREAD,

@@ -4,19 +4,20 @@ use std::io;
 use std::path::Path;
 
 use super::backup_target::remove_backup_entries;
-use super::data_directory::DataDirectory;
+use super::data_directory::{DataDirectory, write_clean_shutdown_marker_in};
 use crate::broker::Engine;
+use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::log::{JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file};
 use crate::sync::{Arc, AtomicU64};
-use crate::sys::{Disk, OpenFiles, SyncPoint};
+use crate::sys::{Disk, OpenFiles, RUNNING_MARKER_FILE, SyncPoint, is_disk_reserve_file};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
-    ExpectedTopic, FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES,
-    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RESTORES_TEMP, TEMP_FILE_NAME,
-    TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir,
-    topic_name_from_file_name,
+    ExpectedTopic, FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, LOCK, META_PROPERTIES,
+    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE,
+    RESTORES_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
+    parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -24,7 +25,7 @@ use crate::types::{ReadMode, TopicPartition};
 /// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
 /// records, a broker that opens the backup could expire data too early. Without Kafka's file, `verify` would take the gaps
 /// of Kafka's compaction for missing segments.
-const COPIED_FILES: [&str; 7] = [
+pub(super) const COPIED_FILES: [&str; 7] = [
     KAFKA_CLEANER_CHECKPOINT,
     META_PROPERTIES,
     RECOVERED_ENDS,
@@ -44,14 +45,10 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
-    let (has_transactions, expected, restores, report) = engine.topics.with_consistent_cut(|cut| {
+    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(|cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
-        Ok((
-            cut.has_topic(TRANSACTION_STATE_TOPIC),
-            ExpectedTopic::ALL.map(|topic| cut.has_topic(topic.name).then_some(topic)),
-            cut.restores_text(&engine.topics.restores)?,
-            cut.write_to(disk, target)?,
-        ))
+        let internal_topics = InternalTopics::of(|name| cut.has_topic(name));
+        Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
     for name in COPIED_FILES {
         let (from, to) = (directory.path.join(name), target.join(name));
@@ -60,22 +57,46 @@ pub(in crate::broker) fn write_backup(
             return Err(Error::io("copy", &from, io::ErrorKind::NotFound.into()));
         }
     }
-    for marker in expected.iter().flatten().map(|topic| target.join(topic.marker)) {
-        write_backup_file(disk, &marker, &[]).map_err(|error| Error::io("create", &marker, error))?;
-    }
     verify_logs(disk, target, &directory.path)?;
-    if has_transactions {
-        end_transactions(directory, engine, target)?;
-        let marker = target.join(BACKUP_MARKER);
-        write_backup_file(disk, &marker, &[]).map_err(|error| Error::io("create", &marker, error))?;
-    }
-    let path = target.join(RESTORES_FILE); // only now, or ending the transactions would count as the first open
-    write_backup_file(disk, &path, restores.as_bytes()).map_err(|error| Error::io("write", &path, error))?;
-    directory.write_clean_shutdown_marker_in(target)?; // also syncs the directory
-    Ok(report)
+    finish_copy(&directory.disk, &engine.clock, target, internal_topics, &restores).map(|()| report)
 }
 
-/// Returns whether writing a backup can create an entry with this name in its directory.
+/// The internal topics of a copy that need more than their files.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InternalTopics {
+    has_transactions: bool,
+    expected: [Option<ExpectedTopic>; ExpectedTopic::ALL.len()],
+}
+
+impl InternalTopics {
+    pub(super) fn of(has_topic: impl Fn(&str) -> bool) -> Self {
+        let expected = ExpectedTopic::ALL.map(|topic| has_topic(topic.name).then_some(topic));
+        InternalTopics { has_transactions: has_topic(TRANSACTION_STATE_TOPIC), expected }
+    }
+}
+
+/// Makes `target`, which has verified copies of all topics, a cleanly closed directory with whole transactions, and syncs it.
+pub(super) fn finish_copy(
+    disk: &Arc<dyn Disk>,
+    clock: &Arc<dyn Clock>,
+    target: &Path,
+    topics: InternalTopics,
+    restores: &str,
+) -> Result<()> {
+    let write = |name: &str, content: &str| {
+        let path = target.join(name);
+        write_backup_file(&**disk, &path, content.as_bytes()).map_err(|error| Error::io("write", &path, error))
+    };
+    topics.expected.iter().flatten().try_for_each(|topic| write(topic.marker, ""))?;
+    if topics.has_transactions {
+        end_transactions(disk, clock, target)?;
+        write(BACKUP_MARKER, "")?;
+    }
+    write(RESTORES_FILE, restores)?; // only now, or ending the transactions would count as the first open
+    write_clean_shutdown_marker_in(&**disk, target) // also syncs the directory
+}
+
+/// Returns whether writing a backup or a restore can create an entry with this name in its directory.
 pub(super) fn is_backup_entry(name: &str) -> bool {
     COPIED_FILES.contains(&name)
         || [
@@ -86,8 +107,13 @@ pub(super) fn is_backup_entry(name: &str) -> bool {
             ON_DEMAND_TOPIC_TEMP,
             WALL_CLOCK_TEMP,
             RESTORES_TEMP,
+            REPLICA_WRITER_FILE,
+            REPLICA_WRITER_TEMP,
+            LOCK,
+            RUNNING_MARKER_FILE,
         ]
         .contains(&name)
+        || is_disk_reserve_file(name)
         || parse_partition_dir(name).is_some()
         || topic_name_from_file_name(name).is_some()
         || is_backup_export(name)
@@ -96,8 +122,8 @@ pub(super) fn is_backup_entry(name: &str) -> bool {
 
 /// Runs the recovery of transactions on the backup in `target`. A cut can fall between the markers of a commit, and only a broker
 /// of this release would complete it. Afterwards, a `ReadOnlyBroker`, an older release and Kafka see whole transactions too.
-fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -> Result<()> {
-    let (disk, config) = (&directory.disk, BrokerConfig::new());
+fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path) -> Result<()> {
+    let config = BrokerConfig::new();
     let open_files = OpenFiles::with_mode(ReadMode::Pread, OPEN_FILES_MAX, OPEN_FILES_MAX);
     let disabled_journal = JournalContext {
         directory: JournalDirectory::new(Arc::clone(disk), target),
@@ -112,7 +138,7 @@ fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -
         open_files,
         usage: Arc::default(),
         disk_space_reserve: Arc::default(),
-        clock: Arc::clone(&engine.clock),
+        clock: Arc::clone(clock),
         flusher: Arc::new(Flusher::new(OPEN_FILES_MAX, disabled_journal)),
         deletion_observer: Arc::default(),
         fetch_limits: Arc::new(FetchLimits {
@@ -130,7 +156,7 @@ fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -
         Topics::open(layout, CompactionManager::new(&config), LastShutdown::Close, JournalReplay::default())?;
     let topics = Arc::new(topics);
     let ended = recovery.failed.into_iter().next().map_or(Ok(()), Err).and_then(|()| {
-        TransactionCoordinator::open(&topics, &engine.clock, &Arc::default(), &config, true)?.end_all_in_backup()
+        TransactionCoordinator::open(&topics, clock, &Arc::default(), &config, true)?.end_all_in_backup()
     });
     let closed = topics.close();
     topics.flusher().stop();

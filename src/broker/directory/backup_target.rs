@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::backup::is_backup_entry;
-use super::data_directory::sync_parents;
+use super::data_directory::{ENTRIES_ALLOWED_IN_NEW_DIRECTORY, sync_parents};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
@@ -20,7 +20,8 @@ use crate::topic::{BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BA
 #[derive(Debug)]
 pub(crate) struct BackupTarget<'a> {
     disk: &'a dyn Disk,
-    data_directory: &'a Path,
+    /// The source, unless that is a replica.
+    data_directory: Option<&'a Path>,
     path: PathBuf,
     state: TargetState,
 }
@@ -36,14 +37,23 @@ enum TargetState {
 impl<'a> BackupTarget<'a> {
     /// Checks that `path` is outside the data directory, and is missing, empty or an incomplete backup. Changes nothing.
     pub(crate) fn check(disk: &'a dyn Disk, data_directory: &'a Path, path: &Path) -> Result<Self> {
+        BackupTarget::check_for(disk, Some(data_directory), path)
+    }
+
+    /// Like [`check`](Self::check), for a restore. What an interrupted first open leaves counts as empty.
+    pub(crate) fn check_for_restore(disk: &'a dyn Disk, path: &Path) -> Result<Self> {
+        BackupTarget::check_for(disk, None, path)
+    }
+
+    fn check_for(disk: &'a dyn Disk, data_directory: Option<&'a Path>, path: &Path) -> Result<Self> {
         if path.as_os_str().is_empty() {
-            return Err(Error::illegal_argument("the target path of the checkpoint is empty"));
+            return Err(Error::illegal_argument("the target path is empty"));
         }
         let path = std::path::absolute(path).map_err(|error| Error::io("find", path, error))?;
         let path = path.components().collect(); // drops a trailing slash
         let mut target = BackupTarget { disk, data_directory, path, state: TargetState::Missing };
         target.check_outside_data_directory()?;
-        target.state = match entries(disk, &target.path) {
+        target.state = match target.entries(&target.path) {
             Ok(names) if names.is_empty() => TargetState::Empty,
             Ok(names)
                 if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER)
@@ -81,8 +91,8 @@ impl<'a> BackupTarget<'a> {
     /// default permissions, so it gets a path inside the directory to fill.
     pub(crate) fn fill_through_older_release<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         self.fill(|dir| {
-            if self.state == TargetState::Missing {
-                give_to_owner_of(dir, &self.data_directory.join(SOCKET)).map_err(|error| self.io_error(error))?;
+            if let Some(source) = self.data_directory.filter(|_| self.state == TargetState::Missing) {
+                give_to_owner_of(dir, &source.join(SOCKET)).map_err(|error| self.io_error(error))?;
             }
             let inner = dir.join(staging_name(BACKUP_EXPORT_PREFIX));
             let backup = inner.join("backup");
@@ -103,7 +113,8 @@ impl<'a> BackupTarget<'a> {
         self.disk.create_dir(&staging).map_err(|error| Error::io("create the directory", &staging, error))?;
         let build = || {
             self.check_outside_data_directory()?; // now that the parents exist, ".." may resolve differently
-            restrict_to_readers_of(&staging, &self.data_directory.join(META_PROPERTIES)).map_err(|error| {
+            let restrict = |source: &Path| restrict_to_readers_of(&staging, &source.join(META_PROPERTIES));
+            self.data_directory.map_or(Ok(()), restrict).map_err(|error| {
                 let reason = format!("{error}; create the target as an empty directory to use it as it is");
                 Error::io("restrict access to", &staging, io::Error::new(error.kind(), reason))
             })?;
@@ -145,7 +156,7 @@ impl<'a> BackupTarget<'a> {
         if self.disk.open(&path, OpenMode::Read)?.inode()? != marker.inode()? {
             return Err(busy());
         }
-        if !takes_over && 1 < entries(self.disk, dir)?.len() {
+        if !takes_over && 1 < self.entries(dir)?.len() {
             return self.disk.remove_file(&path).and(Err(busy()));
         }
         Ok(marker)
@@ -153,7 +164,7 @@ impl<'a> BackupTarget<'a> {
 
     /// Fails if the backup would be part of its own source, even through symbolic links.
     fn check_outside_data_directory(&self) -> Result<()> {
-        if self.real_path().starts_with(resolve_symlinks(self.data_directory)) {
+        if self.data_directory.is_some_and(|source| self.real_path().starts_with(resolve_symlinks(source))) {
             let reason = "the target of a checkpoint must be outside the data directory";
             return Err(Error::illegal_argument(reason).at_file(&self.path));
         }
@@ -161,7 +172,31 @@ impl<'a> BackupTarget<'a> {
     }
 
     fn io_error(&self, error: io::Error) -> Error {
-        Error::io("write the checkpoint", &self.path, error)
+        let operation = if self.data_directory.is_some() { "write the checkpoint" } else { "restore the replica" };
+        Error::io(operation, &self.path, error)
+    }
+
+    /// Lists `dir` without the entries that do not keep it from being empty.
+    fn entries(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let ignored =
+            if self.data_directory.is_some() { &["lost+found"][..] } else { &ENTRIES_ALLOWED_IN_NEW_DIRECTORY };
+        Ok(self.disk.names(dir)?.into_iter().filter(|name| !ignored.contains(&name.as_str())).collect())
+    }
+
+    /// Removes what killed attempts have left beside the target, so that a crash loop does not fill the disk.
+    pub(crate) fn remove_abandoned_attempts(&self) {
+        let (Some(parent), Some(name)) = (self.path.parent(), self.path.file_name()) else { return };
+        let prefix = format!("{}.", name.to_string_lossy());
+        for sibling in self.disk.names(parent).unwrap_or_default() {
+            let id = sibling.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(INCOMPLETE_BACKUP_SUFFIX));
+            let dir = parent.join(&sibling);
+            if id.is_some_and(|id| id.len() == 32)
+                && let Ok(marker) = self.disk.open(&dir.join(INCOMPLETE_BACKUP_MARKER), OpenMode::Write)
+                && marker.as_file().try_lock().is_ok()
+            {
+                let _ = self.disk.remove_dir(&dir); // the next restore tries again
+            }
+        }
     }
 }
 
@@ -179,11 +214,6 @@ pub(super) fn remove_backup_entries(disk: &dyn Disk, dir: &Path) -> io::Result<(
     })
 }
 
-/// Lists `dir` without the entry that an empty file system has.
-fn entries(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
-    Ok(disk.names(dir)?.into_iter().filter(|name| name != "lost+found").collect())
-}
-
 /// Renames a directory, and retries while the directory is busy. On Windows, a virus scanner that reads a new file in
 /// the directory makes the rename fail. Each failed attempt there takes 85 ms.
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
@@ -198,7 +228,7 @@ fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Resolves symbolic links in the longest prefix of `path` that exists.
-fn resolve_symlinks(path: &Path) -> PathBuf {
+pub(crate) fn resolve_symlinks(path: &Path) -> PathBuf {
     let resolved = path.ancestors().find_map(|ancestor| {
         let rest = path.strip_prefix(ancestor).ok()?;
         Some(ancestor.canonicalize().ok()?.components().chain(rest.components()).collect())

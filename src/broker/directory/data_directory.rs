@@ -16,13 +16,16 @@ use crate::sys::{
     BorrowMark, Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically,
 };
 use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, SOCKET, TEMP_FILE_NAME, encode_topic_id,
-    identifies_data_directory, is_backup_export, is_meta_properties, read_text, reject_incomplete_backup,
+    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, REPLICA_WRITER_FILE, SOCKET, TEMP_FILE_NAME,
+    encode_topic_id, identifies_data_directory, is_backup_export, is_meta_properties, read_text,
+    reject_incomplete_backup,
 };
 use crate::wait::Waiter;
 
-/// Entries that an uninitialized data directory may contain: files from an interrupted first open, and `lost+found`.
-const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 3] = [LOCK, TEMP_FILE_NAME, "lost+found"];
+/// Entries that an uninitialized data directory may contain: files from an interrupted first open, the id from the takeover of
+/// a replica without points, and `lost+found`.
+pub(super) const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 4] =
+    [LOCK, TEMP_FILE_NAME, REPLICA_WRITER_FILE, "lost+found"];
 
 /// An open data directory. It stays locked against other brokers until this value is dropped.
 #[derive(Debug)]
@@ -52,7 +55,7 @@ impl DataDirectory {
         // The mark may have been removed between a failed attempt and the check, so one more attempt follows.
         let (mut was_borrowed, mut warn_at) = (!config.is_borrowing(), Some(started + Duration::from_secs(1)));
         loop {
-            let opened = DataDirectory::open(path, Arc::clone(disk));
+            let opened = DataDirectory::open(path, Arc::clone(disk), config.is_restoring());
             if !opened.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. })) {
                 return opened;
             }
@@ -76,11 +79,13 @@ impl DataDirectory {
     /// Locks the directory, and creates it if it is missing.
     ///
     /// The clean-shutdown marker is removed before any log is loaded, so a crash from here on makes the next open run
-    /// recovery.
-    pub(in crate::broker) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
+    /// recovery. Only a restore may open the directory that it is still writing.
+    fn open(path: &Path, disk: Arc<dyn Disk>, is_restoring: bool) -> Result<Self> {
         disk.create_dir(path).map_err(|error| Error::io("create the data directory", path, error))?;
         let lock = DataDirectoryLock::open(path, &*disk)?;
-        reject_unrelated_directory(path, &*disk)?; // before locking, which would create a lock file in it
+        if !is_restoring {
+            reject_unrelated_directory(path, &*disk)?; // before locking, which would create a lock file in it
+        }
         lock.lock(permission_error)?;
         let names: Vec<_> = list_entry_names(path, &*disk)?;
         check_writable(path, &names, &*disk)?;
@@ -162,16 +167,15 @@ impl DataDirectory {
 
     /// Durably writes the clean-shutdown marker. This must be the last write to the directory.
     pub(in crate::broker) fn write_clean_shutdown_marker(&self) -> Result<()> {
-        self.write_clean_shutdown_marker_in(&self.path)
+        write_clean_shutdown_marker_in(&*self.disk, &self.path)
     }
+}
 
-    /// Like [`write_clean_shutdown_marker`](DataDirectory::write_clean_shutdown_marker), but writes the marker into `directory`, such as a backup.
-    pub(super) fn write_clean_shutdown_marker_in(&self, directory: &Path) -> Result<()> {
-        let path = directory.join(CLEAN_SHUTDOWN);
-        let points = [SyncPoint::CleanMark, SyncPoint::CleanMarkName];
-        write_atomically(&*self.disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points)
-            .map_err(|error| Error::io("write", &path, error))
-    }
+/// Durably marks `directory`, such as a backup, as cleanly closed.
+pub(super) fn write_clean_shutdown_marker_in(disk: &dyn Disk, directory: &Path) -> Result<()> {
+    let (path, points) = (directory.join(CLEAN_SHUTDOWN), [SyncPoint::CleanMark, SyncPoint::CleanMarkName]);
+    write_atomically(disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points)
+        .map_err(|error| Error::io("write", &path, error))
 }
 
 /// Syncs the ancestor directories of `path`, nearest first. Any of them may have just been created, by this process or

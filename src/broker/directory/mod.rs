@@ -15,6 +15,7 @@ pub(super) mod backup;
 pub(super) mod backup_export;
 pub(super) mod backup_target;
 pub(super) mod data_directory;
+pub(super) mod image;
 #[cfg(test)]
 mod inode_exhaustion_tests;
 mod permissions;

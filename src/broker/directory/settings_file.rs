@@ -40,7 +40,7 @@ impl BrokerConfig {
     /// Returns the settings for a tool that opens the data directory of an application.
     ///
     /// They are the settings that the application last used, such as `store.max.bytes`, except that committed offsets, producer ids and
-    /// transactional ids never expire. Opening the directory with them does not replace the application's settings.
+    /// transactional ids never expire, and that the broker neither writes to the replica nor restores it. Opening the directory with them does not replace the application's settings.
     ///
     /// # Errors
     ///
@@ -52,13 +52,15 @@ impl BrokerConfig {
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => String::new(), // the open reports it
             text => text.map_err(|error| Error::io("read", &path, error))?,
         };
-        let text = text.trim_start_matches('\u{feff}').to_ascii_lowercase();
-        let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);
+        // Only the paths and addresses of a replica have capital letters that matter.
+        let fold_case = |line: &str| if line.starts_with("replica.") { line.into() } else { line.to_ascii_lowercase() };
+        let lines: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(fold_case).collect();
         let known = BrokerConfig::new().to_properties();
         // A later release may store more keys.
         let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
         let is_newer = |(key, _): &(&str, &str)| is_key(key.trim()) && known.iter().all(|it| it.0 != key.trim());
-        let settings: Option<Vec<_>> = lines.map(|line| line.split_once('=')).collect();
+        let settings: Option<Vec<_>> = lines.iter().map(|line| line.split_once('=')).collect();
         let config =
             settings.and_then(|all| BrokerConfig::from_properties(all.into_iter().filter(|it| !is_newer(it))).ok());
         let reason = "the file with the application's settings is damaged: start the application, which writes it again, or delete it";

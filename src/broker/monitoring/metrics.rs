@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
 use crate::broker::engine::{Engine, MirrorMetrics};
+use crate::broker::{ReplicaState, ReplicaStats};
 use crate::error::ErrorKind;
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::log::{Log, LogCounts};
@@ -66,6 +67,7 @@ pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> 
         unavailable.into_iter().map(|(kind, name)| (vec![kind.to_owned(), name], 1.0)).collect(),
     );
     collector.add_mirror_metrics(engine);
+    collector.add_replica_metrics(engine.replica.get().map(|replica| replica.stats()).as_ref());
     let schedule = engine.schedule.stats();
     collector.counter(
         "thalweg_scheduled_sent_total",
@@ -286,6 +288,43 @@ impl MetricCollector {
             "Records that a consumer group has not yet read",
             lags,
         );
+    }
+
+    fn add_replica_metrics(&mut self, stats: Option<&ReplicaStats>) {
+        use MetricKind::{Counter, Gauge};
+        let states = [ReplicaState::Starting, ReplicaState::Running, ReplicaState::Failing, ReplicaState::Fenced];
+        let states =
+            stats.iter().flat_map(|stats| states.map(|it| (vec![it.name().to_owned()], f64::from(it == stats.state))));
+        let help = "1 for the state of the replica's writer, which is `starting`, `running`, `failing` or `fenced`";
+        self.add("thalweg_replica_state", Gauge, &["state"], help, states.collect());
+        let error = stats.and_then(|stats| stats.last_error.as_ref().zip(stats.last_failure));
+        let error = error.map(|((at, _), failure)| (vec![format!("{failure:?}")], *at as f64 / 1000.0));
+        let help = "Unix time of the replica's most recent error, labelled with its `ReplicaFailure`";
+        self.add("thalweg_replica_last_error_seconds", Gauge, &["error"], help, error.into_iter().collect());
+        let mut add = |name, kind, help, value: fn(&ReplicaStats) -> Option<f64>| {
+            self.add(name, kind, &[], help, stats.and_then(value).map(|it| (Vec::new(), it)).into_iter().collect());
+        };
+        add("thalweg_replica_lag_seconds", Gauge, "Age of the oldest change that the replica may lack", |stats| {
+            Some(stats.lag.as_secs_f64())
+        });
+        add("thalweg_replica_lag_bytes", Gauge, "Bytes appended after the replica's newest point", |stats| {
+            Some(stats.lag_bytes as f64)
+        });
+        add("thalweg_replica_last_success_seconds", Gauge, "Unix time of the replica's newest point", |stats| {
+            Some(stats.newest_point? as f64 / 1000.0)
+        });
+        add("thalweg_replica_requests_total", Counter, "Requests to the replica's store", |it| {
+            Some(it.requests as f64)
+        });
+        add(
+            "thalweg_replica_gap_records_total",
+            Counter,
+            "Offsets that were deleted before a point had them",
+            |stats| Some(stats.gap_records as f64),
+        );
+        add("thalweg_replica_damaged_objects", Gauge, "Missing or damaged objects at the last daily check", |stats| {
+            Some(stats.damaged_objects as f64)
+        });
     }
 
     fn add_mirror_metrics(&mut self, engine: &Engine) {

@@ -9,4 +9,5 @@ mod metrics;
 pub(super) mod publisher;
 #[cfg(feature = "metrics")]
 mod recorder;
+pub(super) mod replica;
 pub(super) mod stats;

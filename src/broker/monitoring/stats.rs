@@ -3,8 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::broker::Broker;
-use crate::broker::Engine;
+use crate::broker::{Broker, Engine, ReplicaStats};
 use crate::schedule::ScheduleStats;
 use crate::sys::{SyncMethod, SyncStats};
 use crate::topic::CompactionStats;
@@ -55,6 +54,8 @@ pub struct BrokerStats {
     /// Number of panics on background threads and in a producer's batched appends. A panic ends the current task, but not the thread. A
     /// value above 0 indicates a bug in this crate. The affected partitions reject appends with an error.
     pub background_panics: u64,
+    /// The progress of the [replica](crate::manual::replica), if there is one.
+    pub replica: Option<ReplicaStats>,
 }
 
 impl Broker {
@@ -85,6 +86,7 @@ impl Engine {
             background_panics: self.topics.flusher().sync_thread.panics.count()
                 + self.timer.panics.count()
                 + self.linger_timer.panics.count(),
+            replica: self.replica.get().map(|replica| replica.stats()),
             ..BrokerStats::default()
         };
         let unreadable = self.topics.unreadable().len();
@@ -122,6 +124,9 @@ impl fmt::Display for BrokerStats {
         }
         if !self.compaction.failed.is_empty() {
             write!(f, ", {} partitions that cannot be compacted", self.compaction.failed.len())?;
+        }
+        if let Some(replica) = &self.replica {
+            write!(f, ", replica {} with a lag of {:.1} s", replica.state.name(), replica.lag.as_secs_f64())?;
         }
         if self.background_panics > 0 {
             write!(f, ", {} panics in the background", self.background_panics)?;

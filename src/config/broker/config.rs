@@ -62,6 +62,7 @@ impl BrokerConfig {
     /// Fails with `InvalidConfig` if a value is out of range or values conflict.
     pub(crate) fn check(&self) -> Result<()> {
         keys::check_value_ranges(BROKER_KEYS, self)?;
+        self.check_replica()?;
         self.check_groups()
     }
 }

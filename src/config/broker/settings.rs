@@ -1,9 +1,11 @@
 //! The keys of `BrokerConfig`, with their ranges, defaults and setters.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use super::config::StoreFullPolicy;
 use super::group_checks::{ASSIGNORS, is_valid_assignor_list};
+use super::replica::CredentialSource;
 use crate::config::keys::{
     ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_millis,
     is_positive_int_millis, satisfies, settings,
@@ -644,7 +646,83 @@ settings! {
         "store.full.policy" in "refuse, block or drop-oldest";
         store_full_policy: StoreFullPolicy = StoreFullPolicy::Refuse;
         fn store_full_policy(policy: StoreFullPolicy) = policy, get_store_full_policy;
+
+        /// `replica.url` (not a Kafka key): where the broker keeps a continuous [replica](crate::manual::replica) of its directory.
+        /// It is the path of an existing directory, or `s3://bucket/prefix` with the feature `s3`. By default there is no replica.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().replica_url("s3://backups/mailer").replica_restore_if_missing(true);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "replica.url" in "a directory, or s3://bucket/prefix";
+        replica_url: String = String::new();
+        fn replica_url(url: impl AsRef<OsStr>) = url.as_ref().to_string_lossy().into_owned();
+
+        /// `replica.restore.if.missing` (not a Kafka key): whether opening a missing or empty directory takes over the replica and
+        /// restores its newest point. Default false. That open fails if the store does.
+        "replica.restore.if.missing" in "true or false";
+        replica_restore_if_missing: bool = false;
+        fn replica_restore_if_missing(restores: bool) = restores, get_replica_restore_if_missing;
+
+        /// `replica.interval.ms` (not a Kafka key): the time between two points of the replica, while anything changes. Default 1000,
+        /// range 1 to 2147483647.
+        ///
+        /// Shorter: the loss of the machine loses less. Longer: fewer requests, and fewer syncs of topics in mode `Os`.
+        "replica.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        replica_interval: Duration = Duration::from_secs(1);
+        fn replica_interval(interval: Duration) = in_whole_millis(interval), get_replica_interval;
+
+        /// `replica.retention.ms` (not a Kafka key): how long every point of the replica is kept at least. Default 86400000 (a day),
+        /// range 60000 to no limit. The newest point never expires.
+        "replica.retention.ms" in "60000 to 9223372036854775807 milliseconds" if |time| 60 <= time.as_secs();
+        replica_retention: Duration = Duration::from_secs(24 * 3600);
+        fn replica_retention(time: Duration) = in_whole_millis(time), get_replica_retention;
+
+        /// `replica.manifest.retention.ms` (not a Kafka key): how long one point per ten minutes of activity is kept at least.
+        /// Default 604800000 (7 days), range 60000 to no limit.
+        "replica.manifest.retention.ms" in "60000 to 9223372036854775807 milliseconds" if |time| 60 <= time.as_secs();
+        replica_manifest_retention: Duration = Duration::from_secs(7 * 24 * 3600);
+        fn replica_manifest_retention(time: Duration) = in_whole_millis(time), get_replica_manifest_retention;
+
+        /// `replica.close.timeout.ms` (not a Kafka key): how long `close` tries to flush the replica. Default 10000, range 1 to
+        /// 2147483647.
+        "replica.close.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        replica_close_timeout: Duration = Duration::from_secs(10);
+        fn replica_close_timeout(timeout: Duration) = in_whole_millis(timeout), get_replica_close_timeout;
+
+        /// `replica.s3.endpoint` (not a Kafka key): the address of an S3-compatible store, such as `https://s3.example.org`. The
+        /// default is `AWS_ENDPOINT_URL`, or else Amazon's address for the region.
+        "replica.s3.endpoint" in "an https or http URL";
+        replica_s3_endpoint: String = String::new();
+        fn replica_s3_endpoint(url: impl Into<String>) = url.into();
+
+        /// `replica.s3.region` (not a Kafka key): the region of the bucket. The default is `AWS_REGION`, or else `us-east-1`.
+        "replica.s3.region" in "a name";
+        replica_s3_region: String = String::new();
+        fn replica_s3_region(region: impl Into<String>) = region.into();
+
+        /// `replica.s3.allow.http` (not a Kafka key): whether the endpoint may use plain HTTP, which sends all records unencrypted.
+        /// Default false.
+        "replica.s3.allow.http" in "true or false";
+        replica_s3_allow_http: bool = false;
+        fn replica_s3_allow_http(allows: bool) = allows;
+
+        /// `replica.s3.instance.credentials` (not a Kafka key): whether to ask the metadata service of an EC2 instance for
+        /// credentials, if the environment has none. Default false.
+        "replica.s3.instance.credentials" in "true or false";
+        replica_s3_instance_credentials: bool = false;
+        fn replica_s3_instance_credentials(asks: bool) = asks;
+
+        /// `replica.s3.request.timeout.ms` (not a Kafka key): the time limit of one request, which carries up to 16 MiB. Default
+        /// 60000, range 1 to 2147483647.
+        "replica.s3.request.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        replica_s3_request_timeout: Duration = Duration::from_secs(60);
+        fn replica_s3_request_timeout(timeout: Duration) = in_whole_millis(timeout);
     } without keys {
+        replica_s3_credentials: Option<CredentialSource> = None;
+        /// Whether the opener is a restore, whose directory is still marked as incomplete.
+        is_restoring: bool = false;
         /// Whether the opener has set the directory's borrow mark, and so must not wait for it.
         is_borrowing: bool = false;
         /// Whether the settings are not an application's, and so are not stored.
@@ -672,6 +750,16 @@ impl BrokerConfig {
         let config = self.log_retention_check_interval(Duration::MAX).log_cleaner_backoff(Duration::MAX);
         let config = config.local_socket_max_connections(I32_MAX as usize); // or an application could not ask for the directory
         BrokerConfig { is_borrowing: true, ..config.local_socket_request_max_bytes(I32_MAX as usize) }
+    }
+
+    /// Returns the settings with which a restore opens the directory that it writes.
+    pub(crate) fn for_restore() -> Self {
+        let config = BrokerConfig::new().into_tool_config().into_borrowing_config();
+        BrokerConfig { is_restoring: true, ..config.store_reserve_bytes(0).journal_max_bytes(0) }
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring
     }
 
     pub(crate) fn is_for_tool(&self) -> bool {

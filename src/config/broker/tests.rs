@@ -57,6 +57,17 @@ const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("store.reserve.bytes", "7"),
     ("journal.max.bytes", "65536"),
     ("store.full.policy", "drop-oldest"),
+    ("replica.url", "s3://bucket/Prefix"),
+    ("replica.restore.if.missing", "true"),
+    ("replica.interval.ms", "10000"),
+    ("replica.retention.ms", "60000"),
+    ("replica.manifest.retention.ms", "120000"),
+    ("replica.close.timeout.ms", "500"),
+    ("replica.s3.endpoint", "http://127.0.0.1:9000"),
+    ("replica.s3.region", "eu-central-1"),
+    ("replica.s3.allow.http", "true"),
+    ("replica.s3.instance.credentials", "true"),
+    ("replica.s3.request.timeout.ms", "700"),
 ];
 
 #[test]
@@ -72,8 +83,8 @@ fn every_key_round_trips_through_properties() {
     written.retain(|(key, _)| *key != "group.consumer.migration.policy"); // this key has only one valid value
     assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(NON_DEFAULT_VALUES.iter().copied()));
     for (key, value) in NON_DEFAULT_VALUES {
-        let config = BrokerConfig::from_properties([(*key, *value)]).unwrap();
-        let changed = config.to_properties().into_iter().zip(BrokerConfig::new().to_properties());
+        let config = BrokerConfig::from_properties([("replica.url", "/r"), (*key, *value)]).unwrap();
+        let changed = config.to_properties().into_iter().zip(BrokerConfig::new().replica_url("/r").to_properties());
         let changed: Vec<_> = changed.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
         assert_eq!(changed, [(*key, (*value).to_owned())]);
     }
@@ -131,7 +142,18 @@ fn properties_and_setters_set_the_same_fields() {
         .store_max_bytes(Some(1_000_000))
         .store_reserve_bytes(7)
         .journal_max_bytes(65_536)
-        .store_full_policy(StoreFullPolicy::DropOldest);
+        .store_full_policy(StoreFullPolicy::DropOldest)
+        .replica_url("s3://bucket/Prefix")
+        .replica_restore_if_missing(true)
+        .replica_interval(Duration::from_secs(10))
+        .replica_retention(Duration::from_secs(60))
+        .replica_manifest_retention(Duration::from_secs(120))
+        .replica_close_timeout(Duration::from_millis(500))
+        .replica_s3_endpoint("http://127.0.0.1:9000")
+        .replica_s3_region("eu-central-1")
+        .replica_s3_allow_http(true)
+        .replica_s3_instance_credentials(true)
+        .replica_s3_request_timeout(Duration::from_millis(700));
     assert_eq!(BrokerConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap(), set);
     assert_eq!((set.get_max_mapped_segments(), set.get_max_open_files()), (7, Some(20)));
     assert_eq!(set.get_read_mode(), ReadMode::Pread);

@@ -85,6 +85,16 @@ pub(in crate::log) fn read_txn_index(segment: &Segment) -> io::Result<Option<Vec
     Ok(Some(content))
 }
 
+/// Returns the entries of a transaction index whose abort marker is before offset `end`.
+pub(in crate::log) fn txn_index_entries_before(content: &[u8], end: Offset) -> &[u8] {
+    let marker = |entry: &[u8]| {
+        entry.get(MARKER_OFFSET_FIELD_POSITION as usize..)?.first_chunk().copied().map(Offset::from_be_bytes)
+    };
+    let mut entries = content.chunks_exact(ENTRY_LEN as usize);
+    let last = entries.rposition(|entry| marker(entry).is_some_and(|marker| (1..end).contains(&marker)));
+    content.get(..last.map_or(0, |last| (last + 1) * ENTRY_LEN as usize)).unwrap_or_default()
+}
+
 /// Writes the transaction index of the segment at `base` into the backup in `dir`, which ends at offset `end`.
 pub(in crate::log) fn write_txn_index_copy(
     disk: &dyn Disk,

@@ -25,6 +25,7 @@ pub struct SimulatedDisk {
     clock: SimulatedClock,
     pub(super) write_gate: Arc<Gate>,
     pub(super) sync_gate: Arc<Gate>,
+    replica_disk: Arc<Mutex<Option<SimulatedDisk>>>,
 }
 
 impl Default for SimulatedDisk {
@@ -42,6 +43,7 @@ impl SimulatedDisk {
             clock: SimulatedClock::new(),
             write_gate: writes,
             sync_gate: syncs,
+            replica_disk: Arc::default(),
         }
     }
 
@@ -63,6 +65,16 @@ impl SimulatedDisk {
     /// Returns the clock that brokers opened on this disk use.
     pub fn clock(&self) -> &SimulatedClock {
         &self.clock
+    }
+
+    /// Puts the directory of `replica.url` on another disk, for the brokers that are opened on this one from now on. The two then
+    /// fail independently.
+    pub fn set_replica_disk(&self, other: &SimulatedDisk) {
+        *self.replica_disk.lock() = Some(other.clone());
+    }
+
+    pub(crate) fn replica_disk(&self) -> SimulatedDisk {
+        self.replica_disk.lock().clone().unwrap_or_else(|| self.clone())
     }
 
     /// Returns the number of modifying and syncing operations so far.

@@ -151,6 +151,10 @@ sync_points! {
     RecoveredEnds,
     /// Syncs the record of a possible loss before recovery removes the evidence. Without it, the loss can go unreported.
     PossibleLoss,
+    /// Syncs an object of a replica in a directory before it gets its name. Without it, a point can have a damaged object.
+    ReplicaObject,
+    /// Syncs the name of an object of a replica before another object names it. Without it, a flushed point can be lost.
+    ReplicaObjectName,
 }
 
 impl std::fmt::Display for SyncPoint {

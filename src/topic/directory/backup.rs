@@ -1,17 +1,21 @@
 //! Writing a consistent cut as the topics of another directory, and recognizing a backup that was interrupted.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
 
 use super::file_names::{
     INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION,
 };
 use super::report::CheckpointReport;
-use super::topic_file::partition_metadata;
+use super::topic_file::{TopicFile, partition_metadata};
 use super::topic_file_copy::topic_file_copy_path;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::write_backup_file;
+use crate::sync::Arc;
 use crate::sys::{Disk, write_redundant_copy};
 use crate::topic::cut::ConsistentCut;
+use crate::types::TopicPartition;
 
 impl ConsistentCut {
     /// Writes every topic into `target`, which has none. The copy is durable once the caller has synced `target`.
@@ -20,26 +24,41 @@ impl ConsistentCut {
         let mut report = CheckpointReport { topics, partitions, ..CheckpointReport::default() };
         for (partition, cut) in self.partitions {
             let log = partition.opened_log().map_or_else(|| partition.log(), Ok)?; // its topic may have been deleted since
-            let (dir, metadata) = (target.join(partition.name().to_string()), partition_metadata(partition.topic_id()));
-            disk.create_dir(&dir)
-                .and_then(|()| write_backup_file(disk, &dir.join(PARTITION_METADATA_FILE), metadata.as_bytes()))
-                .map_err(|error| Error::io("copy the partition", &dir, error).in_partition(partition.name()))?;
+            let dir = create_partition_copy(disk, target, partition.name(), partition.topic_id())?;
             let copied = log.write_backup(&cut, &dir)?; // also syncs the directory
             report.linked_segments += copied.linked_segments;
             report.copied_segments += copied.copied_segments;
             report.linked_bytes += copied.linked_bytes;
             report.copied_bytes += copied.copied_bytes;
         }
-        for (name, file) in &self.topics {
-            let (path, text) = (target.join(format!("{name}{TOPIC_FILE_EXTENSION}")), file.to_text());
-            write_backup_file(disk, &path, text.as_bytes())
-                .map_err(|error| Error::io("write the topic file", &path, error))?;
-            if let Some(copy) = topic_file_copy_path(target, name, file) {
-                let _ = write_redundant_copy(disk, &copy, text.as_bytes());
-            }
-        }
-        Ok(report)
+        write_topic_files(disk, target, &self.topics).map(|()| report)
     }
+}
+
+/// Creates the directory of a partition in the copy `target`, and returns its path. The caller must sync both.
+pub(crate) fn create_partition_copy(
+    disk: &dyn Disk,
+    target: &Path,
+    name: &TopicPartition,
+    topic_id: Uuid,
+) -> Result<PathBuf> {
+    let (dir, metadata) = (target.join(name.to_string()), partition_metadata(topic_id));
+    disk.create_dir(&dir)
+        .and_then(|()| write_backup_file(disk, &dir.join(PARTITION_METADATA_FILE), metadata.as_bytes()))
+        .map_err(|error| Error::io("copy the partition", &dir, error).in_partition(name))?;
+    Ok(dir)
+}
+
+pub(super) fn write_topic_files(disk: &dyn Disk, target: &Path, topics: &[(Arc<str>, TopicFile)]) -> Result<()> {
+    for (name, file) in topics {
+        let (path, text) = (target.join(format!("{name}{TOPIC_FILE_EXTENSION}")), file.to_text());
+        write_backup_file(disk, &path, text.as_bytes())
+            .map_err(|error| Error::io("write the topic file", &path, error))?;
+        if let Some(copy) = topic_file_copy_path(target, name, file) {
+            let _ = write_redundant_copy(disk, &copy, text.as_bytes());
+        }
+    }
+    Ok(())
 }
 
 /// Fails with `NotADataDirectory` if `path` is a backup that is being written or was interrupted.

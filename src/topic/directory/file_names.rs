@@ -41,6 +41,9 @@ pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
 pub(crate) const RESTORES_FILE: &str = "thalweg.restores";
 /// The temporary file for replacing [`RESTORES_FILE`].
 pub(crate) const RESTORES_TEMP: &str = "thalweg.restores.tmp";
+/// The file with the id under which this directory writes to its replica. No backup or restore has it.
+pub(crate) const REPLICA_WRITER_FILE: &str = "thalweg.replica";
+pub(crate) const REPLICA_WRITER_TEMP: &str = "thalweg.replica.tmp";
 /// The file that lists the partitions in which an operator has given up jobs or their outcomes.
 pub(crate) const DROPPED_JOBS_FILE: &str = "thalweg.dropped-jobs";
 /// The file that marks a backup as incomplete. Nothing opens, verifies or repairs a directory that has it.

@@ -18,13 +18,14 @@ use std::path::Path;
 
 use super::file_names::{RESTORES_FILE, RESTORES_TEMP};
 use super::layout::DirectoryLayout;
+use super::topic_file::TopicFile;
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
 use crate::topic::topic_map::TopicMap;
 use crate::topic::{SCHEDULE_TOPIC, Topic};
-use crate::types::{Durability, Offset, Timestamp};
+use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// Distinguishes the ids of records that were scheduled after different restores. It is 0 in an original directory, and otherwise
 /// random, so that two restores of one backup differ too.
@@ -141,7 +142,12 @@ impl RestoreHistory {
 
     /// Returns the content of the file for a new backup with these ends.
     pub(in crate::topic) fn text_for_backup(&self, ends: EndsByTopic) -> Result<String> {
-        Ok(to_text(&[self.backups()?, &[RestoredBackup { is_crash: false, first_open: None, ends }]].concat()))
+        Ok(text_with_backup(self.backups()?, ends))
+    }
+
+    /// Returns the content of the file, unless the history is empty.
+    pub(in crate::topic) fn text(&self) -> Result<Option<String>> {
+        Ok(Some(self.backups()?).filter(|backups| !backups.is_empty()).map(to_text))
     }
 
     /// Returns the generation of newly scheduled records.
@@ -186,6 +192,32 @@ impl RestoreHistory {
     fn backups(&self) -> Result<&[RestoredBackup]> {
         self.backups.as_deref().map_err(Error::clone)
     }
+}
+
+fn text_with_backup(backups: &[RestoredBackup], ends: EndsByTopic) -> String {
+    to_text(&[backups, &[RestoredBackup { is_crash: false, first_open: None, ends }]].concat())
+}
+
+/// Returns the file for a copy with these ends, given the original's file. Returns `None` if that is corrupt.
+pub(super) fn text_for_copy(original: Option<&[u8]>, ends: EndsByTopic) -> Option<String> {
+    Some(text_with_backup(&original.map_or(Some(Vec::new()), parse)?, ends))
+}
+
+/// Selects the ends of the topics whose offsets are part of ids. The partitions of a topic must be in ascending order.
+pub(in crate::topic) fn ends_with_job_ids<'a>(
+    topics: &[(Arc<str>, TopicFile)],
+    partitions: impl Iterator<Item = (&'a TopicPartition, Offset)>,
+) -> EndsByTopic {
+    let with_ids =
+        topics.iter().filter(|(name, file)| **name == *SCHEDULE_TOPIC || file.config.get_retention_share_hold());
+    let mut ends: EndsByTopic = with_ids.map(|(name, _)| (name.to_string(), vec![0])).collect();
+    for (partition, end) in partitions {
+        if let Some(ends) = ends.get_mut(partition.topic()) {
+            ends.resize(usize::try_from(partition.partition()).unwrap_or(0), 0);
+            ends.push(end);
+        }
+    }
+    ends
 }
 
 /// Replaces the file durably, and returns whether that has succeeded. A full disk must not keep the directory closed.

@@ -33,6 +33,8 @@ const UNDETECTABLE: &[(SyncPoint, &str)] = &[
     (SyncPoint::ClocksName, "covered by a unit test in the module `clock_jump`"),
     (SyncPoint::AbortedIndex, "only Kafka reads this file: see the transaction tests of `engine`"),
     (SyncPoint::ProducerSnapshot, "covered by a unit test in the module `idempotence`"),
+    (SyncPoint::ReplicaObject, "needs a replica: see the module `replica::crashes` of `engine`"),
+    (SyncPoint::ReplicaObjectName, "needs a replica: see the module `replica::crashes` of `engine`"),
     (SyncPoint::Repair, "a repair uses the real disk"),
     (SyncPoint::RepairName, "a repair uses the real disk"),
 ];

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thalweg::replica::{Replica, RestoreOptions};
 use thalweg::scheduler::{self, thread};
 use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, BrokerConfig};
 
+use crate::actors::replica::heal_store;
 use crate::actors::{Actors, faults};
 use crate::history::Moment;
-use crate::models::Restart;
+use crate::models::{Restart, Span};
 use crate::plan::{ENDINGS, Feature};
 use crate::process::{Phase, Process, World};
 use crate::random::{below, millis, one_in, pick};
@@ -33,6 +35,8 @@ struct Machine {
     world: Arc<World>,
     disk: SimulatedDisk,
     data: PathBuf,
+    /// The disk of the replica, which is on another machine, and its place there.
+    store: (SimulatedDisk, PathBuf),
     /// Whether the page cache may have lost data since the last boot.
     has_had_io_errors: bool,
     disabled_syncs: &'static [SyncPoint],
@@ -41,7 +45,10 @@ struct Machine {
 pub(crate) fn run(world: Arc<World>, disabled_syncs: &'static [SyncPoint]) {
     let endings: Vec<_> = (0..=below(3)).filter_map(|_| world.plan.pick(ENDINGS)).collect();
     let data = world.root.join("data");
-    let mut machine = Machine { world, disk: SimulatedDisk::new(), data, has_had_io_errors: false, disabled_syncs };
+    let store = (SimulatedDisk::new(), world.root.join("replica"));
+    std::fs::create_dir(&store.1).unwrap();
+    let mut machine =
+        Machine { world, disk: SimulatedDisk::new(), data, store, has_had_io_errors: false, disabled_syncs };
     // The schedule moves its entries at the end of an hour, which is 2,800 seconds away.
     scheduler::move_wall_clock(pick(&[0, 2_795_000, 2_799_000, 2_799_500]));
     for (index, ending) in endings.iter().enumerate() {
@@ -52,6 +59,7 @@ pub(crate) fn run(world: Arc<World>, disabled_syncs: &'static [SyncPoint]) {
         }
     }
     machine.run_process(None, if endings.is_empty() { CALLS } else { 1 + below(40) }, false);
+    machine.verify_replica();
     machine.replace_disk(SimulatedDisk::new());
 }
 
@@ -60,12 +68,77 @@ impl Machine {
         self.disk.restart();
         faults::stop(&self.disk, &self.world.plan);
         self.disabled_syncs.iter().for_each(|point| self.disk.switch_off(*point));
-        Process::new(&self.world, &self.disk)
+        self.mount_store();
+        Process::new(&self.world, &self.disk, &self.store.0)
+    }
+
+    fn mount_store(&self) {
+        self.store.0.restart();
+        heal_store(&self.store.0);
+        self.disk.set_replica_disk(&self.store.0);
+    }
+
+    fn config(&self) -> BrokerConfig {
+        let plan = &self.world.plan;
+        let config = BrokerConfig::from_properties(plan.broker.iter().copied()).unwrap();
+        let config = if plan.has(Feature::Replica) { config.replica_url(&self.store.1) } else { config };
+        let retention = Duration::from_secs(if plan.has_short_replica_retention { 60 } else { 86_400 });
+        config.replica_retention(retention).replica_manifest_retention(retention)
     }
 
     fn open(&self, process: &Process) -> Option<Broker> {
-        let config = BrokerConfig::from_properties(process.plan.broker.iter().copied()).unwrap();
-        process.open("* open the broker", || self.disk.open_broker_with_threads(&self.data, config))
+        process.open("* open the broker", || self.disk.open_broker_with_threads(&self.data, self.config()))
+    }
+
+    /// Returns the replica as `disk` sees it, after the faults of both have ended.
+    fn replica_for(&self, disk: &SimulatedDisk) -> Replica {
+        self.mount_store();
+        disk.set_replica_disk(&self.store.0);
+        disk.open_replica(&self.config()).unwrap()
+    }
+
+    /// Checks that every kept point has its objects, and that the newest one restores.
+    fn verify_replica(&self) {
+        let Some(replica) = self.world.plan.has(Feature::Replica).then(|| self.replica_for(&SimulatedDisk::new()))
+        else {
+            return;
+        };
+        if let Some(oldest) = replica.points().unwrap().first() {
+            assert_eq!(replica.verify_deep(&self.world.root).unwrap().problems, [""; 0], "D37: the replica is damaged");
+            (1 < oldest.epoch || 0 < oldest.number).then(|| scheduler::reach("a point expires"));
+        }
+    }
+
+    /// Continues on a new machine, from the newest point or from that of an earlier flush. Returns when that point was taken.
+    fn lose_machine(&mut self, process: &Process) -> Span {
+        let (plan, flushes, mut options) = (&process.plan, process.flushes(), RestoreOptions::new());
+        let mut taken = Span { start: flushes[flushes.len() - 1].1.start, end: Moment::NEVER };
+        if !plan.has_short_replica_retention && !plan.has(Feature::ClockJumps) && one_in(2) {
+            let (time, span) = pick(&flushes);
+            (options, taken) = (options.at(time), span);
+        }
+        process.note(format!("* the machine is lost, and another restores with {options:?}"));
+        scheduler::reach(if taken.end == Moment::NEVER {
+            "the newest point is restored"
+        } else {
+            "an earlier point is restored"
+        });
+        self.replace_disk(SimulatedDisk::new());
+        self.data = process.new_directory("data");
+        self.replica_for(&self.disk)
+            .restore_if_missing(&self.data, &options)
+            .unwrap()
+            .expect("D37: the replica has no point");
+        taken
+    }
+
+    fn cut_power_of_store(&mut self, process: &Process) {
+        let cut = Cut { at: self.store.0.operations(), survival: pick(Survival::ALL), seed: below(1 << 20) as u64 };
+        process.note(format!("* the store's power {cut}"));
+        let (mut survived, path) = (self.store.0.cut(&cut), process.new_directory("replica"));
+        if 0 < cut.at && survived.write(&self.store.1, &path).unwrap() {
+            self.store = (SimulatedDisk::after(&survived), path);
+        }
     }
 
     /// Runs a process that ends as `ending` says after `calls` calls. Without an ending, it finishes all work and closes.
@@ -133,11 +206,22 @@ impl Machine {
             was_faulty: process.is_faulty(),
             lacked_partition,
         };
-        if let Some((path, taken)) = process.backup().filter(|_| ending == Feature::Restores) {
+        if process.plan.has(Feature::Replica) && process.plan.sometimes(Feature::StoreFaults, 2) {
+            self.cut_power_of_store(process);
+        }
+        self.verify_replica();
+        if ending == Feature::LostMachines && !process.flushes().is_empty() {
+            Span { start: restart.keeps_changes_before, end: restart.undoes_changes_after } =
+                self.lose_machine(process);
+            self.cut_power(process, Survival::Nothing);
+        } else if let Some((path, taken)) = process.backup().filter(|_| ending == Feature::Restores) {
             process.note("* restore the last backup");
             scheduler::reach("a backup is restored");
             (self.data, restart.keeps_changes_before, restart.undoes_changes_after) = (path, taken.start, taken.end);
             self.cut_power(process, Survival::Nothing);
+            if process.plan.has(Feature::Replica) {
+                self.replica_for(&self.disk).take_over(&self.data).unwrap();
+            }
         } else if ending == Feature::PowerCuts || is_closed && !lacked_partition && one_in(2) {
             restart.may_lose_unsynced |= !is_closed;
             self.cut_power(process, pick(Survival::ALL));
@@ -176,6 +260,7 @@ impl Machine {
 
 fn crash(process: &Process) {
     process.disk.kill();
+    process.store.kill();
     process.enter(Phase::Dead);
     process.note("* crash");
 }

@@ -24,11 +24,13 @@ features! {
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
         CompactedQueue DeletedQueue;
-    FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions;
+    FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
+        Replica LostMachines StoreFaults;
 }
 
 /// The ways in which a process can end.
-pub(crate) const ENDINGS: &[Feature] = &[Feature::Closes, Feature::Kills, Feature::PowerCuts, Feature::Restores];
+pub(crate) const ENDINGS: &[Feature] =
+    &[Feature::Closes, Feature::Kills, Feature::PowerCuts, Feature::Restores, Feature::LostMachines];
 
 pub(crate) type Properties = Vec<(&'static str, &'static str)>;
 
@@ -52,6 +54,8 @@ pub(crate) struct Plan {
     pub(crate) jobs_per_key: usize,
     /// Whether small logs already get checkpoints and paced I/O.
     pub(crate) has_small_background_sizes: bool,
+    /// Whether the points of the replica expire after a minute.
+    pub(crate) has_short_replica_retention: bool,
 }
 
 impl Plan {
@@ -72,6 +76,9 @@ impl Plan {
         }
         if features.contains(&Feature::CompactedQueue) && features.contains(&Feature::Recurring) {
             features.remove(&pick(&[Feature::CompactedQueue, Feature::Recurring])); // a recurring job has no record key
+        }
+        if features.contains(&Feature::LostMachines) {
+            features.insert(Feature::Replica);
         }
         if has_jobs {
             features.remove(&Feature::Suspends); // the model of jobs assumes that no window of a key ends
@@ -105,6 +112,7 @@ impl Plan {
                 ("log.cleaner.dedupe.buffer.size", "1048576"),
                 ("offsets.topic.num.partitions", pick(&["1", "3"])),
                 ("share.coordinator.state.topic.num.partitions", pick(&["1", "2"])),
+                ("replica.interval.ms", pick(&["50", "1000", "200000"])),
             ],
             segment_bytes: pick(&[1024, 4096, 32_768]),
             partitions: pick(&[1, 2, 3]),
@@ -115,6 +123,7 @@ impl Plan {
             max_attempts: pick(&[1, 2, 3]),
             jobs_per_key: pick(&[1, 1, 2]),
             has_small_background_sizes: one_in(2),
+            has_short_replica_retention: one_in(2),
         }
     }
 

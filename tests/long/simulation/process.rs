@@ -50,6 +50,8 @@ pub(crate) struct Process {
     world: Arc<World>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) disk: SimulatedDisk,
+    /// The disk of the replica.
+    pub(crate) store: SimulatedDisk,
     /// The wall-clock time before the broker was opened, in milliseconds.
     pub(crate) started_at: i64,
     pub(crate) start: Moment,
@@ -68,6 +70,8 @@ struct State {
     /// Whether a fault was injected, after which any call may fail.
     is_faulty: bool,
     backup: Option<(PathBuf, Span)>,
+    /// The time of the replica's newest point after each successful flush.
+    flushes: Vec<(i64, Span)>,
 }
 
 impl State {
@@ -81,7 +85,7 @@ impl State {
 }
 
 impl Process {
-    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk) -> Arc<Self> {
+    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk, store: &SimulatedDisk) -> Arc<Self> {
         let (world, plan, disk) = (Arc::clone(world), Arc::clone(&world.plan), disk.clone());
         let started_at = scheduler::wall_clock().as_millis() as i64;
         let start = lock(&world.history).now();
@@ -90,6 +94,7 @@ impl Process {
             world,
             plan,
             disk,
+            store: store.clone(),
             started_at,
             state: Mutex::default(),
             has_made_its_calls: Signal::default(),
@@ -144,6 +149,14 @@ impl Process {
 
     pub(crate) fn backup(&self) -> Option<(PathBuf, Span)> {
         lock(&self.state).backup.clone()
+    }
+
+    pub(crate) fn add_flush(&self, point_time: i64, taken: Span) {
+        lock(&self.state).flushes.push((point_time, taken));
+    }
+
+    pub(crate) fn flushes(&self) -> Vec<(i64, Span)> {
+        lock(&self.state).flushes.clone()
     }
 
     /// Waits until the actors begin their `count`th call from now, or have been too slow for that. Sometimes it then waits for a

@@ -10,6 +10,7 @@ use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
 
 use crate::numbers::MetricsSnapshot;
+use crate::replica_status::ReplicaStatus;
 use crate::ui::http::{Refusal, Result};
 
 /// The largest number of problems that a snapshot keeps.
@@ -25,6 +26,7 @@ pub(in crate::ui) struct Application {
     pub(in crate::ui) process_id: u32,
     /// The summary of its recovery, followed by the findings.
     pub(in crate::ui) recovery: Vec<String>,
+    pub(in crate::ui) replica: Option<ReplicaStatus>,
 }
 
 /// How much of the directory a snapshot covers. Only the first ones of a large, closed directory are incomplete.
@@ -136,7 +138,8 @@ impl Snapshot {
     pub(super) fn from_connection(path: &Path, connection: Arc<Connection>) -> thalweg::Result<Option<Self>> {
         let (started, jobs) = (Instant::now(), connection.browse_jobs());
         let recovery = summary_and_findings(&connection.recovery_report()?);
-        let application = Application { process_id: connection.owner_process_id().unwrap_or(0), connection, recovery };
+        let (process_id, replica) = (connection.owner_process_id().unwrap_or(0), ReplicaStatus::of(&connection)?);
+        let application = Application { process_id, connection, recovery, replica };
         let metrics = MetricsSnapshot::from_connection(&application.connection)?;
         if !metrics.is_from_running_broker {
             return Ok(None); // the connection has moved on to a command

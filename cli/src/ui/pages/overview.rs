@@ -43,9 +43,13 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let disk_use =
         if snapshot.progress == Progress::Complete { bytes_text(snapshot.store_bytes) } else { PENDING.to_owned() };
     let failing = queues.iter().filter(|queue| 0 < queue.dead).count() as u64;
+    let replica = snapshot.application.as_ref().and_then(|application| application.replica.as_ref());
     let body = html! {
         (heading(&[], "Overview", html! {}))
         (problems(request))
+        @if let Some(problem) = replica.and_then(|replica| replica.problem()) {
+            section.notice.error { strong { "The replica needs attention" } p.wrap { (prose(&problem)) } }
+        }
         .tiles {
             @match &snapshot.application {
                 Some(application) => (tile("Application", "Running", format!("process {}", application.process_id))),
@@ -58,6 +62,9 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                 if dead == 0 && is_complete && has_queues { "nothing to retry".to_owned() } else { in_queues(failing) },
             ))
             (tile("Disk use", disk_use, disk_limit(request)))
+            @if let Some(replica) = replica {
+                (tile("Replica", html! { span.bad[replica.problem().is_some()] { (replica.0.state.name()) } }, replica.lag_text()))
+            }
         }
         section.card {
             (card_head("Queues", "/queues", queues.len()))
@@ -66,6 +73,9 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         section.card {
             (card_head("Consumer groups", "/groups", groups.len()))
             (group_table(request, &groups[..groups.len().min(OVERVIEW_ROWS)]))
+        }
+        @if let Some(error) = replica.filter(|replica| replica.problem().is_none()).and_then(|replica| replica.last_error_text()) {
+            p.muted.small.wrap { "The replica's " (prose(&error)) "." }
         }
         @if let Some(summary) = snapshot.application.as_ref().and_then(|application| application.recovery.first()) {
             p.muted.small { "Recovery: " (prose(summary)) "." }

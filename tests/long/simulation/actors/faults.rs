@@ -81,7 +81,7 @@ impl Actors<'_> {
     }
 }
 
-fn choose_io_error() -> Fault {
+pub(super) fn choose_io_error() -> Fault {
     use OperationKind::{Create, Open, SetLen, Sync, SyncDir, Write};
     let fault =
         if one_in(3) { Fault::any() } else { Fault::of(pick(&[Write, Write, Sync, SyncDir, Open, Create, SetLen])) };

@@ -6,6 +6,7 @@ mod jobs;
 mod operator;
 mod producers;
 mod readers;
+pub(crate) mod replica;
 mod schedule;
 mod workers;
 
@@ -68,6 +69,8 @@ impl<'a> Actors<'a> {
             spawn("scheduler", 2, can_send && plan.has(Feature::ScheduledRecords), Self::schedule),
             spawn("watcher", 1, plan.has(Feature::ScheduledRecords), Self::watch_deliveries),
             spawn("pusher", 3, has_queue, Self::push_and_ask),
+            spawn("flusher", 1, plan.has(Feature::Replica), Self::flush_replica),
+            spawn("store", 1, plan.has(Feature::Replica) && plan.has(Feature::StoreFaults), Self::inject_store_faults),
             spawn("operator", 1, true, Self::operate),
             spawn("faults", 1, true, Self::inject_faults),
         ];
@@ -120,6 +123,7 @@ impl<'a> Actors<'a> {
         if self.queue.is_some() {
             self.settle_queue();
         }
+        self.settle_replica();
     }
 
     /// Closes the broker while the actors use it. Returns whether that has succeeded.
@@ -128,6 +132,6 @@ impl<'a> Actors<'a> {
         if let Some(queue) = self.queue.as_ref().filter(|_| one_in(2)) {
             self.process.call("* close the queue", || queue.close(millis(&[0, 100, 5000])));
         }
-        self.process.call("* close the broker", || self.broker.shutdown()).is_some()
+        self.process.call("* close the broker", || self.shut_down()).is_some()
     }
 }

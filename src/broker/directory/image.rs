@@ -1,0 +1,63 @@
+//! What a replica needs from the engine: the directory at one instant, and the way from such an image back to a directory.
+
+use std::io;
+use std::path::Path;
+
+use super::backup::{COPIED_FILES, InternalTopics, finish_copy, verify_logs};
+use crate::clock::Clock;
+use crate::error::{Error, Result};
+use crate::log::write_backup_file;
+use crate::sync::Arc;
+use crate::sys::{Disk, read_start};
+use crate::topic::{
+    DirectoryImage, INCOMPLETE_BACKUP_MARKER, ImageTopics, META_PROPERTIES, RESTORES_FILE, SmallFiles, Topics,
+    identifies_data_directory, topic_name_from_file_name,
+};
+use crate::types::{Offset, TopicPartition};
+
+/// Takes a consistent cut, makes it durable, and passes it to `read` with the files that a backup has.
+pub(crate) fn with_image<T>(topics: &Topics, mut read: impl FnMut(&DirectoryImage) -> Result<T>) -> Result<T> {
+    let layout = topics.layout();
+    topics.with_image_of_topics(|mut image| {
+        for name in COPIED_FILES {
+            let path = layout.dir.join(name);
+            match read_start(&*layout.disk, &path, u32::MAX.into()) {
+                Ok(content) => _ = image.files.insert(name.to_owned(), content),
+                Err(error) if error.kind() == io::ErrorKind::NotFound && name != META_PROPERTIES => {}
+                Err(error) => return Err(Error::io("read", &path, error)),
+            }
+        }
+        read(&image)
+    })
+}
+
+/// Returns whether an image can have a file with this name. No such name leads outside its directory.
+pub(crate) fn is_image_file(name: &str) -> bool {
+    COPIED_FILES.contains(&name) || name == RESTORES_FILE || topic_name_from_file_name(name).is_some()
+}
+
+/// Completes `target`, which has the durable logs of an image, to a cleanly closed data directory. It verifies every batch.
+pub(crate) fn finish_restore<'a>(
+    disk: &Arc<dyn Disk>,
+    clock: &Arc<dyn Clock>,
+    target: &Path,
+    (topics, files): (&ImageTopics, &SmallFiles),
+    ends: impl Iterator<Item = (&'a TopicPartition, Offset)>,
+) -> Result<()> {
+    let restores = topics.write_to(&**disk, target, files, ends)?;
+    for (path, content) in COPIED_FILES.into_iter().filter_map(|name| Some((target.join(name), files.get(name)?))) {
+        write_backup_file(&**disk, &path, content).map_err(|error| Error::io("write", &path, error))?;
+    }
+    verify_logs(&**disk, target, target)?;
+    finish_copy(disk, clock, target, InternalTopics::of(|name| topics.get(name).is_some()), &restores)
+}
+
+/// Returns whether `path` is a data directory, and not an interrupted copy of one.
+pub(crate) fn has_data(disk: &dyn Disk, path: &Path) -> Result<bool> {
+    match disk.names(path) {
+        Ok(names) if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER) => Ok(false),
+        Ok(names) => Ok(names.iter().any(|name| identifies_data_directory(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::io("list the data directory", path, error)),
+    }
+}

@@ -1,0 +1,245 @@
+//! The places that can hold a replica, and the requests for its objects.
+
+mod directory;
+#[cfg(feature = "s3")]
+#[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
+mod s3;
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+use self::directory::DirectoryStore;
+use super::format::{Epoch, Header, Kind, ObjectId, ObjectRef, decode, parse_epoch};
+use super::{ReplicaFailure, replica_error};
+use crate::config::{BrokerConfig, ReplicaLocation};
+use crate::error::{Error, Result};
+use crate::ipc::Wire;
+use crate::random::random_u64;
+use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
+use crate::sys::Disk;
+
+/// The end of the name of an object that only its creator needs, and only for a moment.
+const TEMPORARY_SUFFIX: &str = ".tmp";
+
+/// The size of the first read of a head. Most need no second one.
+const HEAD_READ_BYTES: usize = 32 << 10;
+
+/// The number of objects in one page of a listing, and in one deletion.
+const OBJECTS_PER_REQUEST: usize = 1000;
+
+/// Named, immutable byte strings. A name has parts that `/` separates.
+///
+/// The error kinds `PermissionDenied`, `InvalidInput`, `NotADirectory`, `ReadOnlyFilesystem` and `Unsupported` mean that a retry is
+/// pointless until someone acts.
+trait Store: fmt::Debug + Send + Sync {
+    /// Durably creates an object, or fails with `AlreadyExists` if a durable one has this name.
+    fn create(&self, name: &str, bytes: &Bytes) -> io::Result<()>;
+
+    /// Returns the first `len_max` bytes of an object, or fails with `NotFound`.
+    fn get(&self, name: &str, len_max: usize) -> io::Result<Bytes>;
+
+    /// Returns the last part of the name, and the length, of each object in `directory` for which that part is above `after`.
+    fn list(&self, directory: &str, after: &str) -> io::Result<Vec<(String, u64)>>;
+
+    /// Returns the first parts of all names.
+    fn list_directories(&self) -> io::Result<Vec<String>>;
+
+    /// Deletes objects. One that is missing counts as deleted.
+    fn delete(&self, names: &[String]) -> io::Result<()>;
+
+    /// Removes what a top directory without objects still occupies.
+    fn remove_if_empty(&self, _directory: &str) {}
+
+    /// Returns how many requests are worth making at a time.
+    fn parallelism(&self) -> usize;
+
+    /// Makes running and later requests fail, if that is possible.
+    fn cancel(&self) {}
+}
+
+/// Whether the user of a store builds on the objects that it lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
+}
+
+/// The objects of one directory of a replica.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The objects with their lengths, in ascending order.
+    pub(super) objects: Vec<(ObjectId, u64)>,
+    /// The full names of temporary objects.
+    pub(super) temporary: Vec<String>,
+}
+
+/// The objects of a replica.
+#[derive(Debug)]
+pub(super) struct Objects {
+    store: Box<dyn Store>,
+    url: String,
+    is_stopped: AtomicBool,
+    requests: AtomicU64,
+    puts: AtomicU64,
+    uploaded_bytes: AtomicU64,
+}
+
+impl Objects {
+    /// Prepares the store of `config` without sending anything. `disk` holds it if it is a directory.
+    pub(super) fn new(config: &BrokerConfig, disk: &Arc<dyn Disk>, access: Access) -> Result<Self> {
+        let url = config.get_replica_url().to_owned();
+        let store: io::Result<Box<dyn Store>> = match config.get_replica_location()? {
+            None => return Err(Error::illegal_argument("no replica is configured: set replica.url")),
+            Some(ReplicaLocation::Directory(root)) => {
+                DirectoryStore::new(disk, &root, access).map(|it| Box::new(it) as _)
+            }
+            #[cfg(feature = "s3")]
+            Some(ReplicaLocation::S3 { bucket, prefix }) => {
+                s3::S3Store::new(bucket, prefix, config.get_replica_s3()).map(|it| Box::new(it) as _)
+            }
+            #[cfg(not(feature = "s3"))]
+            Some(ReplicaLocation::S3 { .. }) => {
+                Err(io::Error::new(io::ErrorKind::Unsupported, "enable the feature `s3` of the crate thalweg"))
+            }
+        };
+        let store = store.map_err(|error| store_error("use", &url, &error))?;
+        let [requests, puts, uploaded_bytes] = [0; 3].map(AtomicU64::new);
+        Ok(Objects { store, url, is_stopped: AtomicBool::new(false), requests, puts, uploaded_bytes })
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub(super) fn parallelism(&self) -> usize {
+        self.store.parallelism()
+    }
+
+    /// Returns the numbers of requests, of puts, and of uploaded bytes.
+    pub(super) fn counts(&self) -> [u64; 3] {
+        [&self.requests, &self.puts, &self.uploaded_bytes].map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// Makes all later requests fail with `Closed`.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.store.cancel();
+    }
+
+    pub(super) fn check_not_stopped(&self) -> Result<()> {
+        if self.is_stopped.load(Ordering::Acquire) { Err(Error::new(crate::error::ErrorKind::Closed)) } else { Ok(()) }
+    }
+
+    fn request<T>(&self, operation: &str, name: &str, run: impl FnOnce(&dyn Store) -> io::Result<T>) -> Result<T> {
+        self.check_not_stopped()?;
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        run(&*self.store).map_err(|error| store_error(&format!("{operation} {name} of"), &self.url, &error))
+    }
+
+    /// Returns false if the name is taken.
+    fn create(&self, name: &str, bytes: &Bytes) -> Result<bool> {
+        self.request("write", name, |store| {
+            self.puts.fetch_add(1, Ordering::Relaxed);
+            Ok(none_if(io::ErrorKind::AlreadyExists, store.create(name, bytes))?.is_some())
+        })
+    }
+
+    fn get(&self, id: ObjectId, len_max: usize) -> Result<Option<Bytes>> {
+        let name = id.to_string();
+        self.request("read", &name, |store| none_if(io::ErrorKind::NotFound, store.get(&name, len_max)))
+    }
+
+    /// Durably creates an object. After an error, the outcome is unknown, and a repetition with the same bytes settles it.
+    /// Other bytes under this name count as damage.
+    pub(super) fn put(&self, id: ObjectId, bytes: &Bytes) -> Result<ObjectRef> {
+        if !self.create(&id.to_string(), bytes)? && self.get(id, bytes.len() + 1)?.as_ref() != Some(bytes) {
+            return Err(id.damage("was written by another process"));
+        }
+        self.uploaded_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(ObjectRef { id, len: bytes.len() as u32 })
+    }
+
+    /// Fails unless the store refuses to create an object twice. Otherwise two writers could claim one epoch.
+    pub(super) fn check_create_is_exclusive(&self, epoch: Epoch) -> Result<()> {
+        let name = format!("{}/probe-{:016x}{TEMPORARY_SUFFIX}", Kind::Pack.directory(epoch), random_u64());
+        let bytes = Bytes::from_static(b"probe");
+        let is_overwritten = self.create(&name, &bytes)? && self.create(&name, &bytes)?;
+        let _ = self.delete(&[name]); // a sweep deletes it too
+        if is_overwritten {
+            let cause = "it overwrites objects despite `If-None-Match`, so it cannot keep two writers apart";
+            return Err(store_error("use", &self.url, &io::Error::new(io::ErrorKind::Unsupported, cause)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn exists(&self, id: ObjectId) -> Result<bool> {
+        Ok(self.get(id, 1)?.is_some())
+    }
+
+    fn read_start(&self, id: ObjectId, len_max: usize) -> Result<(Header, Bytes)> {
+        let bytes = self.get(id, len_max)?.ok_or_else(|| id.damage("is missing"))?;
+        Ok((Header::parse(id, &bytes)?, bytes))
+    }
+
+    /// Reads and verifies the head of an object, without its body.
+    pub(super) fn read_head<T: Wire>(&self, id: ObjectId) -> Result<(T, ObjectRef)> {
+        let (mut header, mut bytes) = self.read_start(id, HEAD_READ_BYTES)?;
+        if bytes.len() < header.head_end() {
+            (header, bytes) = self.read_start(id, header.head_end())?;
+        }
+        Ok((decode(id, header.head(&bytes)?)?, ObjectRef { id, len: header.object_len() }))
+    }
+
+    /// Reads and verifies a whole object, and returns its body.
+    pub(super) fn read_body(&self, id: ObjectId) -> Result<Bytes> {
+        let (header, bytes) = self.read_start(id, id.kind.object_len_max() + 1)?;
+        header.body(&bytes)
+    }
+
+    /// Lists the objects of one kind in an epoch, or only those whose number is above that of `after`.
+    pub(super) fn list(&self, kind: Kind, epoch: Epoch, after: Option<ObjectId>) -> Result<Listing> {
+        let (directory, after) = (kind.directory(epoch), after.map(ObjectId::file_name).unwrap_or_default());
+        let found = self.request("list", &directory, |store| store.list(&directory, &after))?;
+        self.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST) as u64, Ordering::Relaxed);
+        let mut listing = Listing::default();
+        for (name, len) in found {
+            listing.objects.extend(ObjectId::parse(kind, epoch, &name).map(|id| (id, len)));
+            listing.temporary.extend(name.ends_with(TEMPORARY_SUFFIX).then(|| format!("{directory}/{name}")));
+        }
+        listing.objects.sort_unstable();
+        Ok(listing)
+    }
+
+    /// Returns the epochs that may have objects besides their claim, in ascending order.
+    pub(super) fn list_epochs(&self) -> Result<Vec<Epoch>> {
+        let names = self.request("list", "the top", |store| store.list_directories())?;
+        let mut epochs: Vec<_> = names.iter().filter_map(|name| parse_epoch(name)).collect();
+        epochs.sort_unstable();
+        Ok(epochs)
+    }
+
+    pub(super) fn delete(&self, names: &[String]) -> Result<()> {
+        names.chunks(OBJECTS_PER_REQUEST).try_for_each(|names| self.request("delete", "objects", |it| it.delete(names)))
+    }
+
+    pub(super) fn remove_if_empty(&self, epoch: Epoch) {
+        self.store.remove_if_empty(&format!("{epoch:010}"));
+    }
+}
+
+fn none_if<T>(kind: io::ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == kind => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn store_error(operation: &str, url: &str, error: &io::Error) -> Error {
+    use io::ErrorKind::{InvalidInput, NotADirectory, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let failure = match error.kind() {
+        PermissionDenied | InvalidInput | NotADirectory | ReadOnlyFilesystem | Unsupported => ReplicaFailure::Rejected,
+        _ => ReplicaFailure::Unavailable,
+    };
+    replica_error(failure, format!("could not {operation} the replica {url}: {error}"))
+}

@@ -1,0 +1,198 @@
+//! The writer of a broker's replica, and the handle through which the application watches it.
+//!
+//! `worker` decides when to act, `session` publishes the points of one epoch, `uploads` knows what the replica has, `packing` fills
+//! packs, and `sweep` deletes. They share only [`Shared`] with the application's threads, and never lock it during I/O.
+
+mod packing;
+mod session;
+mod shared;
+mod sweep;
+mod uploads;
+mod worker;
+
+use std::any::Any;
+use std::io;
+use std::time::Duration;
+
+use self::shared::Shared;
+use self::worker::Worker;
+use super::store::Objects;
+use super::threads::spawn;
+use super::{ReplicaFailure, failure_of, replica_error};
+use crate::broker::{BackgroundMode, Broker, Engine, ReplicaHook, ReplicaStats};
+use crate::error::{Error, ErrorKind, Result};
+use crate::sync::thread::JoinHandle;
+use crate::sync::{Arc, Mutex};
+use crate::wait::{Completion, OneShot};
+
+/// How long a close waits for a thread that was told to stop. One that hangs in a request is then left to end by itself.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+struct Writer {
+    shared: Arc<Shared>,
+    runner: Runner,
+}
+
+#[derive(Debug)]
+enum Runner {
+    Thread {
+        handle: Mutex<Option<JoinHandle<()>>>,
+        exit: Arc<OneShot<()>>,
+    },
+    /// A simulation without threads runs the worker.
+    Caller(Box<Mutex<Worker>>),
+}
+
+pub(super) fn start_writer(engine: &Engine, objects: Objects, mode: BackgroundMode) -> io::Result<()> {
+    let shared = Arc::new(Shared::new(&engine.topics, objects, &engine.config));
+    let worker = Worker::new(&shared, mode == BackgroundMode::Threads);
+    let runner = if mode == BackgroundMode::Threads {
+        let exit = Arc::<OneShot<()>>::default();
+        let has_exited = Arc::clone(&exit);
+        let handle = spawn("thalweg-replica", move || {
+            worker.run();
+            has_exited.complete(());
+        })?;
+        Runner::Thread { handle: Mutex::new(Some(handle)), exit }
+    } else {
+        Runner::Caller(Box::new(Mutex::new(worker)))
+    };
+    engine.replica.get_or_init(|| Arc::new(Writer { shared, runner }));
+    Ok(())
+}
+
+impl Writer {
+    /// Asks for a flush, and returns the slot for its result. Dropping that withdraws the request.
+    fn request(&self, takes_over: bool) -> Arc<OneShot<Result<()>>> {
+        let result = self.shared.add_request(takes_over);
+        if let Runner::Caller(worker) = &self.runner {
+            worker.lock().attempt();
+            result.complete(Err(self.shared.timeout_error(Duration::ZERO))); // nothing would try again
+        }
+        result
+    }
+
+    fn flush(&self, takes_over: bool, timeout: Duration) -> Result<()> {
+        self.request(takes_over).wait_timeout(timeout).unwrap_or_else(|| Err(self.shared.timeout_error(timeout)))
+    }
+}
+
+impl ReplicaHook for Writer {
+    fn stats(&self) -> ReplicaStats {
+        self.shared.stats()
+    }
+
+    fn close(&self) -> Result<()> {
+        let timeout = self.shared.config.get_replica_close_timeout();
+        let deadline = self.shared.clock().instant().checked_add(timeout);
+        let flushed = self.flush(false, timeout);
+        // Otherwise nothing would ever expire in the replica of a program that runs only briefly.
+        self.shared.running_sweep().and_then(|sweep| sweep.wait_until(deadline));
+        self.shared.stop();
+        if let Runner::Thread { handle, exit } = &self.runner {
+            let handle = handle.lock().take();
+            let _ = handle.filter(|_| exit.wait_timeout(STOP_TIMEOUT).is_some()).map(JoinHandle::join); // it catches panics
+        }
+        flushed.map_err(|error| {
+            let reason =
+                format!("the directory is closed and durable, but its replica may lack the last writes: {error}");
+            replica_error(failure_of(&error).unwrap_or(ReplicaFailure::Unavailable), reason)
+        })
+    }
+}
+
+/// The writer of a broker's [replica](crate::manual::replica), from [`Broker::replica`]. It is cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ReplicaWriter {
+    engine: Arc<Engine>,
+    writer: Arc<Writer>,
+}
+
+impl Broker {
+    /// Returns the writer of this broker's [replica](crate::manual::replica).
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalState`](ErrorKind::IllegalState) without [`replica_url`](crate::BrokerConfig::replica_url), and in a tool.
+    pub fn replica(&self) -> Result<ReplicaWriter> {
+        let hook = self.engine().replica.get().map(|hook| Arc::clone(hook) as Arc<dyn Any + Send + Sync>);
+        let reason = match self.engine().config.is_for_tool() {
+            true => "the application is not running, and only it writes to the replica",
+            false => "the broker has no replica: set replica.url",
+        };
+        let writer = hook.and_then(|hook| hook.downcast().ok()).ok_or_else(|| Error::illegal_state(reason))?;
+        Ok(ReplicaWriter { engine: Arc::clone(self.engine()), writer })
+    }
+}
+
+impl ReplicaWriter {
+    /// Waits until every write that was acknowledged before this call is in the replica, so that it survives the loss of the machine.
+    ///
+    /// Concurrent calls share one point, which takes two requests to the store. A later takeover with a restore has those writes.
+    ///
+    /// # Errors
+    ///
+    /// [`Replica`](ErrorKind::Replica), with [`Unavailable`](ReplicaFailure::Unavailable) and the last cause if `timeout` passes. The
+    /// other failures are reported at once. In every case, the writes stay in the data directory, and the writer goes on unless it
+    /// is fenced. [`Closed`](ErrorKind::Closed) after the broker was closed.
+    pub fn flush(&self, timeout: Duration) -> Result<()> {
+        self.engine.check_open()?;
+        self.writer.flush(false, timeout)
+    }
+
+    /// Like [`flush`](ReplicaWriter::flush), for an async task on any executor.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`flush`](ReplicaWriter::flush).
+    pub async fn flush_async(&self, timeout: Duration) -> Result<()> {
+        self.request_async(false, timeout).await
+    }
+
+    pub(crate) async fn request_async(&self, takes_over: bool, timeout: Duration) -> Result<()> {
+        self.engine.check_open()?;
+        let (deadline, result) = (self.engine.clock.instant().checked_add(timeout), self.writer.request(takes_over));
+        let result = result.wait_async(&self.engine.deadlines, deadline).await;
+        result.unwrap_or_else(|| Err(self.writer.shared.timeout_error(timeout)))
+    }
+
+    /// Makes this directory the replica's writer, and fences the previous one. It then [flushes](ReplicaWriter::flush), so this
+    /// directory's state is the newest point. Older points stay until they expire.
+    ///
+    /// Call it once, when you have decided that this copy continues. If every start did, a stale machine would replace newer data.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`flush`](ReplicaWriter::flush). After a timeout, the takeover may or may not have happened.
+    pub fn take_over(&self, timeout: Duration) -> Result<()> {
+        self.engine.check_open()?;
+        self.writer.flush(true, timeout)
+    }
+
+    /// Returns the state and the lag.
+    pub fn stats(&self) -> ReplicaStats {
+        self.writer.stats()
+    }
+
+    /// Waits until the writer is fenced, and returns why. Another machine may then run the same jobs, so most applications should stop.
+    ///
+    /// If the broker closes first, the error is [`Closed`](ErrorKind::Closed).
+    pub async fn fenced(&self) -> Error {
+        let fenced = self.writer.shared.fence();
+        fenced.wait_async(&self.engine.deadlines, None).await.unwrap_or_else(|| Error::new(ErrorKind::Closed))
+    }
+
+    /// Like [`fenced`](ReplicaWriter::fenced), but blocks. Returns `None` if `timeout` passes first.
+    pub fn wait_until_fenced(&self, timeout: Duration) -> Option<Error> {
+        self.writer.shared.fence().wait_timeout(timeout)
+    }
+
+    /// Does the work that is due, for a broker without threads.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn run_due(&self) {
+        if let Runner::Caller(worker) = &self.writer.runner {
+            worker.lock().run_due();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Kills and power cuts at every operation of the writer and of a restore.
+
+use thalweg::simulation::{Cut, Survival, SyncPoint};
+
+use super::*;
+use crate::search_size::search_size;
+use crate::support::no_fsync;
+
+/// `Everything` is what a kill leaves.
+const SURVIVALS: [Survival; 4] = [Survival::Everything, Survival::Nothing, Survival::Entries, Survival::Some];
+
+fn cuts(operations: std::ops::RangeInclusive<usize>) -> impl Iterator<Item = Cut> {
+    let all = operations.flat_map(|at| SURVIVALS.map(|survival| Cut { at, survival, seed: at as u64 }));
+    all.step_by(search_size(5, 1))
+}
+
+/// Returns a machine with what `cut` leaves of `names`.
+fn after(rig: &Rig, cut: &Cut, names: &[&str]) -> Rig {
+    let (next, mut survived) = (Rig::new(), rig.disk.cut(cut));
+    next.disk.clock().advance(DAY);
+    names.iter().for_each(|name| _ = survived.write(rig.path(name), next.path(name)).unwrap());
+    next
+}
+
+/// Runs a writer with restarts and sweeps on the disk of its store, and returns what the first failing cut has done.
+fn first_failure(skipped_sync: Option<SyncPoint>) -> Option<String> {
+    let rig = Rig::new();
+    rig.disk.set_replica_disk(&rig.disk.clone());
+    skipped_sync.into_iter().for_each(|point| rig.disk.switch_off(point));
+    let config =
+        || rig.config().replica_retention(MINUTE).replica_manifest_retention(2 * MINUTE).replica_interval(5 * MINUTE);
+    let mut broker = rig.open_with("data", config());
+    broker.alter_topic("t", no_fsync().retention(None).internal_segment_bytes(256)).unwrap();
+    let (start, mut flushed_at) = (rig.disk.operations(), Vec::new());
+    for number in 0..9 {
+        publish(&broker, &number.to_string());
+        flushed_at.push(rig.disk.operations());
+        rig.disk.clock().advance(MINUTE * 2 / 5);
+        if number == 4 {
+            rig.disk.kill_broker(broker);
+            broker = rig.open_with("data", config());
+        }
+    }
+    assert!(rig.replica().points().unwrap().len() < 9);
+    let check = |cut: &Cut| -> std::result::Result<(), Box<dyn std::error::Error>> {
+        let (next, flushed) =
+            (after(&rig, cut, &["data", "replica"]), flushed_at.iter().filter(|at| **at <= cut.at).count());
+        let (points, broker) = (next.replica().points()?, next.open("data"));
+        let (local, mut restored) = (values(&broker), Vec::new());
+        for point in &points {
+            restored = next.values_at(point.time)?;
+            local.starts_with(&restored).then_some(()).ok_or("the replica is ahead of the directory")?;
+        }
+        (flushed <= restored.len()).then_some(()).ok_or("a flushed record is lost")?;
+        try_flush(&broker)?;
+        next.replica().verify()?.problems.pop().map_or(Ok(()), |problem| Err(problem.into()))
+    };
+    cuts(start..=rig.disk.operations()).find_map(|cut| Some(format!("{cut}: {}", check(&cut).err()?)))
+}
+
+/// Scenario 3.
+///
+/// Defends D37.
+#[test]
+fn every_kept_point_restores_after_a_crash_at_every_operation() {
+    assert_eq!(first_failure(None), None);
+}
+
+#[test]
+fn negative_control_omitting_a_sync_of_the_store_is_detected() {
+    for point in [SyncPoint::ReplicaObject, SyncPoint::ReplicaObjectName] {
+        assert!(first_failure(Some(point)).is_some(), "{point}");
+    }
+}
+
+/// Scenario 11.
+///
+/// Defends D39.
+#[test]
+fn interrupted_restore_leaves_nothing_that_opens_and_can_be_repeated() {
+    for is_mount_point in [false, true] {
+        let rig = Rig::new();
+        let broker = rig.open("data");
+        publish(&broker, "a");
+        broker.queue("q").unwrap().push("job").unwrap().wait().unwrap();
+        publish(&broker, "b");
+        fs::create_dir_all(rig.path(if is_mount_point { "volume/new" } else { "volume" })).unwrap();
+        let (start, options) = (rig.disk.operations(), RestoreOptions::new().pause_queues(true));
+        rig.replica().restore(rig.path("volume/new"), &options).unwrap();
+        let end = rig.disk.operations();
+        for cut in cuts(start + 1..=end).chain([Cut { at: end, survival: Survival::Nothing, seed: 0 }]) {
+            let next = after(&rig, &cut, &["volume"]);
+            write_files(&next.path("replica"), &rig.objects());
+            let target = next.path("volume/new");
+            let is_complete = thalweg::ReadOnlyBroker::open(&target).is_ok();
+            assert!(is_complete || cut.at < end && (is_mount_point || !target.exists()), "{cut}");
+            assert_eq!(next.replica().restore_if_missing(&target, &options).unwrap().is_none(), is_complete, "{cut}");
+            let copy = next.open_with("volume/new", plain_config());
+            assert!(values(&copy) == ["a", "b"] && copy.queue("q").unwrap().is_paused().unwrap(), "{cut}");
+            let beside = files_in(&next.path("volume")).into_keys().filter(|name| !name.starts_with("new/"));
+            assert!(
+                cut.survival != Survival::Everything
+                    || beside.filter(|name| name.ends_with(".log")).count() == 0
+                    || end - cut.at < 12
+            );
+        }
+    }
+}

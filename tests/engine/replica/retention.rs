@@ -1,0 +1,97 @@
+//! Which points are kept, and what a sweep deletes.
+
+use super::*;
+use crate::support::HOUR;
+
+#[test]
+fn points_are_kept_for_a_day_and_manifests_for_a_week() {
+    let rig = Rig::new();
+    let config = || rig.config().replica_interval(5 * MINUTE);
+    let (mut broker, mut published) = (rig.open_with("data", config()), Vec::new());
+    for number in 0..60 {
+        published.push(publish(&broker, &number.to_string()));
+        rig.pass(&broker, 4 * HOUR, 2);
+        if number % 13 == 12 {
+            rig.disk.kill_broker(broker);
+            broker = rig.open_with("data", config());
+        }
+    }
+    let (now, kept) = (rig.disk.clock().timestamp(), rig.replica().points().unwrap());
+    let age = |time: Timestamp| Duration::from_millis((now - time) as u64);
+    let is_kept = |time: &&Timestamp| kept.iter().any(|point| point.time == **time);
+    assert!(published.iter().filter(|time| age(**time) <= DAY).all(|time| is_kept(&time)));
+    assert!(published.iter().any(|time| age(*time) < 4 * DAY && !is_kept(&time)));
+    assert!((7 * DAY - 12 * HOUR..=8 * DAY + 4 * HOUR).contains(&age(kept[0].time)), "{:?}", age(kept[0].time));
+    for point in &kept {
+        assert_eq!(
+            rig.values_at(point.time).unwrap().len(),
+            published.iter().filter(|time| **time <= point.time).count()
+        );
+    }
+    let stored = rig.objects().into_keys().filter(|name| !name.starts_with("claims")).count();
+    assert_eq!(stored, rig.replica().verify().unwrap().objects);
+    assert!(fails_as(rig.values_at(published[0]), ReplicaFailure::NoPoint).contains("its points range from 2023-"));
+}
+
+/// Scenario 14.
+#[test]
+fn newest_point_restores_after_a_month_in_which_deleted_records_expire() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a secret");
+    broker.delete_topic("t").unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
+    publish(&broker, "kept");
+    let has_secret = || rig.objects().values().any(|object| object.windows(6).any(|bytes| bytes == b"secret"));
+    rig.pass(&broker, 6 * DAY, 24);
+    assert!(has_secret());
+    rig.pass(&broker, 25 * DAY, 100);
+    assert!(!has_secret());
+    assert_eq!(rig.newest_values(), ["kept"]);
+    rig.assert_intact();
+}
+
+#[test]
+fn jumps_of_the_clock_expire_nothing_and_mislead_no_restore() {
+    for jump in [-400, 400].map(|days: i64| days * 86_400_000) {
+        let rig = Rig::new();
+        let broker = rig.open("data");
+        let first = publish(&broker, "a");
+        rig.pass(&broker, MINUTE, 1);
+        rig.disk.clock().set_wall_clock(jump);
+        publish(&broker, "b");
+        broker.close().unwrap();
+        let broker = rig.open("data");
+        rig.pass(&broker, HOUR, 4);
+        rig.disk.clock().set_wall_clock(-jump);
+        publish(&broker, "c");
+        rig.pass(&broker, 2 * DAY, 8);
+        assert_eq!(rig.values_at(first + 1000).unwrap(), ["a"]);
+        assert_eq!(rig.newest_values(), ["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn sweep_removes_orphans_and_no_stray_affects_a_restore() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    broker.close().unwrap();
+    let orphans = ["0000000001/packs/00000000000000000077", "0000000001/increments/00000000000000000001.abc.tmp"];
+    let strays =
+        ["README", "claims/x", "0000000001/manifests/5", "0000000009/manifests/00000000000000000000", "0000000007"];
+    write_files(
+        &rig.path("replica"),
+        &orphans.iter().chain(&strays).map(|name| (name.to_string(), b"junk".to_vec())).collect(),
+    );
+    assert_eq!(rig.newest_values(), ["a"]);
+    let broker = rig.open("data");
+    publish(&broker, "b");
+    rig.pass(&broker, DAY + HOUR, 25);
+    let objects = rig.objects();
+    assert!(
+        orphans.iter().all(|name| !objects.contains_key(*name))
+            && strays.iter().all(|name| objects.contains_key(*name))
+    );
+    rig.assert_intact();
+}

@@ -1,0 +1,159 @@
+//! A store that fails, fills up or hangs.
+
+use thalweg::replica::ReplicaState;
+use thalweg::{Durability, ProducerConfig, ProducerRecord};
+
+use super::*;
+use crate::support::no_fsync;
+
+/// Scenario 4. The failed sync follows the link that gives the object its name.
+#[test]
+fn writer_continues_after_a_put_whose_response_was_lost() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    flush(&broker);
+    publish(&broker, "a");
+    send_each(&broker, ["b"]);
+    rig.store.fail(Fault::of(OperationKind::SyncDir));
+    fails_as(try_flush(&broker), ReplicaFailure::Unavailable);
+    assert_eq!(rig.newest_values(), ["a", "b"]);
+    publish(&broker, "c");
+    let points = rig.replica().points().unwrap();
+    assert_eq!(
+        points.iter().map(|point| (point.epoch, point.number)).collect::<Vec<_>>(),
+        [(1, 0), (1, 1), (1, 2), (1, 3)]
+    );
+    assert_eq!(rig.newest_values(), ["a", "b", "c"]);
+}
+
+#[test]
+fn writer_recovers_from_a_failure_of_each_operation_of_either_disk() {
+    for (is_local, fault) in [false, true].into_iter().flat_map(|is_local| faults().map(|fault| (is_local, fault))) {
+        for count in 0.. {
+            let rig = Rig::new();
+            let first = rig.open("data");
+            publish(&first, "a");
+            publish(&first, "b");
+            rig.disk.kill_broker(first);
+            let (broker, disk) = (rig.open("data"), if is_local { &rig.disk } else { &rig.store });
+            broker.create_topic("u", 1, TopicConfig::new()).unwrap();
+            send_each(&broker, ["c"]);
+            Background::of(&broker).flush();
+            disk.fail(fault.after(count).errno(28).for_ever());
+            let has_failed = try_flush(&broker).is_err();
+            disk.heal();
+            publish(&broker, "d");
+            assert_eq!(rig.newest_values(), ["a", "b", "c", "d"], "{count}");
+            rig.assert_intact();
+            if !has_failed {
+                assert!(is_local || 3 < count);
+                break;
+            }
+        }
+    }
+}
+
+/// Scenario 5, with a store that fails. The next test has one that hangs.
+#[test]
+fn day_without_the_store_keeps_disk_use_bounded_and_reports_the_gap() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    broker.alter_topic("t", TopicConfig::new().internal_segment_bytes(1000).retention_bytes(Some(2000))).unwrap();
+    publish(&broker, "before");
+    rig.store.fail(Fault::any().for_ever());
+    for _ in 0..144 {
+        send_each(&broker, ["x".repeat(300)]);
+        rig.pass(&broker, 10 * MINUTE, 20);
+        Background::of(&broker).run().unwrap();
+        let stats = broker.stats();
+        assert!(stats.bytes < 4000 && stats.pinned_bytes == 0, "{stats}");
+    }
+    let stats = broker.stats().replica.unwrap();
+    assert_eq!((stats.state, stats.lag.as_secs()), (ReplicaState::Failing, DAY.as_secs()));
+    assert!(144 * 300 < stats.lag_bytes && stats.requests < 1500, "{stats:?}");
+    rig.store.heal();
+    rig.pass(&broker, MINUTE, 1);
+    let (stats, start) =
+        (broker.stats().replica.unwrap(), broker.partition(&crate::support::tp(0)).unwrap().log_start().unwrap());
+    // One record was in the point that waited for the store.
+    assert_eq!((stats.state, stats.lag, stats.gap_records), (ReplicaState::Running, Duration::ZERO, start as u64 - 2));
+    assert_eq!(rig.replica().points().unwrap().last().unwrap().gap_records, stats.gap_records);
+    assert_eq!(rig.newest_values(), values(&broker));
+}
+
+/// Scenario 5.
+#[test]
+fn hanging_store_delays_neither_appends_nor_the_next_open() {
+    let rig = Rig::new();
+    let config = rig.config().replica_close_timeout(Duration::from_millis(10));
+    let broker = rig.disk.open_broker_with_threads(&rig.path("data"), config.clone()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
+    publish(&broker, "a");
+    let held = rig.store.hold_writes();
+    send_each(&broker, ["b"]);
+    fails_as(broker.replica().unwrap().flush(Duration::from_millis(10)), ReplicaFailure::Unavailable);
+    held.wait_for(1);
+    send_each(&broker, ["c"]);
+    let lag = broker.stats().replica.unwrap().lag;
+    assert!(Duration::from_millis(10) <= lag && lag <= broker.stats().replica.unwrap().lag);
+    assert!(fails_as(broker.close(), ReplicaFailure::Unavailable).starts_with("the directory is closed and durable"));
+    let broker = rig.disk.open_broker_with_threads(&rig.path("data"), config).unwrap();
+    assert!(broker.recovery().clean);
+    send_each(&broker, ["d"]);
+    drop(held);
+    flush(&broker);
+    assert_eq!(rig.newest_values(), ["a", "b", "c", "d"]);
+}
+
+#[test]
+fn failed_upload_keeps_its_finished_packs() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    broker.alter_topic("t", no_fsync().retention(None).max_message_bytes(22 << 20)).unwrap();
+    flush(&broker);
+    let (sent, producer) =
+        (["a".repeat(9 << 20), "b".repeat(21 << 20)], ProducerConfig::new().max_request_size(22 << 20));
+    let producer = broker.producer(producer).unwrap();
+    sent.iter().for_each(|value| _ = producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap());
+    // The first record has a pack of its own, which stays. The second lacks its last piece, so it is sent again.
+    rig.store.fail(Fault::of(OperationKind::Write).after(2));
+    fails_as(try_flush(&broker), ReplicaFailure::Unavailable);
+    flush(&broker);
+    assert_eq!(broker.stats().replica.unwrap().uploaded_bytes >> 20, 9 + 16 + 21);
+    assert!(rig.newest_values() == sent);
+}
+
+#[test]
+fn missing_root_is_reported_and_never_created() {
+    let rig = Rig::new();
+    fs::remove_dir(rig.path("replica")).unwrap();
+    let broker = rig.open("data");
+    assert!(fails_as(try_flush(&broker), ReplicaFailure::Rejected).contains("mount its volume"));
+    fs::create_dir(rig.path("replica")).unwrap();
+    publish(&broker, "a");
+    fs::rename(rig.path("replica"), rig.path("unmounted")).unwrap();
+    fs::create_dir(rig.path("replica")).unwrap();
+    send_each(&broker, ["b"]);
+    fails_as(try_flush(&broker), ReplicaFailure::Rejected);
+    fs::remove_dir(rig.path("replica")).unwrap(); // fails unless it is empty
+    fs::rename(rig.path("unmounted"), rig.path("replica")).unwrap();
+    flush(&broker);
+    assert_eq!(rig.newest_values(), ["a", "b"]);
+    let inside = rig.disk.open_broker(rig.path("other"), plain_config().replica_url(rig.path("other/replica")));
+    assert!(inside.unwrap_err().to_string().contains("outside the data directory"));
+}
+
+#[test]
+fn full_data_disk_does_not_stop_points_in_any_mode() {
+    for durability in [Durability::Fsync, Durability::Interval, Durability::Os] {
+        let rig = Rig::new();
+        let broker = rig.open("data");
+        flush(&broker);
+        broker.alter_topic("t", TopicConfig::new().retention(None).durability(durability)).unwrap();
+        send_each(&broker, ["a"]);
+        rig.disk.set_capacity(Some(rig.disk.used_bytes()));
+        flush(&broker);
+        rig.disk.set_capacity(None);
+        assert_eq!(rig.newest_values(), ["a"]);
+    }
+}
