@@ -491,10 +491,15 @@ impl Broker {
         self.engine.coordinator.close();
         self.engine.linger_timer.run_all_tasks_now(&*self.engine.clock); // producers write their open batches
         self.engine.transactions.close(); // aborts the transactions that are still open
-        let replicated = self.engine.replica.get().map_or(Ok(()), |replica| replica.close());
-        let journal = &self.engine.topics.flusher().journal;
-        journal.begin_close();
-        let closed = self.engine.topics.close().and(journal.close());
+        let (journal, mut closed, mut replicated) = (&self.engine.topics.flusher().journal, Ok(()), Ok(()));
+        let mut close_logs = || {
+            journal.begin_close();
+            closed = self.engine.topics.close().and(journal.close());
+        };
+        match self.engine.replica.get() {
+            Some(replica) => replicated = replica.close(&mut close_logs),
+            None => close_logs(),
+        }
         self.engine.topics.close_files();
         self.engine.producer_ids.close();
         drop(threads);

@@ -10,7 +10,8 @@
 //! The changes that save are appends, a new log start offset, and the replacement of segments. A roll changes no content. Mapped
 //! appends do not read the flag: they are switched off from step 1 to step 3.
 //!
-//! Deletions do not wait for a cut. They first open the segments that it has yet to read, which keeps their bytes.
+//! Deletions do not wait for a cut. They first open the segments that it has yet to read, which keeps their bytes. A reader that may
+//! stall for long chooses [`DeletedSegments::Released`] instead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,9 +31,20 @@ use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, OnceLock, Ordering, Weak}
 use crate::sys::{FileBytes, handles_allowed};
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
+/// What happens to the segments of a cut that are deleted before they are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DeletedSegments {
+    /// They keep their disk space until the cut has read them.
+    #[default]
+    Kept,
+    /// They free their space. Reading one [overtakes](CutInstant::is_overtaken) the cut.
+    Released,
+}
+
 /// The state that all logs of one cut share.
 #[derive(Debug, Default)]
 pub(crate) struct CutInstant {
+    deleted_segments: DeletedSegments,
     has_begun: AtomicBool,
     /// The number of deleted segments that are kept by a descriptor, because they could not be mapped.
     descriptors: AtomicUsize,
@@ -40,6 +52,10 @@ pub(crate) struct CutInstant {
 }
 
 impl CutInstant {
+    pub(crate) fn new(deleted_segments: DeletedSegments) -> Self {
+        CutInstant { deleted_segments, ..CutInstant::default() }
+    }
+
     /// Excludes all later changes from the cut. Every log must have joined it.
     pub(crate) fn begin(&self) {
         self.has_begun.store(true, Ordering::SeqCst);
@@ -182,6 +198,10 @@ impl JoinedCut {
     fn keep(&self, segment: &Arc<Segment>, mode: ReadMode) {
         let Some(saved) = self.saved.get().filter(|saved| saved.contains(segment)) else { return };
         if segment.base() < self.kept.lock().opened_below {
+            return;
+        }
+        if self.instant.deleted_segments == DeletedSegments::Released {
+            self.kept.lock().by_base.insert(segment.base(), Err(io::ErrorKind::NotFound.into()));
             return;
         }
         // The application needs descriptors more than the cut does.

@@ -78,7 +78,7 @@ pub(crate) use clean::{
     CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 pub(crate) use counts::LogCounts;
-pub(crate) use cut::{CutInstant, LogCut};
+pub(crate) use cut::{CutInstant, DeletedSegments, LogCut};
 pub(crate) use decode::buffer_pool::PooledDecompressor;
 pub(crate) use decode::completed_fetch::CompletedFetch;
 #[cfg(feature = "kafka")]

@@ -77,6 +77,17 @@ impl Newest {
         Ok(newest)
     }
 
+    /// Returns the writer of the last epoch. Its manifest names it too, in case the claim is lost.
+    pub(super) fn writer(&self, objects: &Objects) -> Result<Option<Uuid>> {
+        match (self.claim, self.chain.filter(|chain| chain.manifest.epoch == self.epoch)) {
+            (None, Some(chain)) => {
+                let head = separate_damage(objects.read_head::<ManifestHead>(chain.manifest))?;
+                Ok(head.ok().map(|(head, _)| head.info.writer))
+            }
+            (claim, _) => Ok(claim.map(|claim| claim.writer)),
+        }
+    }
+
     /// Claims the next epoch, which fences every other writer. The newest point must be [found](Newest::find) again afterwards.
     pub(super) fn claim_next(&self, objects: &Objects, writer: Uuid) -> Result<(Epoch, Claim)> {
         let exhausted = || ObjectId::claim(self.epoch).damage("has the last possible epoch");

@@ -299,6 +299,12 @@ impl PointEntry {
     pub(super) fn new(object: ObjectRef, info: &PointInfo, packs: Vec<ObjectRef>) -> Self {
         PointEntry { object, time: info.time, gap_records: info.gap_records, packs }
     }
+
+    /// Stands for the unreadable point `id` and all later ones of its chain. No object has its length of 0.
+    pub(super) fn lost(id: ObjectId, previous: &PointInfo) -> Self {
+        let (object, time) = (ObjectRef { id, len: 0 }, previous.time.saturating_add(1));
+        PointEntry { object, time, gap_records: 0, packs: Vec::new() }
+    }
 }
 
 /// The difference between two points.

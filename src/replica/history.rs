@@ -74,6 +74,7 @@ impl History {
         for ObjectRef { id, len } in history.needed() {
             let problem = match history.listed.get(&id) {
                 None => "is missing".to_owned(),
+                Some(_) if len == 0 => "was unreadable when the writer started".to_owned(),
                 Some(found) if *found != u64::from(len) => format!("should have {len} bytes"),
                 Some(_) => continue,
             };

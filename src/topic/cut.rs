@@ -6,8 +6,8 @@
 use super::directory::restores::ends_with_job_ids;
 use super::directory::topic_file::TopicFile;
 use super::{Partition, RestoreHistory, Topics, none_if_unknown};
-use crate::error::{Error, Result};
-use crate::log::{CutInstant, Log, LogCut};
+use crate::error::{Error, ErrorKind, ReplicaFailure, Result};
+use crate::log::{CutInstant, DeletedSegments, Log, LogCut};
 use crate::sync::Arc;
 
 /// How many cuts are taken before it is an error that deletions overtake them.
@@ -43,12 +43,20 @@ impl Topics {
     /// - `IllegalState` while a topic deletion is unfinished, because the cut would contain that topic's committed offsets
     ///   without the topic file that marks them as deleted.
     /// - `Closed` after shutdown.
-    pub(crate) fn with_consistent_cut<T>(&self, mut read: impl FnMut(ConsistentCut) -> Result<T>) -> Result<T> {
+    pub(crate) fn with_consistent_cut<T>(
+        &self,
+        deleted_segments: DeletedSegments,
+        mut read: impl FnMut(ConsistentCut) -> Result<T>,
+    ) -> Result<T> {
         let mut attempt = 1;
         loop {
-            let instant = Arc::<CutInstant>::default();
+            let instant = Arc::new(CutInstant::new(deleted_segments));
             match self.take_cut(&instant).and_then(|cut| self.sync_cut(&cut).and_then(|()| read(cut))) {
                 Err(_) if instant.is_overtaken() && attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(error) if instant.is_overtaken() && deleted_segments == DeletedSegments::Released => {
+                    let reason = format!("the replica does not keep up with deletions: {error}");
+                    return Err(Error::new(ErrorKind::Replica { failure: ReplicaFailure::Unavailable, reason }));
+                }
                 outcome => return outcome,
             }
         }

@@ -9,7 +9,9 @@ use crate::broker::Engine;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
-use crate::log::{JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file};
+use crate::log::{
+    DeletedSegments, JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file,
+};
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, RUNNING_MARKER_FILE, SyncPoint, is_disk_reserve_file};
 use crate::topic::{
@@ -45,7 +47,7 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
-    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(|cut| {
+    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, |cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
         let internal_topics = InternalTopics::of(|name| cut.has_topic(name));
         Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))

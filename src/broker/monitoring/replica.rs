@@ -12,8 +12,8 @@ use crate::types::Timestamp;
 pub(crate) trait ReplicaHook: Any + fmt::Debug + Send + Sync {
     fn stats(&self) -> ReplicaStats;
 
-    /// Flushes the replica and stops. The broker calls it after its last append, while the logs are still open.
-    fn close(&self) -> Result<()>;
+    /// Flushes the replica, stops, and calls `close_logs`. Fails if the replica lacks anything that was appended before that.
+    fn close(&self, close_logs: &mut dyn FnMut()) -> Result<()>;
 }
 
 /// What the writer of a replica is doing.

@@ -83,17 +83,24 @@ impl ReplicaHook for Writer {
         self.shared.stats()
     }
 
-    fn close(&self) -> Result<()> {
-        let timeout = self.shared.config.get_replica_close_timeout();
-        let deadline = self.shared.clock().instant().checked_add(timeout);
+    fn close(&self, close_logs: &mut dyn FnMut()) -> Result<()> {
+        let (timeout, clock) = (self.shared.config.get_replica_close_timeout(), self.shared.clock());
+        let deadline = clock.instant().checked_add(timeout);
         let flushed = self.flush(false, timeout);
         // Otherwise nothing would ever expire in the replica of a program that runs only briefly.
         self.shared.running_sweep().and_then(|sweep| sweep.wait_until(deadline));
+        let flushed = flushed.and_then(|()| match self.stats().lag_bytes {
+            0 => Ok(()),
+            _ => self.flush(false, deadline.map_or(timeout, |end| end.saturating_duration_since(clock.instant()))),
+        });
         self.shared.stop();
         if let Runner::Thread { handle, exit } = &self.runner {
             let handle = handle.lock().take();
             let _ = handle.filter(|_| exit.wait_timeout(STOP_TIMEOUT).is_some()).map(JoinHandle::join); // it catches panics
         }
+        close_logs();
+        let appended = || replica_error(ReplicaFailure::Source, "another thread appended during the close");
+        let flushed = flushed.and_then(|()| if self.stats().lag_bytes == 0 { Ok(()) } else { Err(appended()) });
         flushed.map_err(|error| {
             let reason =
                 format!("the directory is closed and durable, but its replica may lack the last writes: {error}");

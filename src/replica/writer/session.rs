@@ -76,8 +76,12 @@ impl Base {
         let Some(chain) = chain else { return Ok(Base::default()) };
         let report = |damage| tracing::warn!("{damage}; the next point does not need it");
         match separate_damage(ChainContents::read(&shared.objects, chain))? {
-            Ok(ChainContents { head, increments, info, contents, damage }) => {
-                damage.into_iter().for_each(report);
+            Ok(ChainContents { head, mut increments, info, contents, damage }) => {
+                if let Some(damage) = damage {
+                    // Without an entry, a restore to that time would silently get the point before it.
+                    increments.extend(chain.increments().nth(increments.len()).map(|id| PointEntry::lost(id, &info)));
+                    report(damage);
+                }
                 let packs = head.packs.iter().chain(increments.iter().flat_map(|increment| &increment.packs));
                 let uploads = Uploads::of(&shared.objects, contents, packs.copied(), info.writer == writer)?;
                 let link = Link { manifest: chain.manifest, steady_time: head.steady_time, increments };
@@ -107,6 +111,10 @@ impl Base {
         } else {
             return Ok(());
         };
+        // Later appends and deletions can hide the difference, so the copy gives up the writer's id.
+        if let Err(error) = shared.write_identity(Identity::new()) {
+            tracing::warn!("cannot record that this directory is a stale copy: {error}");
+        }
         Err(fenced_error(&shared.objects, &cause))
     }
 }
@@ -116,8 +124,8 @@ impl Session {
     pub(super) fn resume(shared: &Shared, ends: &LogEnds) -> Result<Self> {
         let layout = shared.topics.layout();
         let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, Newest::find(&shared.objects)?);
-        let identity = match (stored, before.claim) {
-            (Some(identity), Some(claim)) if identity.writer == claim.writer => identity,
+        let identity = match (stored, before.writer(&shared.objects)?) {
+            (Some(identity), Some(writer)) if identity.writer == writer => identity,
             _ if before.epoch == 0 => return Session::begin_with_new_identity(shared, before),
             (_, None) => return Err(fenced_error(&shared.objects, "its newest claim is missing or damaged")),
             (None, _) => {
@@ -126,7 +134,9 @@ impl Session {
                     "it belongs to another directory, of which this may be a copy",
                 ));
             }
-            (Some(_), _) => return Err(fenced_error(&shared.objects, "another directory has taken it over")),
+            (Some(_), _) => {
+                return Err(fenced_error(&shared.objects, "another directory has taken it over, or is newer"));
+            }
         };
         let read_base = |chain| {
             let mut base = Base::read(shared, chain, identity.writer)?;

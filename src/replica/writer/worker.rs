@@ -34,7 +34,7 @@ pub(super) struct Worker {
     /// Zero after a success.
     backoff: Duration,
     claim_checked_at: Instant,
-    has_published_since_claim_check: bool,
+    is_busy_since_claim_check: bool,
     has_threads: bool,
     sweep_thread: Option<JoinHandle<()>>,
 }
@@ -49,7 +49,7 @@ impl Worker {
             attempted_at: None,
             backoff: Duration::ZERO,
             claim_checked_at: shared.clock().instant(),
-            has_published_since_claim_check: false,
+            is_busy_since_claim_check: false,
             has_threads,
             sweep_thread: None,
         }
@@ -108,16 +108,26 @@ impl Worker {
 
     fn replicate(&mut self, requests: Option<Requests>) -> Result<()> {
         let shared = Arc::clone(&self.shared);
+        let takes_over = requests.is_some_and(|requests| requests.takes_over);
+        if let Some(session) = self.session.as_ref().filter(|_| takes_over) {
+            // The writer may not have noticed yet that it is fenced.
+            match check_not_fenced(&shared.objects, session.epoch()) {
+                Err(error) if is_fenced(&error) => (self.session, self.fenced) = (None, Some(error)),
+                checked => checked?,
+            }
+        }
         let session = match self.session.take() {
             Some(session) => session,
-            None => self.start_session(requests.is_some_and(|requests| requests.takes_over))?,
+            None => self.start_session(takes_over)?,
         };
         let session = self.session.insert(session);
         if let Some(outcome) = shared.running_sweep().and_then(|sweep| sweep.try_get()) {
             shared.record_sweep(outcome.as_ref().map(|outcome| outcome.damaged_objects).map_err(Error::clone));
             session.finish_sweep(outcome.ok())?;
         }
-        self.has_published_since_claim_check |= session.publish(&shared, shared.running_sweep().is_none())?;
+        // A writer that fails is the one that an operator replaces, so it checks its claim as often as a busy one.
+        let published = session.publish(&shared, shared.running_sweep().is_none());
+        self.is_busy_since_claim_check |= !matches!(published, Ok(false));
         let (epoch, sweep, now) = (session.epoch(), session.take_sweep(), shared.clock().instant());
         if let Some(sweep) = sweep {
             let (result, shared) = (shared.begin_sweep(), Arc::clone(&shared));
@@ -133,24 +143,29 @@ impl Worker {
             }
         }
         // A writer that claims after this check reads the replica after that, and so finds what was just flushed.
-        let interval = if self.has_published_since_claim_check { BUSY_CLAIM_CHECK } else { IDLE_CLAIM_CHECK };
+        let interval = if self.is_busy_since_claim_check { BUSY_CLAIM_CHECK } else { IDLE_CLAIM_CHECK };
         if requests.is_some() || interval <= now.saturating_duration_since(self.claim_checked_at) {
-            check_not_fenced(&shared.objects, epoch)?;
-            (self.claim_checked_at, self.has_published_since_claim_check) = (now, false);
+            match check_not_fenced(&shared.objects, epoch) {
+                Ok(()) => (self.claim_checked_at, self.is_busy_since_claim_check) = (now, false),
+                Err(error) if is_fenced(&error) || published.is_ok() => return Err(error),
+                Err(_) => {}
+            }
         }
-        Ok(())
+        published.map(drop)
     }
 
     fn start_session(&mut self, takes_over: bool) -> Result<Session> {
         let session = match self.fenced.clone().map_or_else(|| Session::resume(&self.shared, &self.ends), Err) {
-            Err(error) if takes_over && failure_of(&error) == Some(ReplicaFailure::Fenced) => {
-                Session::take_over(&self.shared)
-            }
+            Err(error) if takes_over && is_fenced(&error) => Session::take_over(&self.shared),
             session => session,
         }?;
         (self.fenced, self.claim_checked_at) = (None, self.shared.clock().instant());
         Ok(session)
     }
+}
+
+fn is_fenced(error: &Error) -> bool {
+    failure_of(error) == Some(ReplicaFailure::Fenced)
 }
 
 /// Says of an error of the data directory that it stops the replica.

@@ -10,7 +10,7 @@ use super::file_names::{RESTORES_FILE, TOPIC_FILE_EXTENSION, topic_name_from_fil
 use super::restores::{ends_with_job_ids, text_for_copy};
 use super::topic_file::TopicFile;
 use crate::error::{Error, Result};
-use crate::log::{LogCut, LogMetadata};
+use crate::log::{DeletedSegments, LogCut, LogMetadata};
 use crate::sync::Arc;
 use crate::sys::Disk;
 use crate::topic::{Topics, is_internal};
@@ -43,8 +43,10 @@ pub(crate) struct ChangeMark {
 
 impl Topics {
     /// Like [`with_consistent_cut`](Topics::with_consistent_cut). The image has the topic files and the history of restores.
+    ///
+    /// It keeps no deleted segment, so that a reader that hangs cannot fill the disk.
     pub(crate) fn with_image_of_topics<T>(&self, mut read: impl FnMut(DirectoryImage) -> Result<T>) -> Result<T> {
-        self.with_consistent_cut(|cut| {
+        self.with_consistent_cut(DeletedSegments::Released, |cut| {
             let files = cut.topics.iter().map(|(name, file)| (format!("{name}{TOPIC_FILE_EXTENSION}"), file.to_text()));
             let files = files.chain(self.restores.text()?.map(|text| (RESTORES_FILE.to_owned(), text)));
             let files = files.map(|(name, text)| (name, text.into_bytes())).collect();

@@ -119,3 +119,21 @@ fn objects_of_another_replica_are_damage() {
         write_files(&rig.path("replica"), &own);
     }
 }
+
+#[test]
+fn restart_of_the_writer_does_not_hide_a_lost_increment() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    let times = ["a", "b", "c", "d"].map(|value| {
+        rig.disk.clock().advance(SECOND);
+        publish(&broker, value)
+    });
+    rig.disk.kill_broker(broker);
+    fs::remove_file(rig.path("replica/0000000001/increments/00000000000000000002")).unwrap();
+    rig.disk.clock().advance(SECOND);
+    flush(&rig.open("data"));
+    assert_eq!(rig.values_at(times[1]).unwrap(), ["a", "b"]);
+    fails_as(rig.values_at(times[3]), ReplicaFailure::Damaged);
+    assert_eq!(rig.replica().verify().unwrap().problems.len(), 1);
+    assert_eq!(rig.newest_values(), ["a", "b", "c", "d"]);
+}

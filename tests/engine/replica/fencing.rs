@@ -143,3 +143,61 @@ fn tool_neither_claims_nor_forgets_the_replica() {
         1
     );
 }
+
+#[test]
+fn writer_that_cannot_publish_notices_a_takeover() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "good");
+    send_each(&broker, ["will be damaged"]);
+    let segment = rig.path("data/t-0/00000000000000000000.log");
+    let at = fs::read(&segment).unwrap().windows(7).position(|bytes| bytes == b"damaged").unwrap();
+    crate::support::overwrite(&segment, at, b"x");
+    fails_as(try_flush(&broker), ReplicaFailure::Source);
+    let _successor = rig.open_with("new", rig.config().replica_restore_if_missing(true));
+    rig.pass(&broker, 2 * MINUTE, 120);
+    assert_eq!(broker.stats().replica.unwrap().state, ReplicaState::Fenced);
+}
+
+#[test]
+fn stale_copy_stays_fenced_after_it_has_deleted_the_difference() {
+    let rig = Rig::new();
+    rig.open("data").close().unwrap();
+    write_files(&rig.path("stale"), &files_in(&rig.path("data")));
+    let broker = rig.open("data");
+    publish(&broker, "flushed");
+    broker.close().unwrap();
+    let stale = rig.open("stale");
+    fails_as(try_flush(&stale), ReplicaFailure::Fenced);
+    send_each(&stale, ["far"; 9]);
+    stale.partition(&crate::support::tp(0)).unwrap().delete_records(9).unwrap();
+    fails_as(stale.close(), ReplicaFailure::Fenced);
+    fails_as(try_flush(&rig.open("stale")), ReplicaFailure::Fenced);
+    assert_eq!(rig.newest_values(), ["flushed"]);
+}
+
+#[test]
+fn writer_that_has_not_noticed_a_takeover_takes_the_replica_back_with_one_call() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    let mistake = rig.open_with("test", rig.config().replica_restore_if_missing(true));
+    publish(&mistake, "of a test");
+    broker.replica().unwrap().take_over(MINUTE).unwrap();
+    assert!(broker.replica().unwrap().wait_until_fenced(Duration::ZERO).is_none());
+    assert_eq!(rig.newest_values(), ["a"]);
+    fails_as(try_flush(&mistake), ReplicaFailure::Fenced);
+}
+
+#[test]
+fn lost_claim_fences_everyone_but_its_writer() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    fs::remove_file(rig.path("replica/claims/0000000001")).unwrap();
+    fails_as(try_flush(&rig.open("unrelated")), ReplicaFailure::Fenced);
+    rig.pass(&broker, 2 * DAY, 48);
+    publish(&broker, "b");
+    assert_eq!(rig.newest_values(), ["a", "b"]);
+    assert_eq!(rig.replica().points().unwrap().last().unwrap().epoch, 2);
+}

@@ -157,3 +157,38 @@ fn full_data_disk_does_not_stop_points_in_any_mode() {
         assert_eq!(rig.newest_values(), ["a"]);
     }
 }
+
+#[test]
+fn hanging_upload_keeps_no_deleted_segment_open() {
+    let rig = Rig::new();
+    let broker = rig.disk.open_broker_with_threads(&rig.path("data"), rig.config().replica_interval(DAY)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().segment_bytes(1 << 20).retention(None)).unwrap();
+    flush(&broker);
+    send_each(&broker, vec!["x".repeat(900_000); 24]);
+    let (held, replica) = (rig.store.hold_writes(), broker.replica().unwrap());
+    let flushing = std::thread::spawn(move || replica.flush(MINUTE));
+    held.wait_for(1);
+    broker.partition(&crate::support::tp(0)).unwrap().delete_records(23).unwrap();
+    drop(held);
+    flushing.join().unwrap().unwrap();
+    // A cut that had kept the segments would have published all 24 records.
+    assert_eq!(rig.newest_values().len(), 1);
+}
+
+#[test]
+fn close_uploads_what_is_appended_during_its_flush() {
+    let rig = Rig::new();
+    let broker = rig.disk.open_broker_with_threads(&rig.path("data"), rig.config().replica_interval(DAY)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
+    flush(&broker);
+    send_each(&broker, ["a"]);
+    let partition = broker.partition(&crate::support::tp(0)).unwrap();
+    let batch = partition.fetch(0, &thalweg::FetchOptions::new()).unwrap().slices().next().unwrap();
+    let held = rig.store.hold_writes();
+    let closing = std::thread::spawn(move || broker.close());
+    held.wait_for(1);
+    partition.append_batch(&batch, thalweg::Acks::All).unwrap();
+    drop(held);
+    closing.join().unwrap().unwrap();
+    assert_eq!(rig.newest_values(), ["a", "a"]);
+}
