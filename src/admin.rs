@@ -9,8 +9,8 @@ pub use crate::check::{
     verify, verify_live,
 };
 pub use crate::group::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
+pub use crate::ipc_broker::OwnerKind;
 pub use crate::log::{Cut, DamagedFile, PartitionRecovery, PossibleLoss};
 pub use crate::schedule::ScheduleStats;
-pub use crate::socket::OwnerKind;
 pub use crate::sys::{SyncMethod, SyncStats};
 pub use crate::topic::{CheckpointReport, CompactionStats, FailedCompaction, RecoveryReport, TopicDescription};

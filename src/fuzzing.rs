@@ -22,7 +22,7 @@ pub fn job_state(bytes: &[u8]) {
 
 /// Decodes `bytes` as a request and as a response on the local socket.
 pub fn local_socket(bytes: &[u8]) {
-    crate::socket::check_frame_round_trip(bytes);
+    crate::ipc_broker::check_frame_round_trip(bytes);
 }
 
 /// Decodes `bytes` as record batches, and also validates them as a batch submitted by a client.

@@ -91,7 +91,7 @@ pub mod admin;
 mod assignor;
 mod broker;
 mod check;
-mod client;
+mod client_types;
 mod clock;
 mod collections;
 pub mod config;
@@ -103,6 +103,7 @@ pub mod fetch;
 pub mod fuzzing;
 mod group;
 mod ipc;
+mod ipc_broker;
 mod jobs;
 #[cfg(feature = "kafka")]
 #[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
@@ -129,7 +130,6 @@ pub mod server;
 mod share;
 #[cfg(feature = "simulation")]
 pub mod simulation;
-mod socket;
 mod store;
 mod sync;
 mod sys;
@@ -154,9 +154,9 @@ pub use consumer::{Consumer, ConsumerRecord, ConsumerRecords, OffsetAndMetadata}
 pub use error::{Error, ErrorKind, RecordError, Result};
 #[doc(inline)]
 pub use fetch::{FetchOptions, Fetched, Partition};
+pub use ipc_broker::Connection;
 #[doc(inline)]
 pub use producer::{Ack, PartitionWriter, Producer, ProducerRecord, RecordMetadata};
-pub use socket::Connection;
 pub use store::Store;
 pub use topic::MAX_PARTITIONS;
 pub use types::{NO_TIMESTAMP, Offset, RecordPart, Timestamp, TopicPartition};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use crate::broker::{BackgroundMode, Broker, store_settings};
 use crate::config::{BrokerConfig, ConnectionConfig};
 use crate::error::{Error, Result};
+use crate::ipc_broker::{Connection, IpcListener};
 use crate::replica::{Host, open_broker};
-use crate::socket::{Connection, SocketListener};
 use crate::sys::{BorrowMark, Disk, RealDisk};
 
 impl Broker {
@@ -57,7 +57,7 @@ impl Broker {
         {
             tracing::warn!("{error}; while this process is not running, commands may not respect its limits");
         }
-        if is_listening && let Some(listener) = SocketListener::start(&broker, &path) {
+        if is_listening && let Some(listener) = IpcListener::start(&broker, &path) {
             broker.attach(Box::new(listener));
         }
         Ok(broker)

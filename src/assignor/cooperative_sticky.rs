@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
 use super::{IndexedAssignmentInput, OwnershipClaims, sticky};
-use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::primitive::Reader;
 use crate::sync::Arc;
 use crate::types::TopicPartition;

@@ -1,7 +1,7 @@
 //! Lookup of the built-in assignors by name.
 
 use super::{CooperativeStickyAssignor, RangeAssignor, RoundRobinAssignor, StickyAssignor, UniformAssignor};
-use crate::client::PartitionAssignor;
+use crate::client_types::PartitionAssignor;
 use crate::sync::Arc;
 
 /// Returns the assignor for a value of `partition.assignment.strategy`. Accepts the assignor's name, or Kafka's class

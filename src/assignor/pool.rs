@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::client::MemberSubscription;
+use crate::client_types::MemberSubscription;
 use crate::collections::{FastState, HashMap};
 use crate::sync::Arc;
 use crate::types::TopicPartition;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::IndexedAssignmentInput;
 use super::pool::static_members_first;
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
 use super::{IndexedAssignmentInput, OwnershipClaims, heterogeneous, homogeneous, read_partitions, write_partitions};
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;

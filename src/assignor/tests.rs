@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{client_assignor, server_assignor};
-use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::search_size::search_size;
 use crate::sync::Arc;
 use crate::types::TopicPartition;

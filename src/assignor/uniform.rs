@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
 use super::{IndexedAssignmentInput, OwnershipClaims, heterogeneous};
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 

@@ -537,7 +537,7 @@ impl Drop for Broker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::capture_log;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig, TopicConfig};

@@ -35,7 +35,7 @@ use super::notify::ApplicationCallbackRunner;
 use super::pending_commits::PendingCommits;
 use super::rebalance::{ListenerEvent, RebalanceListener};
 use super::records::{ConsumerRecords, PartitionRecordsMetadata};
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};

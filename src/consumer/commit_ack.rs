@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::consumer::Consumer;
 use super::group_errors::to_non_retriable_error;
 use super::notify::ApplicationCallbackRunner;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::PendingWrite;

@@ -2,7 +2,7 @@
 
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, dispatch};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;

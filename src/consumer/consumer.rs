@@ -9,7 +9,7 @@ use super::local::LocalConsumer;
 use super::rebalance::RebalanceListener;
 use super::records::ConsumerRecords;
 use crate::broker::Broker;
-use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata, TopicPattern};
+use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, TopicPattern};
 #[cfg(doc)]
 use crate::config::GroupProtocol;
 use crate::config::{CloseOptions, ConsumerConfig};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::records::{ConsumerRecords, PartitionRecordsMetadata};
-use crate::client::{ConsumerInterceptor, OffsetAndMetadata, call_interceptor};
+use crate::client_types::{ConsumerInterceptor, OffsetAndMetadata, call_interceptor};
 use crate::config::ConsumerConfig;
 use crate::log::Records;
 use crate::record::{Malformed, Record};

@@ -1,7 +1,7 @@
 //! The public lookups of topics and offsets, which work for unassigned partitions too.
 
 use super::consumer::{Consumer, dispatch};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};

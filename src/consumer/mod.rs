@@ -44,7 +44,7 @@ pub use self::metrics::{ConsumerMetrics, PartitionMetrics};
 pub use self::rebalance::{ListenerResult, Rebalance, RebalanceListener};
 pub use self::records::{ConsumerRecord, ConsumerRecords, ConsumerRecordsIter};
 pub use crate::assignor::{CooperativeStickyAssignor, RangeAssignor, RoundRobinAssignor, StickyAssignor};
-pub use crate::client::{
+pub use crate::client_types::{
     ConsumerGroupMetadata, ConsumerInterceptor, MemberSubscription, OffsetAndMetadata, PartitionAssignor,
     RebalanceProtocol,
 };

@@ -1,6 +1,6 @@
 //! The subscription modes of a consumer, and the errors for calls that conflict with the current one.
 
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::error::Error;
 use crate::sync::Arc;
 use crate::types::TopicPartition;

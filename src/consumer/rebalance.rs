@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::result;
 
 use super::consumer::Consumer;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;

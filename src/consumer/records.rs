@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use uuid::Uuid;
 
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::log::{Records, RecordsIter};
 use crate::record::Record;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};

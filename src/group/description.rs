@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::classic::ClassicState;
 use super::modern::ConsumerGroupState;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::types::{Offset, TopicPartition};
 
 /// A group's entry in the result of [`Broker::groups`](crate::Broker::groups).

@@ -12,7 +12,7 @@ use super::member::PROTOCOL_TYPE;
 use super::modern::{ConsumerGroupState, ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::collections::{HashMap, HashSet};
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};

@@ -24,9 +24,9 @@ use super::pending_commits::CommitsAwaitingDurability;
 use super::record::{CommittedOffset, CoordinatorRecord, GroupMetadata, MemberMetadata};
 use super::topic_index::GroupsByTopic;
 use crate::assignor::server_assignor;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
-use crate::client::PartitionAssignor;
+use crate::client_types::PartitionAssignor;
 use crate::collections::{HashMap, HashSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind};

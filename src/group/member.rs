@@ -11,7 +11,7 @@ use super::event::{
     ConsumerHeartbeat, GroupError, GroupResponse, JoinGroup, JoinGroupResponse, MemberIdentity, Protocol, SyncGroup,
 };
 use super::record::TopicIdPartition;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::random::random_uuid;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{Partition, PendingWrite};

@@ -1,6 +1,6 @@
-//! The protocol of the local socket, and its client. The owner's side is in `socket`.
+//! The protocol of the local socket, and its client. The owner's side is in `ipc_broker`.
 //!
-//! Each layer defines the [calls](call) for its own operations, and `socket/request.rs` lists them all.
+//! Each layer defines the [calls](call) for its own operations, and `ipc_broker/request.rs` lists them all.
 //!
 //! # Frames
 //!

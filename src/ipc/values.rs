@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::wire::{Decoder, Wire, encode_bytes, wire_enum, wire_struct};
-use crate::client::{OffsetAndMetadata, OwnedRecord, RecordMetadata};
+use crate::client_types::{OffsetAndMetadata, OwnedRecord, RecordMetadata};
 use crate::config::TopicConfig;
 use crate::group::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 use crate::jobs::{JobId, JobStatus, KeyMode, Pushed};

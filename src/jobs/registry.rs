@@ -11,7 +11,7 @@ use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
 use super::tracker::Tracker;
 use super::view::boot_of;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::local::accumulator::DirectAppend;
 use super::local::batch::SentBatch;
 use super::local::callbacks::is_in_callback;
-use crate::client::{ProducerRecord, RecordMetadata};
+use crate::client_types::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
 use crate::error::{Error, Result};
@@ -42,7 +42,7 @@ enum AckState {
     Written(DirectAppend, RecordSizesAndTimestamp),
     Rejected(Error),
     /// The record was sent to another process, whose delivery report completes it.
-    Remote(Arc<DeliveryReport>),
+    Transport(Arc<DeliveryReport>),
 }
 
 /// Another process's delivery report for one record.
@@ -123,7 +123,7 @@ impl Ack {
     }
 
     pub(super) fn from_delivery_report(delivery: Arc<DeliveryReport>) -> Self {
-        Ack { state: AckState::Remote(delivery), waiter: None }
+        Ack { state: AckState::Transport(delivery), waiter: None }
     }
 
     pub(super) fn rejected(error: Error) -> Self {
@@ -188,7 +188,7 @@ impl Ack {
 
     /// Implements [`wait`](Ack::wait) without consuming the acknowledgement.
     pub(super) fn wait_for_metadata(&self) -> Result<RecordMetadata> {
-        if let AckState::Remote(delivery) = &self.state
+        if let AckState::Transport(delivery) = &self.state
             && !is_in_callback()
         {
             return delivery.wait_until(None).unwrap_or_else(|| Err(missing_result_error()));
@@ -269,7 +269,7 @@ impl Ack {
                 queue.callbacks.add(send_order, self, Box::new(callback));
                 queue.callbacks.run(&queue);
             }
-            AckState::Remote(delivery) => delivery.on_complete(Box::new(move |outcome| {
+            AckState::Transport(delivery) => delivery.on_complete(Box::new(move |outcome| {
                 super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(outcome));
             })),
         }
@@ -285,7 +285,7 @@ impl Ack {
         match &self.state {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(..) => Ok(None),
-            AckState::Remote(_) => Ok(None),
+            AckState::Transport(_) => Ok(None),
             AckState::BatchedRecord(sent) if sent.batch.acks == Acks::None => Ok(None),
             AckState::BatchedRecord(sent) => sent.batch.partition.check_not_forked().map(|()| Some(sent)),
         }
@@ -297,14 +297,14 @@ impl Ack {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(direct, info) => Ok(direct.metadata(*info)),
             AckState::BatchedRecord(sent) => sent.metadata()?.ok_or_else(missing_result_error),
-            AckState::Remote(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
+            AckState::Transport(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
         }
     }
 
     /// Checks without blocking whether the record has been acknowledged or has failed. Returns `Ok(None)` if it is
     /// still pending.
     fn try_metadata(&self) -> Result<Option<RecordMetadata>> {
-        if let AckState::Remote(delivery) = &self.state {
+        if let AckState::Transport(delivery) = &self.state {
             return delivery.try_get().transpose();
         }
         let Some(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
@@ -336,7 +336,7 @@ impl Ack {
     /// `waiter` is woken when the log is synced instead. The caller must check the record's result again after this
     /// call.
     fn register_for_append_or_sync(&self, waiter: &Arc<Waiter>) {
-        if let AckState::Remote(delivery) = &self.state {
+        if let AckState::Transport(delivery) = &self.state {
             delivery.register(waiter);
         }
         let AckState::BatchedRecord(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
@@ -360,7 +360,7 @@ impl Ack {
                 batch.partition.clock().instant().checked_add(timeout)
             }
             AckState::Written(..) | AckState::Rejected(_) => None,
-            AckState::Remote(_) => SystemClock.instant().checked_add(timeout),
+            AckState::Transport(_) => SystemClock.instant().checked_add(timeout),
         }
     }
 
@@ -395,7 +395,7 @@ impl Completion for Ack {
 
     #[inline(never)]
     fn unregister(&self, waiter: &Arc<Waiter>) {
-        if let AckState::Remote(delivery) = &self.state {
+        if let AckState::Transport(delivery) = &self.state {
             delivery.unregister(waiter);
         }
         if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state

@@ -1,6 +1,6 @@
 //! The chain of producer interceptors.
 
-use crate::client::{OwnedRecord, ProducerInterceptor, ProducerRecord, RecordMetadata, call_interceptor};
+use crate::client_types::{OwnedRecord, ProducerInterceptor, ProducerRecord, RecordMetadata, call_interceptor};
 use crate::config::ProducerConfig;
 use crate::error::Result;
 use crate::sync::Arc;

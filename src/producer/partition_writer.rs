@@ -9,7 +9,7 @@ use super::local::topic_queues::{TopicPartitionQueues, batch_limits};
 #[cfg(doc)]
 use super::producer::Producer;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, HEADER_LEN};

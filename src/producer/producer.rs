@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::ack::Ack;
 use super::local::producer::LocalProducer;
-use super::remote::RemoteProducer;
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::ProducerStats;
+use super::transport::TransportProducer;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -40,7 +40,7 @@ pub(super) enum ProducerBackend {
     /// A broker in this process.
     Local(LocalProducer),
     /// A Kafka cluster, or the owner of a data directory.
-    Remote(Box<RemoteProducer>),
+    Transport(Box<TransportProducer>),
 }
 
 /// Calls a method on whichever backend the producer has.
@@ -48,7 +48,7 @@ macro_rules! dispatch {
     ($backend:expr, $method:ident($($argument:expr),*)) => {
         match $backend {
             $crate::producer::producer::ProducerBackend::Local(producer) => producer.$method($($argument),*),
-            $crate::producer::producer::ProducerBackend::Remote(producer) => producer.$method($($argument),*),
+            $crate::producer::producer::ProducerBackend::Transport(producer) => producer.$method($($argument),*),
         }
     };
 }
@@ -203,7 +203,7 @@ impl Producer {
     pub(crate) fn write_open_batches(&self) {
         match &self.backend {
             ProducerBackend::Local(producer) => producer.write_open_batches(),
-            ProducerBackend::Remote(producer) => producer.write_open_batches(),
+            ProducerBackend::Transport(producer) => producer.write_open_batches(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::{ProducerConfig, TopicCompression, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchBuilder;

@@ -4,7 +4,7 @@ use super::local::producer::LocalProducer;
 use super::local::producer_core::ProducerCore;
 use super::partitioner::choose_partition;
 use super::producer::{Producer, dispatch};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;

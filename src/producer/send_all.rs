@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::ack::{Ack, RecordSizes, callback_deadlock_error};
 use super::local::callbacks::is_in_callback;
-use crate::client::{ProducerRecord, RecordMetadata};
+use crate::client_types::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::wait::Completion;

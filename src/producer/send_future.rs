@@ -11,7 +11,7 @@ use super::local::producer_core::ProducerCore;
 use super::local::sending::{NeededResource, SendAttempt, SendFailure};
 use super::local::store_limit::ensure_store_space;
 use super::local::transaction_manager::TxnNumber;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -29,14 +29,14 @@ enum SendFutureInner<'a> {
     Local(LocalSend<'a>),
     /// A send to another process. The mutex is never locked. Its only purpose is to make the future `Sync`, so that
     /// enabling the `kafka` feature does not remove that trait from the public type.
-    Remote(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
+    Transport(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
 }
 
 impl std::fmt::Debug for SendFuture<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
             SendFutureInner::Local(sending) => sending.fmt(f),
-            SendFutureInner::Remote(_) => f.debug_struct("SendFuture").finish_non_exhaustive(),
+            SendFutureInner::Transport(_) => f.debug_struct("SendFuture").finish_non_exhaustive(),
         }
     }
 }
@@ -56,7 +56,7 @@ impl<'a> SendFuture<'a> {
     }
 
     pub(super) fn for_remote_broker(sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>) -> Self {
-        SendFuture(SendFutureInner::Remote(sending.into()))
+        SendFuture(SendFutureInner::Transport(sending.into()))
     }
 }
 
@@ -66,7 +66,7 @@ impl Future for SendFuture<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.get_mut().0 {
             SendFutureInner::Local(sending) => sending.poll(context),
-            SendFutureInner::Remote(sending) => sending.get_mut().as_mut().poll(context),
+            SendFutureInner::Transport(sending) => sending.get_mut().as_mut().poll(context),
         }
     }
 }

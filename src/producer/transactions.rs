@@ -1,7 +1,7 @@
 //! The public transaction methods of `Producer`.
 
 use super::producer::{Producer, dispatch};
-use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
+use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::TopicPartition;
 

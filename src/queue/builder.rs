@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::calls::{PushJob, tracker_for_push};
 use super::cluster::{delayed_record, job_id_of, scheduled_job_id_of, unsupported};
 use super::queue::{Backend, ClusterBackend, Queue};
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
@@ -177,7 +177,7 @@ impl<'a> JobBuilder<'a> {
                     pushed
                 }))
             }
-            Backend::Remote(client) => {
+            Backend::Ipc(client) => {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
                 PushAck::from_reply(client.start_stamped(request))
             }

@@ -4,9 +4,9 @@ use std::cell::Cell;
 
 pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
 use super::control::{JobInfo, copy_job};
-pub(crate) use super::remote::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};
+pub(crate) use super::ipc::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};
 use crate::broker::Engine;
-use crate::client::{OwnedRecord, RecordMetadata};
+use crate::client_types::{OwnedRecord, RecordMetadata};
 use crate::config::{ShareConsumerConfig, TopicConfig};
 use crate::error::{Error, Result};
 use crate::ipc::{PendingAppend, Properties, calls, wire_struct, with_borrowed_properties};

@@ -10,7 +10,7 @@ use super::cluster::{job_id_of, scheduled_job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
 use crate::broker::Broker;
-use crate::client::RecordMetadata;
+use crate::client_types::RecordMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
@@ -114,7 +114,7 @@ impl Queue {
         let call = AwaitJob { queue: self.shared_name(), id: id.into() };
         match self.backend() {
             Backend::Local(engine) => call.serve(engine),
-            Backend::Remote(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
+            Backend::Ipc(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
             Backend::Cluster(_) => JobCompletion::new(Err(unsupported("waiting for a job")), call.id),
         }
     }
@@ -146,7 +146,7 @@ impl Queue {
         let engine = match self.backend() {
             Backend::Local(engine) if engine.linger_timer.has_thread() => engine,
             Backend::Local(_) | Backend::Cluster(_) => return self.cancel(id),
-            Backend::Remote(client) => {
+            Backend::Ipc(client) => {
                 return CompletionFuture::new(client.start(&CancelJob { queue: self.shared_name(), id })).await;
             }
         };
@@ -179,7 +179,7 @@ impl Queue {
     ///
     /// The same as [`job_id`](Queue::job_id).
     pub fn job_ids(&self, sent: &[RecordMetadata]) -> Result<Vec<JobId>> {
-        let (mut firsts, is_remote) = (BTreeMap::new(), matches!(self.backend(), Backend::Remote(_)));
+        let (mut firsts, is_remote) = (BTreeMap::new(), matches!(self.backend(), Backend::Ipc(_)));
         let ids = sent.iter().map(|sent| {
             let derived =
                 firsts.get(&sent.partition).and_then(|first: &JobId| first.in_same_log(sent.timestamp, sent.offset));
@@ -234,7 +234,7 @@ impl Queue {
     ) -> Result<Vec<T>> {
         let listed = match self.backend() {
             Backend::Local(engine) => return list_jobs(&*tracker(engine, self.name())?, is_scheduled, max, convert),
-            Backend::Remote(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
+            Backend::Ipc(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
             Backend::Cluster(_) => return Err(unsupported("listing jobs")),
         };
         let convert = |JobInfo { id, status, priority, key, value, headers }: JobInfo| {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::cluster::ClusterPool;
 use super::delivery::{Acquired, Delivery};
 use super::end::{End, IntoEnd, catch_job_panic};
+use super::ipc::IpcPool;
 use super::local::{ExchangeSlot, IdleWorkers, WorkerPool};
-use super::remote::RemotePool;
 use super::source::Pool;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -57,7 +57,7 @@ pub struct Deliveries(pub(super) Source);
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     Local(Arc<WorkerPool>),
-    Remote(Arc<RemotePool>),
+    Ipc(Arc<IpcPool>),
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this pool"))]
     Cluster(Arc<ClusterPool>),
 }
@@ -69,7 +69,7 @@ impl Deliveries {
     fn pool(&self) -> &dyn Pool {
         match &self.0 {
             Source::Local(pool) => &**pool,
-            Source::Remote(pool) => &**pool,
+            Source::Ipc(pool) => &**pool,
             Source::Cluster(pool) => &**pool,
         }
     }
@@ -87,7 +87,7 @@ impl Deliveries {
     pub(super) fn acquire(&self, is_for_handler: bool) -> Result<Option<Delivery>> {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire(is_for_handler)?.map(Delivery::local)),
-            Source::Remote(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
+            Source::Ipc(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
             Source::Cluster(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::cluster)),
         }
     }
@@ -106,7 +106,7 @@ impl Deliveries {
     fn acquire_within(&self, timeout: Duration, is_for_handler: bool) -> Result<Option<Delivery>> {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire_within(timeout, is_for_handler)?.map(Delivery::local)),
-            Source::Remote(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::remote)),
+            Source::Ipc(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::remote)),
             Source::Cluster(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::cluster)),
         }
     }
@@ -123,7 +123,7 @@ impl Deliveries {
     pub async fn take_async(&self) -> Result<Option<Delivery>> {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_async().await?.map(Delivery::local)),
-            Source::Remote(pool) => Ok(pool.take_async(false).await?.map(Delivery::remote)),
+            Source::Ipc(pool) => Ok(pool.take_async(false).await?.map(Delivery::remote)),
             Source::Cluster(pool) => Ok(pool.take_async(false).await?.map(Delivery::cluster)),
         }
     }
@@ -132,7 +132,7 @@ impl Deliveries {
     pub(super) async fn take_for_async_handler(&self, idle: &IdleWorkers) -> Result<Option<Delivery>> {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_for_async_handler(idle).await?.map(Delivery::local)),
-            Source::Remote(pool) => Ok(pool.take_async(true).await?.map(Delivery::remote)),
+            Source::Ipc(pool) => Ok(pool.take_async(true).await?.map(Delivery::remote)),
             Source::Cluster(pool) => Ok(pool.take_async(true).await?.map(Delivery::cluster)),
         }
     }
@@ -196,7 +196,7 @@ impl Deliveries {
                 }
                 (Acquired::Local(job), _) => job.end(end).detach(),
                 (Acquired::Cluster(job), _) => job.end(end).detach(),
-                (Acquired::Remote(job), _) => job.end(end, false).detach(),
+                (Acquired::Ipc(job), _) => job.end(end, false).detach(),
             }
         }
     }
@@ -233,7 +233,7 @@ impl Deliveries {
         pool.gate().finish_close(&waiter);
         match &self.0 {
             Source::Local(pool) => pool.release_all_in_task(),
-            Source::Remote(pool) => CompletionFuture::new(pool.start_release()).await,
+            Source::Ipc(pool) => CompletionFuture::new(pool.start_release()).await,
             Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
         }
     }
@@ -241,7 +241,7 @@ impl Deliveries {
     /// Stops new deliveries. Returns a waiter that is woken when the last delivery has ended, or `None` if the
     /// workers belong to the parent of this process.
     fn begin_close(&self) -> Option<(&dyn Pool, Arc<Waiter>)> {
-        if matches!(&self.0, Source::Remote(pool) if pool.client().check_not_forked().is_err()) {
+        if matches!(&self.0, Source::Ipc(pool) if pool.client().check_not_forked().is_err()) {
             return None;
         }
         let pool = self.pool();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::cluster::ClusterDelivery;
 use super::end::{End, IntoEnd, failure_reason};
+use super::ipc::IpcDelivery;
 use super::job_record::JobRecord;
 use super::local::LocalDelivery;
-use super::remote::RemoteDelivery;
 use super::source::Lease;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -32,7 +32,7 @@ pub struct Delivery(pub(super) Acquired);
 #[derive(Debug)]
 pub(super) enum Acquired {
     Local(Box<LocalDelivery>),
-    Remote(Box<RemoteDelivery>),
+    Ipc(Box<IpcDelivery>),
     Cluster(Box<ClusterDelivery>),
 }
 
@@ -41,8 +41,8 @@ impl Delivery {
         Delivery(Acquired::Local(Box::new(job)))
     }
 
-    pub(super) fn remote(job: RemoteDelivery) -> Self {
-        Delivery(Acquired::Remote(Box::new(job)))
+    pub(super) fn remote(job: IpcDelivery) -> Self {
+        Delivery(Acquired::Ipc(Box::new(job)))
     }
 
     pub(super) fn cluster(job: Box<ClusterDelivery>) -> Self {
@@ -52,7 +52,7 @@ impl Delivery {
     pub(super) fn lease(&self) -> &dyn Lease {
         match &self.0 {
             Acquired::Local(job) => &**job,
-            Acquired::Remote(job) => &**job,
+            Acquired::Ipc(job) => &**job,
             Acquired::Cluster(job) => job.lease(),
         }
     }
@@ -158,7 +158,7 @@ impl Delivery {
     pub fn end(self, end: impl IntoEnd) -> ShareAck {
         match self.0 {
             Acquired::Local(job) => job.end(end.into_end()),
-            Acquired::Remote(job) => job.end(end.into_end(), true),
+            Acquired::Ipc(job) => job.end(end.into_end(), true),
             Acquired::Cluster(job) => job.end(end.into_end()),
         }
     }
@@ -172,7 +172,7 @@ impl Delivery {
         let end = end.into_end();
         match self.0 {
             Acquired::Local(job) => job.end_async(end).await,
-            Acquired::Remote(job) => job.end(end, true).await,
+            Acquired::Ipc(job) => job.end(end, true).await,
             Acquired::Cluster(job) => job.end(end).await,
         }
     }
@@ -181,7 +181,7 @@ impl Delivery {
     pub(super) async fn submit_async(self, end: End) -> ShareAck {
         match self.0 {
             Acquired::Local(job) => job.submit_async(end).await,
-            Acquired::Remote(job) => job.end(end, false),
+            Acquired::Ipc(job) => job.end(end, false),
             Acquired::Cluster(job) => job.end(end),
         }
     }
@@ -190,7 +190,7 @@ impl Delivery {
     pub(super) fn release_on_drop(&mut self) {
         match &mut self.0 {
             Acquired::Local(job) => job.release_on_drop(),
-            Acquired::Remote(job) => job.release_on_drop(),
+            Acquired::Ipc(job) => job.release_on_drop(),
             Acquired::Cluster(job) => job.release_on_drop(),
         }
     }
@@ -219,7 +219,7 @@ impl Deref for Delivery {
     fn deref(&self) -> &JobRecord {
         match &self.0 {
             Acquired::Local(job) => job.record(),
-            Acquired::Remote(job) => job.record(),
+            Acquired::Ipc(job) => job.record(),
             Acquired::Cluster(job) => job.record(),
         }
     }

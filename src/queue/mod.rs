@@ -21,6 +21,7 @@ mod deliveries;
 mod delivery;
 mod end;
 mod gate;
+mod ipc;
 mod job_record;
 mod local;
 mod peek;
@@ -29,7 +30,6 @@ mod queue;
 #[cfg(feature = "cron")]
 mod recurring;
 mod redrive;
-mod remote;
 mod share_consumer;
 mod signal;
 mod source;
@@ -57,10 +57,10 @@ pub use dead_letters::{DeadLetter, Redriven};
 pub use deliveries::Deliveries;
 pub use delivery::Delivery;
 pub use end::{End, IntoEnd};
+pub(crate) use ipc::{LentJobs, WorkerProcesses};
 pub use job_record::JobRecord;
 #[cfg(feature = "kafka")]
 pub(crate) use job_record::owned_headers;
 pub use queue::{Queue, QueueConfig};
-pub(crate) use remote::{LentJobs, WorkerProcesses};
 pub use share_consumer::{AcknowledgeType, ShareConsumer};
 pub use signal::StopCause;

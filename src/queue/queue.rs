@@ -9,10 +9,10 @@ use super::cluster::{ClusterPool, ClusterQueue, ClusterQueueSettings};
 use super::deliveries::{Deliveries, Source, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
+use super::ipc::IpcPool;
 use super::local::WorkerPool;
-use super::remote::RemotePool;
 use crate::broker::{Broker, Engine};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{ProducerConfig, ShareConsumerConfig, ShareOrder, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -49,7 +49,7 @@ pub struct Queue {
 #[derive(Clone, Debug)]
 pub(super) enum Backend {
     Local(Arc<Engine>),
-    Remote(Arc<Client>),
+    Ipc(Arc<Client>),
     /// A Kafka cluster, which has few of these calls.
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this backend"))]
     Cluster(Arc<ClusterBackend>),
@@ -346,8 +346,8 @@ impl Queue {
         Ok(Queue {
             producer: Arc::new(producer),
             deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name))),
-            backend: Backend::Remote(Arc::clone(client)),
+            deliveries: Deliveries(Source::Ipc(IpcPool::new(client, &name))),
+            backend: Backend::Ipc(Arc::clone(client)),
             name,
         })
     }
@@ -395,7 +395,7 @@ impl Queue {
     pub(super) fn call<C: Run<Engine>>(&self, feature: &str, call: C) -> Result<C::Response> {
         match &self.backend {
             Backend::Local(engine) => call.run(engine),
-            Backend::Remote(client) => client.call(&call),
+            Backend::Ipc(client) => client.call(&call),
             Backend::Cluster(_) => Err(unsupported(feature)),
         }
     }
@@ -403,7 +403,7 @@ impl Queue {
     fn now(&self) -> Timestamp {
         match &self.backend {
             Backend::Local(engine) => engine.clock.now(),
-            Backend::Remote(_) | Backend::Cluster(_) => SystemClock.now(),
+            Backend::Ipc(_) | Backend::Cluster(_) => SystemClock.now(),
         }
     }
 
@@ -590,7 +590,7 @@ impl Queue {
             self.producer.write_open_batches();
             engine.run_due_background_tasks();
         }
-        if let Source::Remote(pool) = &self.deliveries.0 {
+        if let Source::Ipc(pool) = &self.deliveries.0 {
             pool.wait_for_ends();
         }
         self.call("run_due", CompleteReplacements { queue: self.shared_name() })?;

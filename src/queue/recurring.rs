@@ -2,7 +2,7 @@
 
 use super::calls::{DeclareRecurring, ListRecurring, RemoveRecurring, SetRecurringPaused, TriggerRecurring};
 use super::queue::Queue;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;

@@ -3,7 +3,7 @@
 use super::dead_letters::{DeadLetter, Redriven};
 use super::job_record::to_consumed_record;
 use crate::broker::Engine;
-use crate::client::partition_for_key;
+use crate::client_types::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{ID_HEADER, RedriveDecision};
 use crate::record::BatchBuilder;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::id::ScheduledId;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::record::Record;
 use crate::topic::Generation;
 use crate::types::Durability;

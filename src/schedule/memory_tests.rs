@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::id::ScheduledId;
 use super::schedule::topic_config;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
 use crate::search_size::search_size;
 use crate::simulation::{Background, SimulatedDisk};

@@ -19,7 +19,7 @@ use super::progress::{ProgressCommit, WheelProgress};
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
 use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};

@@ -7,7 +7,7 @@ use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::Hour;
 use super::waiting::UnsentEntries;
-use crate::client::{ProducerRecord, partition_for_key};
+use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::collections::HashSet;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use super::client::Client;
 use super::protocol::{ApiError, ErrorCode};
 use crate::broker::Engine;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{Partition, TopicTotals};
 use crate::types::TopicPartition;
@@ -279,7 +279,7 @@ mod tests {
 
     use super::*;
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
 
     #[test]

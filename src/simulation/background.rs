@@ -126,7 +126,7 @@ impl<'a> Background<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::SimulatedDisk;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{BrokerConfig, CleanupPolicy, ProducerConfig, TopicConfig};
 
     #[test]

@@ -8,7 +8,7 @@ use super::SimulatedClock;
 use super::world::MockEngine;
 use crate::assignor::client_assignor;
 use crate::broker::Broker;
-use crate::client::{OffsetAndMetadata, PartitionAssignor, ProducerRecord};
+use crate::client_types::{OffsetAndMetadata, PartitionAssignor, ProducerRecord};
 use crate::clock::Clock;
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{Consumer, MockScript};

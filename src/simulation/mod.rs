@@ -84,7 +84,7 @@ impl SimulatedDisk {
     #[doc(hidden)]
     pub fn open_broker_with_socket(&self, directory: &Path, config: BrokerConfig) -> Result<Broker> {
         let broker = self.open_broker_with_threads(directory, config)?;
-        broker.attach(Box::new(crate::socket::SocketListener::start(&broker, directory)));
+        broker.attach(Box::new(crate::ipc_broker::IpcListener::start(&broker, directory)));
         Ok(broker)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::sync::{Arc, Mutex};
 use crate::types::TopicPartition;
 

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::scripted_assignor::{RequestedAssignment, ScriptedAssignor};
 use super::{Background, SimulatedClock, SimulatedDisk};
 use crate::broker::Broker;
-use crate::client::{PartitionAssignor, ProducerRecord};
+use crate::client_types::{PartitionAssignor, ProducerRecord};
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::Producer;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::FetchOptions;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::{BrokerConfig, CleanupPolicy, ProducerConfig, TopicConfig};
 use crate::log::{CutInstant, DeletedSegments};
 use crate::queue::QueueConfig;

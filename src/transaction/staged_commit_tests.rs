@@ -129,7 +129,7 @@ impl<'a> TestProducer<'a> {
     /// Commits an offset whose metadata is `value`, for the group with the name of the transactional id.
     fn send_offset(&self, value: &str) {
         let (transactions, groups) = (&self.broker.engine().transactions, &self.broker.engine().coordinator);
-        let offsets = [(name("a"), crate::client::OffsetAndMetadata::new(0).with_metadata(value))];
+        let offsets = [(name("a"), crate::client_types::OffsetAndMetadata::new(0).with_metadata(value))];
         let partition = groups.offsets_partition(self.id).unwrap();
         transactions.add_partitions_to_transaction(self.id, self.producer, &[partition.name().clone()]).unwrap();
         let commit = TransactionalCommit {

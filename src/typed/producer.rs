@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fmt;
 
 use super::Record;
-use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata, ProducerRecord};
+use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::{Ack, Producer as RawProducer, ScheduleAck};
 use crate::serialization::{AddedHeaders, Serializer, SerializerError};

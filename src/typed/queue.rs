@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use super::{Producer, Record};
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::ListedJob;
 #[cfg(feature = "cron")]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Modules by layer. A module may use lower layers, but not the other modules of its own layer.
 const LEVELS: &[&[&str]] = &[
-    &["client", "clock", "collections", "config", "error", "random", "scheduler", "search_size", "sync", "types"],
+    &["client_types", "clock", "collections", "config", "error", "random", "scheduler", "search_size", "sync", "types"],
     &["primitive", "record", "sys", "wait"],
     &["assignor", "segment", "serialization"],
     &["log"],
@@ -17,16 +17,16 @@ const LEVELS: &[&[&str]] = &[
     &["broker", "check"],
     &["producer", "consumer", "replica"],
     &["queue"],
-    &["kafka", "server", "socket", "typed"],
+    &["ipc_broker", "kafka", "server", "typed"],
     &["admin", "fetch", "fuzzing", "manual", "open", "simulation", "store", "testing"],
 ];
 
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
 const BASE_LAYER: &[(&str, &[&str])] = &[
-    ("client", &["collections", "error", "sync", "types"]),
+    ("client_types", &["collections", "error", "sync", "types"]),
     ("clock", &["scheduler", "types"]),
     ("collections", &["random"]),
-    ("config", &["client", "error", "sync", "types"]),
+    ("config", &["client_types", "error", "sync", "types"]),
     ("error", &["types"]),
     ("random", &["scheduler"]),
     ("scheduler", &["types"]),
@@ -46,7 +46,7 @@ const THREADS: &[&str] = &[
     "scheduler/turns.rs",
     "server/threads.rs",
     "sys/parallel.rs",
-    "socket/listener.rs",
+    "ipc_broker/listener.rs",
     "sys/sync/ring_thread.rs",
     "sys/sync/sync_pool.rs",
     "topic/fetch/read_ahead.rs",

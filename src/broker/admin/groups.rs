@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::broker::Broker;
 use crate::broker::Engine;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::error::{Error, Result};
 use crate::group::{GroupDescription, GroupListing, GroupOffset, SHARE_PROTOCOL_TYPE};
 use crate::log::OffsetSpec;

@@ -109,8 +109,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::client::OffsetAndMetadata;
-    use crate::client::ProducerRecord;
+    use crate::client_types::OffsetAndMetadata;
+    use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig};
     use crate::error::{Error, ErrorKind};

@@ -199,8 +199,8 @@ pub(super) fn verify_logs(disk: &dyn Disk, copy: &Path, source: &Path) -> Result
 mod tests {
     use super::*;
     use crate::broker::Broker;
-    use crate::client::OffsetAndMetadata;
-    use crate::client::ProducerRecord;
+    use crate::client_types::OffsetAndMetadata;
+    use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::error::ErrorKind;

@@ -239,7 +239,7 @@ mod tests {
     use std::fs;
 
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::types::Durability;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::broker::Broker;
 use crate::broker::background::threads::BackgroundMode;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::clock::SystemClock;
 use crate::config::{BrokerConfig, CleanupPolicy, ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::error::ErrorKind;

@@ -153,7 +153,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::sync::Arc;

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::*;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::{ProducerConfig, TopicConfig};
 use crate::search_size::search_size;
 use crate::sys::{Cut, Fault, SimulatedDisk, Survival};

@@ -361,7 +361,7 @@ mod tests {
 
     use super::*;
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::log::Checkpoint;
     use crate::search_size::search_size;

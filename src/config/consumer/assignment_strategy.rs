@@ -1,6 +1,6 @@
 //! The values of `partition.assignment.strategy`.
 
-use crate::client::{PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{PartitionAssignor, RebalanceProtocol};
 use crate::config::keys::SettingValue;
 use crate::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::assignment_strategy::{AssignmentStrategy, comma_separated_names, common_protocol};
 use super::group_protocol::GroupProtocol;
 use super::settings::{CONSUMER_CLIENT_KEYS, CONSUMER_KEYS, ConsumerConfig};
-use crate::client::{ConsumerInterceptor, RebalanceProtocol};
+use crate::client_types::{ConsumerInterceptor, RebalanceProtocol};
 use crate::config::keys::client::{CLIENT_NAME_LEN_MAX, UnknownKey};
 use crate::config::keys::{self, SettingValue, invalid_config_error, whole_millis};
 use crate::error::{Error, ErrorKind, Result};

@@ -6,7 +6,7 @@ use super::assignment_strategy::AssignmentStrategy;
 use super::auto_offset_reset::AutoOffsetReset;
 use super::group_protocol::GroupProtocol;
 use super::isolation_level::IsolationLevel;
-use crate::client::ConsumerInterceptor;
+use crate::client_types::ConsumerInterceptor;
 use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, is_valid_client_name};
 use crate::config::keys::{
     I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::settings::CONSUMER_KEYS;
-use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::config::capture_log;
 use crate::config::{AssignmentStrategy, AutoOffsetReset, ConsumerConfig, GroupProtocol, IsolationLevel, UnknownKey};
 use crate::error::{ErrorKind, Result};

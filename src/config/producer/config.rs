@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::acks::Acks;
 use super::other_keys;
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
-use crate::client::{Partitioner, ProducerInterceptor};
+use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::UnknownKey;
 use crate::config::keys::{self, invalid_config_error, whole_millis};
 use crate::error::{Error, ErrorKind, Result};

@@ -1,7 +1,7 @@
 //! The producer keys that have no field in the key table, including `partitioner.class`.
 
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
-use crate::client::RoundRobinPartitioner;
+use crate::client_types::RoundRobinPartitioner;
 use crate::config::keys::client::{ClientKeys, is_empty_or_null_class_name};
 use crate::config::keys::{self, invalid_config_error};
 use crate::error::Result;

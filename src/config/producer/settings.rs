@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::acks::Acks;
-use crate::client::{Partitioner, ProducerInterceptor};
+use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::{PropertiesWithoutField, is_valid_client_name};
 use crate::config::keys::{I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings};
 use crate::config::topic::config::in_whole_millis;

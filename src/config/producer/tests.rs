@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::field::{Field, Visit};
 
 use super::settings::PRODUCER_KEYS;
-use crate::client::{OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RoundRobinPartitioner};
+use crate::client_types::{OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RoundRobinPartitioner};
 use crate::config::{Acks, ProducerConfig, UnknownKey};
 use crate::error::{ErrorKind, Result};
 use crate::types::Compression;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{AssignedPartition, ClusterConsumer, LateOffsets, REBALANCE_COMMIT_WAIT_MAX, now};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit};
 use crate::consumer::group_errors::CommitFailureCause;
 use crate::consumer::notify::ApplicationCallbackRunner;

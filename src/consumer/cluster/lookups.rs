@@ -2,7 +2,7 @@
 
 use super::reader::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use super::{AssignedPartition, ClusterConsumer, now};
-use crate::client::ConsumerGroupMetadata;
+use crate::client_types::ConsumerGroupMetadata;
 use crate::consumer::lookups::OffsetAndTimestamp;
 use crate::consumer::metrics::{ConsumerMetrics, PartitionMetrics};
 use crate::error::Result;

@@ -3,7 +3,7 @@
 use super::background::take_response;
 use super::reader::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use super::{AssignedPartition, ClusterConsumer, ConsumerTransport, FetchPosition, LateOffsets, ignore_retriable};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
 use crate::consumer::mode::{SubscriptionMode, not_assigned_error};

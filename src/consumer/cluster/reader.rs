@@ -1,6 +1,6 @@
 //! The interface between the cluster consumer and a Kafka client library.
 
-use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
+use crate::client_types::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;

@@ -20,7 +20,7 @@ use super::positions::Positions;
 use super::subscription::Subscription;
 use super::waiting::PollWaitState;
 use crate::broker::Engine;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::config::{CloseOptions, ConsumerConfig, GroupMembershipOperation, GroupProtocol};
 use crate::consumer::consumer::{Consumer, ConsumerBackend, compile_pattern};
 use crate::consumer::interceptors::Interceptors;

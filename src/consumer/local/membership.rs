@@ -19,7 +19,7 @@ use super::commits::CommitOffsets;
 use super::context::ConsumerContext;
 use super::positions::Positions;
 use super::subscription::Subscription;
-use crate::client::{ClusterGroupMetadata, ConsumerGroupMetadata, OffsetAndMetadata, RebalanceProtocol};
+use crate::client_types::{ClusterGroupMetadata, ConsumerGroupMetadata, OffsetAndMetadata, RebalanceProtocol};
 use crate::config::GroupProtocol;
 use crate::consumer::group_metrics::GroupCounters;
 use crate::error::{Error, Result};

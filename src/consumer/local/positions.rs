@@ -19,7 +19,7 @@ pub(super) use self::partitions::{AssignedPartitions, FetchResults};
 pub(super) use self::position::Position;
 pub(super) use self::recreated_topics::is_recreated;
 pub(super) use self::resolution::{PENDING_TXN_OFFSETS_RECHECK_INTERVAL, wait_for_pending_txn_offsets};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::collections::HashSet;
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;

@@ -6,7 +6,7 @@ use std::mem::discriminant;
 
 use self::start_time::SubscriptionStartTimes;
 use super::context::ConsumerContext;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
 use crate::error::{Error, Result};
 use crate::sync::Arc;

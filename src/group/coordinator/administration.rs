@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use super::GroupCoordinator;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::classic::ClassicGroup;

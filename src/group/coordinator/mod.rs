@@ -43,9 +43,9 @@ use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
 use super::pending_commits::CommitsAwaitingDurability;
 use super::record::{CoordinatorRecord, GroupMetadata};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
-use crate::client::PartitionAssignor;
+use crate::client_types::PartitionAssignor;
 use crate::clock::Clock;
 use crate::collections::{HashMap, HashSet};
 use crate::config::BrokerConfig;

@@ -9,7 +9,7 @@
 //! does show it, with its lag.
 
 use super::{CoordinatorState, GroupCoordinator};
-use crate::client::{OffsetAndMetadata, TopicPattern};
+use crate::client_types::{OffsetAndMetadata, TopicPattern};
 use crate::collections::HashSet;
 use crate::group::group::offset_record;
 use crate::group::record::{CommittedOffset, CoordinatorRecord};

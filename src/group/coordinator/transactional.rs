@@ -1,7 +1,7 @@
 //! Offset commits inside a transaction.
 
 use super::{GroupCoordinator, with_topic_ids};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::collections::HashSet;
 use crate::error::Result;
 use crate::group::event::{GroupError, MemberIdentity};

@@ -2,7 +2,7 @@
 //! remote members supply their own identity and send their own heartbeats.
 
 use super::{GroupCoordinator, with_topic_ids};
-use crate::client::{OffsetAndMetadata, TopicPattern};
+use crate::client_types::{OffsetAndMetadata, TopicPattern};
 use crate::group::description::GroupState;
 use crate::group::event::GroupError;
 pub(crate) use crate::group::event::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::PartitionAssignor;
+use crate::client_types::PartitionAssignor;
 use crate::sync::Arc;
 
 /// The broker settings that apply to all groups with the consumer protocol.

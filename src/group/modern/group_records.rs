@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::config::ConsumerProtocolConfig;
-use crate::client::PartitionAssignor;
+use crate::client_types::PartitionAssignor;
 use crate::group::record::{
     ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
     TopicIdPartition,

@@ -2,7 +2,7 @@
 
 use super::draft::PendingGroupUpdate;
 use super::reconcile::Reconciliation;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupError};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember};
 

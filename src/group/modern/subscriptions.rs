@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::draft::PendingGroupUpdate;
 use super::metadata_hash::metadata_hash;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::group::record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern};
 
 impl PendingGroupUpdate<'_> {

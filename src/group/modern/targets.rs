@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::draft::PendingGroupUpdate;
 use super::group_records::{ConsumerGroupMember, PersistedGroupState};
 use super::topics_image::{TopicImage, TopicsImage};
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::collections::HashMap;
 use crate::group::record::{ConsumerGroupRecord, TargetAssignmentEpoch, TopicIdPartition};
 use crate::sync::Arc;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::calendar::Calendar;
 use super::progress::Progress;
 use super::recurrence::{MissedRuns, Recurrence, Times};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};

@@ -1,7 +1,7 @@
 //! Finding out what the logs and the delivery state have of a job.
 
 use super::{Locked, Tracker, is_missing};
-use crate::client::RecordMetadata;
+use crate::client_types::RecordMetadata;
 use crate::error::{Error, Result};
 use crate::jobs::headers::{Job, JobKey};
 use crate::jobs::id::JobId;

@@ -1,7 +1,7 @@
 //! Adding a job to a queue, directly or through the schedule.
 
 use super::{Locked, Tracker, Wakeups, is_missing};
-use crate::client::{ProducerRecord, partition_for_key};
+use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::headers::{JobKey, KEY_HEADER, KeyHash, KeyMode};
 use crate::jobs::id::JobId;

@@ -18,7 +18,7 @@ use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
 use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
-use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
+use crate::client_types::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{ClientEvent, CommitValidityCheck, ConsumerTransport, LateOffsets, ReceivedRecord};

@@ -11,7 +11,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, Pur
 
 use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
 use super::reader::commit_offset_list;
-use crate::client::{OwnedRecord, ProducerRecord, RecordMetadata};
+use crate::client_types::{OwnedRecord, ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};

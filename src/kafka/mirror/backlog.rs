@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::config::MirrorConfig;
 use super::source::MirrorSource;
 use crate::broker::Engine;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::error::Result;
 use crate::group::GroupDescription;
 use crate::sync::Arc;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::broker::Engine;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::Tracker;
 use crate::kafka::admin::{REQUIRED_SETTINGS, check_addresses};

@@ -15,7 +15,7 @@ use super::inbound::InboundSession;
 use super::session::OutboundSession;
 use super::source::{MirrorSource, SourcePartition};
 use crate::broker::Engine;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, consumer_config};

@@ -16,7 +16,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use crate::broker::Engine;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use crate::broker::Engine;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{NewJob, QueueView};

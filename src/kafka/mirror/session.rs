@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use super::inbound::RESUME_OFFSET_HEADER;
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::kafka::admin::{ClusterAdmin, ErrorCollector, REQUEST_TIMEOUT};

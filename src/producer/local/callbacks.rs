@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
 use super::accumulator::PartitionQueue;
-use crate::client::RecordMetadata;
+use crate::client_types::RecordMetadata;
 use crate::error::Result;
 use crate::producer::ack::Ack;
 use crate::sync::{Arc, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering};

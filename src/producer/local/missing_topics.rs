@@ -66,7 +66,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::capture_log;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::error::Result;

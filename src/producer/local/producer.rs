@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::callbacks::is_in_callback;
 use super::producer_core::ProducerCore;
 use crate::broker::Engine;
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashSet;
 use crate::config::ProducerConfig;

@@ -10,7 +10,7 @@ use super::producer_core::ProducerCore;
 use super::store_limit::ensure_store_space;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::{TxnNumber, transaction_ended_error};
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::collections::HashSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use super::callbacks::is_in_callback;
 use super::producer::LocalProducer;
 use super::producer_core::ProducerCore;
-use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
+use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupError, MemberIdentity, TransactionalCommit};
 use crate::producer::transactions::{
@@ -307,7 +307,7 @@ mod tests {
 
     use super::*;
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::producer::producer::ProducerBackend;
 
@@ -325,7 +325,7 @@ mod tests {
         producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
         let core = match &producer.backend {
             ProducerBackend::Local(local) => local.core(),
-            ProducerBackend::Remote(_) => unreachable!(),
+            ProducerBackend::Transport(_) => unreachable!(),
         };
         // Simulate a close that has got this far after the commit checked that the producer is open.
         core.close();

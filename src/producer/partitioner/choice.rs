@@ -1,7 +1,7 @@
 //! The order of precedence of the partitioning rules.
 
 use super::StickyPartitioner;
-use crate::client::{ProducerRecord, partition_for_key};
+use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::topic::unknown_partition_error;
@@ -76,7 +76,7 @@ fn check_partition_exists(record: &ProducerRecord<'_>, partition: i32, partition
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Partitioner;
+    use crate::client_types::Partitioner;
     use crate::error::ErrorKind;
 
     #[derive(Debug)]

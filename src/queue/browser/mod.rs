@@ -55,7 +55,7 @@ pub struct JobBrowser(Origin);
 #[derive(Clone, Debug)]
 enum Origin {
     Local(Arc<Engine>),
-    Remote(Arc<Client>),
+    Ipc(Arc<Client>),
     Stored(Arc<BTreeMap<String, Result<StoredQueueView>>>),
 }
 
@@ -84,7 +84,7 @@ fn unknown_queue_error(queue: &str) -> Error {
 
 impl JobBrowser {
     pub(crate) fn for_client(client: &Arc<Client>) -> Self {
-        JobBrowser(Origin::Remote(Arc::clone(client)))
+        JobBrowser(Origin::Ipc(Arc::clone(client)))
     }
 
     /// Runs `call` in the process that has the directory open, or `read` on the stored state of `queue`.
@@ -96,7 +96,7 @@ impl JobBrowser {
     ) -> Result<C::Response> {
         match &self.0 {
             Origin::Local(engine) => call.run(engine),
-            Origin::Remote(client) => client.call(&call),
+            Origin::Ipc(client) => client.call(&call),
             Origin::Stored(queues) => {
                 read(queues.get(queue).ok_or_else(|| unknown_queue_error(queue))?.as_ref().map_err(Error::clone)?)
             }
@@ -174,7 +174,7 @@ impl JobBrowser {
     pub fn queues(&self) -> Result<Vec<QueueSummary>> {
         match &self.0 {
             Origin::Local(engine) => SummarizeQueues {}.run(engine),
-            Origin::Remote(client) => client.call(&SummarizeQueues {}),
+            Origin::Ipc(client) => client.call(&SummarizeQueues {}),
             Origin::Stored(queues) => {
                 let chosen = self.chosen_topics();
                 let summarize = |(name, view): (&String, &Result<StoredQueueView>)| {

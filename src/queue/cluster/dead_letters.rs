@@ -7,7 +7,7 @@ use super::reader::QueueReader;
 use super::state::{StateChange, push_range};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
 use super::writer::Writer;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::queue::{DeadLetter, Redriven};

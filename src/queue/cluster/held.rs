@@ -16,7 +16,7 @@ use super::state::Report;
 use super::topics::{Position, QueueTopics};
 use super::window::Job;
 use super::writer::Writer;
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::end::End;

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::delay::class_for;
 use super::topics::QueueTopics;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobId, QueueTag};

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::progress::Progress;
 use super::topics::{PartitionId, Position, QueueTopics};
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::types::{ConsumedRecord, Offset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

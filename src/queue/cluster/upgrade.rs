@@ -17,7 +17,7 @@ use super::state::{StateChange, UpgradePhase, start_of};
 use super::topics::{ClusterQueue, partitions_of};
 use super::transport::{Boundary, SharedRecord, cluster_error};
 use super::writer::Writer;
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::settings::ClusterQueueSettings;
 use super::state::StateChange;
 use super::topics::ClusterQueue;
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::error::{Error, Result};
 use crate::producer::{Ack, Producer};
 use crate::sync::Arc;

@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
-use crate::queue::remote::calls::Claim;
+use crate::queue::ipc::calls::Claim;
 use crate::queue::source::Pool;
 use crate::queue::yielding::yield_periodically;
 use crate::record::Record;

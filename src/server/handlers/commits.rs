@@ -6,7 +6,7 @@ use super::members::member_identity;
 use super::metadata::{TopicLookup, find_topic};
 use super::offsets::find_partition_and_check_leader_epoch;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::error::ErrorKind;
 use crate::group::GroupError;
 use crate::server::access::{Operation, Resource};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::metadata::find_topic;
 use super::offsets::find_partition_and_check_leader_epoch;
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::{Client, MAX_GROUP_MEMBER_OR_TXN_ID_BYTES};
 use crate::server::protocol::wire::{

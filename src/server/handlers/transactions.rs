@@ -12,7 +12,7 @@ use super::members::member_identity;
 use super::metadata::find_topic;
 use super::offsets::find_partition_and_check_leader_epoch;
 use crate::broker::Engine;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind};
 use crate::group::{GroupError, TransactionalCommit};
 use crate::log::AppendInfo;

@@ -69,7 +69,7 @@ fn apply_batches(partition: &Partition, offset: Offset, state: &mut impl Replay)
 mod tests {
     use super::*;
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::sync::Arc;
     use crate::types::TopicPartition;

@@ -1,6 +1,6 @@
 //! The offsets of one commit.
 
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::{Partition, Topics};

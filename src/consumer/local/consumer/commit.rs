@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::LocalConsumer;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
 use crate::consumer::group_errors::{CommitFailureCause, commit_failed};
 use crate::consumer::local::commits::{CommitOffsets, CommitRetries};

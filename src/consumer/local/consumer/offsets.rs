@@ -1,7 +1,7 @@
 //! Seeking, pausing and offset lookups of the local consumer.
 
 use super::LocalConsumer;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
 use crate::consumer::local::positions::{Position, wait_for_pending_txn_offsets};
 use crate::consumer::lookups::OffsetAndTimestamp;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::LocalConsumer;
-use crate::client::{ConsumerGroupMetadata, RebalanceProtocol};
+use crate::client_types::{ConsumerGroupMetadata, RebalanceProtocol};
 use crate::consumer::local::membership::{AssignmentChange, RebalanceAction, RebalanceContext};
 use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::consumer::rebalance::ListenerEvent;

@@ -7,7 +7,7 @@ use super::errors::to_public_error;
 use super::leader::AssignmentMetadata;
 use super::{RebalanceAction, RebalanceContext};
 use crate::assignor::client_assignor;
-use crate::client::{PartitionAssignor, RebalanceProtocol};
+use crate::client_types::{PartitionAssignor, RebalanceProtocol};
 use crate::config::{AssignmentStrategy, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Assignment, GroupDescription, JoinGroupResponse, Subscription};
 use crate::sync::Arc;

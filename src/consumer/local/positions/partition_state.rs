@@ -1,7 +1,7 @@
 //! The state of one assigned partition: its position and its fetched data.
 
 use super::position::Position;
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, IsolationLevel};
 use crate::consumer::records::PartitionRecordsMetadata;
 use crate::error::{Error, ErrorKind, Result};

@@ -1,6 +1,6 @@
 //! The position of a consumer in one partition.
 
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
 use crate::consumer::records::offset_to_commit;
 use crate::types::Offset;

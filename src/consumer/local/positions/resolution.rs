@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{PartitionState, Position, Positions};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashSet;
 use crate::config::AutoOffsetReset;

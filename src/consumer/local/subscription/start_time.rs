@@ -7,7 +7,7 @@
 //! Time is measured by the version of the broker's topic list, which restarts whenever the broker is opened. The group
 //! remembers the earliest subscription, so that members that join later use it too.
 
-use crate::client::TopicPattern;
+use crate::client_types::TopicPattern;
 use crate::consumer::mode::SubscriptionMode;
 use crate::sync::Arc;
 use crate::topic::Partition;

@@ -6,7 +6,7 @@ use super::test_group::{
     REBALANCE, SECOND, TestGroup, heartbeat_owning, join_request, plain_heartbeat, static_join_request,
 };
 use super::test_topics::TestTopics;
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, MemberIdentity};
 use crate::group::modern::config::ConsumerProtocolConfig;
 use crate::group::modern::group::RECORD_WRITE_RETRY_INTERVAL;

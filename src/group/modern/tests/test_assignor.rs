@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use super::writing::WriterState;
 use super::{PartitionQueue, QueueState};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::config::Acks;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::record::BatchBuilder;

@@ -3,7 +3,7 @@
 use std::num::NonZero;
 
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
-use crate::client::ProducerRecord;
+use crate::client_types::ProducerRecord;
 use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::sending::SendAttempt;

@@ -469,7 +469,7 @@ mod tests {
 
     use super::*;
     use crate::broker::Broker;
-    use crate::client::ProducerRecord;
+    use crate::client_types::ProducerRecord;
     use crate::clock::{Clock, SystemClock};
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::sys::RealDisk;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::calls::{Claim, ClosePool, DeliveryNumber, LentJob, PoolSpec, ReclaimJobs, TakeJob, WatchJobs};
-use super::delivery::RemoteDelivery;
+use super::delivery::IpcDelivery;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashSet;
 use crate::error::{ErrorKind, Result};
@@ -23,8 +23,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLAIMS_PER_REQUEST: usize = 400;
 
 #[derive(Debug)]
-pub(in crate::queue) struct RemotePool {
-    this: Weak<RemotePool>,
+pub(in crate::queue) struct IpcPool {
+    this: Weak<IpcPool>,
     client: Arc<Client>,
     spec: PoolSpec,
     gate: PoolGate,
@@ -56,10 +56,10 @@ struct RunningJob {
 
 /// An acquisition or a delivery, which closing the pool waits for.
 #[derive(Debug)]
-pub(super) struct ActiveDelivery(Arc<RemotePool>);
+pub(super) struct ActiveDelivery(Arc<IpcPool>);
 
 impl ActiveDelivery {
-    pub(super) fn pool(&self) -> &Arc<RemotePool> {
+    pub(super) fn pool(&self) -> &Arc<IpcPool> {
         &self.0
     }
 }
@@ -72,21 +72,21 @@ impl Drop for ActiveDelivery {
 
 /// A request for a job. Dropping it cancels the request, and releases a job that was not claimed.
 struct PendingTake<'a> {
-    pool: &'a RemotePool,
+    pool: &'a IpcPool,
     id: CallId,
     reply: CompletionFuture<Reply<()>>,
-    job: Arc<Mutex<Option<RemoteDelivery>>>,
+    job: Arc<Mutex<Option<IpcDelivery>>>,
 }
 
 impl PendingTake<'_> {
-    fn finish(&self, result: Result<()>) -> Result<Option<RemoteDelivery>> {
+    fn finish(&self, result: Result<()>) -> Result<Option<IpcDelivery>> {
         match result {
             Err(error) if *error.kind() == ErrorKind::Wakeup => Ok(None),
             Err(error) => Err(error),
             Ok(()) => {
                 let job = self.job.lock().take();
                 // A close that began meanwhile may have returned already. Dropping the unclaimed job releases it.
-                Ok(job.filter(|_| !self.pool.gate.is_closing()).map(RemoteDelivery::claim))
+                Ok(job.filter(|_| !self.pool.gate.is_closing()).map(IpcDelivery::claim))
             }
         }
     }
@@ -101,9 +101,9 @@ impl Drop for PendingTake<'_> {
     }
 }
 
-impl RemotePool {
+impl IpcPool {
     pub(in crate::queue) fn new(client: &Arc<Client>, queue: &Arc<str>) -> Arc<Self> {
-        Arc::new_cyclic(|this| RemotePool {
+        Arc::new_cyclic(|this| IpcPool {
             this: Weak::clone(this),
             client: Arc::clone(client),
             spec: PoolSpec { number: random_u64(), queue: Arc::clone(queue), job_timeout: None },
@@ -122,7 +122,7 @@ impl RemotePool {
         self: &Arc<Self>,
         timeout: Duration,
         is_for_handler: bool,
-    ) -> Result<Option<RemoteDelivery>> {
+    ) -> Result<Option<IpcDelivery>> {
         check_may_wait_for_replies()?;
         let Some(take) = self.request_job(is_for_handler, true)? else { return Ok(None) };
         let reply = take.reply.completion();
@@ -137,7 +137,7 @@ impl RemotePool {
     ///
     /// The future of a handler's worker is polled until it is dropped. Any other may not be, so the owner does not acquire a
     /// job for it after a wait.
-    pub(in crate::queue) async fn take_async(self: &Arc<Self>, is_for_handler: bool) -> Result<Option<RemoteDelivery>> {
+    pub(in crate::queue) async fn take_async(self: &Arc<Self>, is_for_handler: bool) -> Result<Option<IpcDelivery>> {
         while let Some(mut take) = self.request_job(is_for_handler, is_for_handler)? {
             let result = (&mut take.reply).await;
             if let Some(job) = take.finish(result)? {
@@ -159,11 +159,11 @@ impl RemotePool {
         if self.gate.is_closing() {
             return Ok(None);
         }
-        let ((reply, result), job) = (Reply::pending(), Arc::<Mutex<Option<RemoteDelivery>>>::default());
+        let ((reply, result), job) = (Reply::pending(), Arc::<Mutex<Option<IpcDelivery>>>::default());
         let slot = Arc::clone(&job);
         let on_response = move |lent: Result<Option<LentJob>>| {
             let received =
-                lent.and_then(|lent| lent.map(|lent| RemoteDelivery::new(active, lent, is_for_handler)).transpose());
+                lent.and_then(|lent| lent.map(|lent| IpcDelivery::new(active, lent, is_for_handler)).transpose());
             result.complete(received.map(|received| *slot.lock() = received));
         };
         let mut state = self.state.lock();
@@ -287,7 +287,7 @@ impl RemotePool {
     }
 }
 
-impl SessionHook for RemotePool {
+impl SessionHook for IpcPool {
     fn before_session(self: Arc<Self>) {
         let (mut state, now) = (self.state.lock(), SystemClock.instant());
         let renewed = |RunningJob { claim, deadline, standing }: &RunningJob| Claim {
@@ -327,7 +327,7 @@ impl Drop for EndInFlight {
     }
 }
 
-impl Pool for RemotePool {
+impl Pool for IpcPool {
     fn group_name(&self) -> &str {
         &self.spec.queue
     }
@@ -364,7 +364,7 @@ impl Pool for RemotePool {
     }
 }
 
-impl Drop for RemotePool {
+impl Drop for IpcPool {
     fn drop(&mut self) {
         self.start_release();
     }

@@ -17,7 +17,7 @@ use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::{ProducerCounters, ProducerStats};
 use super::transactions::{TxnOperation, abortable_error, not_transactional_error};
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::config::ProducerConfig;
@@ -108,7 +108,7 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
 
 /// A producer that sends through a [`ProducerTransport`].
 #[derive(Debug)]
-pub(super) struct RemoteProducer {
+pub(super) struct TransportProducer {
     config: ProducerConfig,
     interceptors: Interceptors,
     topics: Arc<MetadataCache>,
@@ -165,7 +165,7 @@ impl Producer {
     /// Creates a producer that sends through `writer`. `config` must already be validated.
     pub(crate) fn for_remote_broker(config: ProducerConfig, writer: Box<dyn ProducerTransport>) -> Self {
         Producer {
-            backend: ProducerBackend::Remote(Box::new(RemoteProducer {
+            backend: ProducerBackend::Transport(Box::new(TransportProducer {
                 interceptors: Interceptors::new(&config),
                 topics: Arc::new(MetadataCache { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
                 config,
@@ -180,7 +180,7 @@ impl Producer {
     }
 }
 
-impl RemoteProducer {
+impl TransportProducer {
     pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         block_on(self.send_inner(record, true))
     }
@@ -452,7 +452,7 @@ impl RemoteProducer {
     }
 }
 
-impl RemoteProducer {
+impl TransportProducer {
     /// Returns false if there is no answer by `deadline`, or if the owner's release does not know the question.
     async fn is_own_queue_deleted(&self, topic: &str, deadline: Option<Instant>) -> bool {
         let Some(answer) = self.transport.request_queue_deletion_status(topic) else { return false };
@@ -473,7 +473,7 @@ impl RemoteProducer {
     }
 }
 
-impl Drop for RemoteProducer {
+impl Drop for TransportProducer {
     fn drop(&mut self) {
         if self.transport.sends_after_drop() && !self.closed.swap(true, Ordering::AcqRel) {
             self.transport.flush(SystemClock.instant().checked_add(Client::DROP_TIMEOUT)); // the process may be about to exit

@@ -1,14 +1,14 @@
 //! The producer for a data directory that another process has open.
 //!
-//! [`transport`] batches the records and sends the batches, [`transactions`] tracks the open transaction, and [`calls`] has
+//! [`batches`] batches the records and sends the batches, [`transactions`] tracks the open transaction, and [`calls`] has
 //! the requests with the owner's side of them.
 
+mod batches;
 pub(crate) mod calls;
 mod partition_queue;
 mod transactions;
-mod transport;
 
-use self::transport::SocketTransport;
+use self::batches::IpcTransport;
 use super::producer::Producer;
 use crate::config::ProducerConfig;
 use crate::error::Result;
@@ -20,6 +20,6 @@ impl Producer {
     pub(crate) fn for_client(client: &Arc<Client>, config: ProducerConfig, queue: Option<Arc<str>>) -> Result<Self> {
         config.check()?;
         client.check_open()?;
-        Ok(Producer::for_remote_broker(config.clone(), Box::new(SocketTransport::new(client, config, queue))))
+        Ok(Producer::for_remote_broker(config.clone(), Box::new(IpcTransport::new(client, config, queue))))
     }
 }

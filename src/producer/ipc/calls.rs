@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::broker::Engine;
-use crate::client::OwnedRecord;
+use crate::client_types::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{PendingAppend, calls, wire_struct};
 use crate::record::{BatchHeader, BatchStamp, ProducerIdAndEpoch};

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::admin_calls::{AlterTopic, ListTopics};
-use super::listener::SocketListener;
+use super::listener::IpcListener;
 use super::request::check_frame_round_trip;
 use crate::broker::Broker;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::error::{ErrorKind, Result};
@@ -225,7 +225,7 @@ fn acknowledged_appends_survive_a_power_cut() {
     // The client stamps its records with the real time.
     disk.clock().advance(Duration::from_millis((SystemClock.now() - Clock::now(disk.clock())).max(0) as u64));
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
-    broker.attach(Box::new(SocketListener::start(&broker, &data).unwrap()));
+    broker.attach(Box::new(IpcListener::start(&broker, &data).unwrap()));
     broker.create_topic("os", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
     broker.create_topic("wide", 8, TopicConfig::new()).unwrap();
     let queue = Broker::connect(&data).unwrap().queue("q").unwrap();

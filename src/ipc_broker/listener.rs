@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// The socket of a running broker. Dropping it removes the socket, and waits until all sessions have ended.
-pub(crate) struct SocketListener {
+pub(crate) struct IpcListener {
     context: Arc<SessionContext>,
     poller: Arc<Poller>,
     /// Joined before the directory is unlocked, so that this process cannot remove the socket of the next owner.
@@ -40,10 +40,10 @@ struct SessionThread {
     poller: Arc<Poller>,
 }
 
-impl SocketListener {
+impl IpcListener {
     /// Starts to listen in the directory that `broker` has open. A failure is logged, because the broker works without it.
     pub(crate) fn start(broker: &Broker, directory: &Path) -> Option<Self> {
-        match SocketListener::try_start(broker, directory) {
+        match IpcListener::try_start(broker, directory) {
             Ok(listener) => Some(listener),
             Err(error) if cfg!(any(not(unix), thalweg_portable)) && error.kind() == io::ErrorKind::Unsupported => None,
             Err(error) => {
@@ -67,17 +67,17 @@ impl SocketListener {
             is_failing: false,
         };
         let acceptor = thread::Builder::new().name("thalweg-accept".to_owned()).spawn(|| acceptor.run())?;
-        Ok(SocketListener { context, poller, acceptor: Some(acceptor) })
+        Ok(IpcListener { context, poller, acceptor: Some(acceptor) })
     }
 }
 
-impl fmt::Debug for SocketListener {
+impl fmt::Debug for IpcListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SocketListener").finish_non_exhaustive()
+        f.debug_struct("IpcListener").finish_non_exhaustive()
     }
 }
 
-impl Drop for SocketListener {
+impl Drop for IpcListener {
     fn drop(&mut self) {
         self.context.is_stopping.store(true, Ordering::Release);
         self.poller.notify();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::admin_calls::*;
 use crate::broker::{Broker, ClientSchemas, Compacted, Engine, OffsetReset};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{ConnectionConfig, ProducerConfig, TopicConfig};
 use crate::error::{ErrorKind, Result};

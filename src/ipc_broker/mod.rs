@@ -22,6 +22,6 @@ mod session;
 mod tests;
 
 pub use connection::{Connection, OwnerKind};
-pub(crate) use listener::SocketListener;
+pub(crate) use listener::IpcListener;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use request::check_frame_round_trip;

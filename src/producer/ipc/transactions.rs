@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use super::batches::IpcTransport;
 use super::calls::{EndTransaction, InitTransactions};
-use super::transport::SocketTransport;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::remote::ProducerTransport;
 use crate::producer::transactions::{TxnOperation, TxnPhase, abortable_error, is_fatal, wrong_phase_error};
+use crate::producer::transport::ProducerTransport;
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
@@ -87,7 +87,7 @@ impl Transaction {
     }
 }
 
-impl SocketTransport {
+impl IpcTransport {
     pub(super) fn run_transaction_step(&self, step: TxnOperation<'_>, timeout: Duration) -> Result<()> {
         match (step, self.with_transaction(|transaction| transaction.phase())??) {
             (TxnOperation::Init, TxnPhase::Uninitialized) => self.start_epoch(timeout),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::calls::{Claim, DeliveryNumber, EndJob, LeaseTerms, LentJob, RenewJob, SetJobProgress};
-use super::pool::{ActiveDelivery, RemotePool};
+use super::pool::{ActiveDelivery, IpcPool};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::JobId;
@@ -22,8 +22,8 @@ const REASON_BYTES_MAX: usize = 16 << 10;
 const END_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
-pub(in crate::queue) struct RemoteDelivery {
-    pool: Arc<RemotePool>,
+pub(in crate::queue) struct IpcDelivery {
+    pool: Arc<IpcPool>,
     /// `None` once the delivery has ended.
     active: Option<ActiveDelivery>,
     record: JobRecord,
@@ -43,11 +43,7 @@ struct ProgressUpdates {
 }
 
 /// Sends the latest progress, unless an update is in flight.
-fn send_progress(
-    pool: &Arc<RemotePool>,
-    delivery: DeliveryNumber,
-    updates: &Arc<Mutex<ProgressUpdates>>,
-) -> Result<()> {
+fn send_progress(pool: &Arc<IpcPool>, delivery: DeliveryNumber, updates: &Arc<Mutex<ProgressUpdates>>) -> Result<()> {
     let mut state = updates.lock();
     let is_idle = !state.is_in_flight;
     let Some(text) = state.unsent.take_if(|_| is_idle) else { return Ok(()) };
@@ -61,7 +57,7 @@ fn send_progress(
     Ok(())
 }
 
-impl RemoteDelivery {
+impl IpcDelivery {
     /// Receives a job on the connection's thread. Dropping it releases it, until a worker has [claimed](Self::claim) it.
     pub(super) fn new(
         active: ActiveDelivery,
@@ -77,7 +73,7 @@ impl RemoteDelivery {
             Claim { delivery, id, location, delivery_count, time_left, is_for_handler, is_lost: false },
             deadline,
         );
-        Ok(RemoteDelivery {
+        Ok(IpcDelivery {
             pool,
             active: Some(active),
             record,
@@ -119,7 +115,7 @@ impl RemoteDelivery {
             reason.truncate(len.unwrap_or(0));
         }
         let (delivery, offset) = (self.terms.delivery, self.record.offset());
-        let in_flight = self.active.take().map(|active| RemotePool::begin_end(active, delivery));
+        let in_flight = self.active.take().map(|active| IpcPool::begin_end(active, delivery));
         if let Err(error) = self.pool.check_open() {
             return Reply::ready(Err(error));
         }
@@ -157,7 +153,7 @@ fn deadline_after(time_left: Duration) -> Instant {
     SystemClock.instant() + time_left.min(Duration::from_secs(u32::MAX.into()))
 }
 
-impl Lease for RemoteDelivery {
+impl Lease for IpcDelivery {
     fn pool(&self) -> &dyn Pool {
         &*self.pool
     }
@@ -209,7 +205,7 @@ impl Lease for RemoteDelivery {
     }
 }
 
-impl Drop for RemoteDelivery {
+impl Drop for IpcDelivery {
     fn drop(&mut self) {
         if self.active.is_some() {
             self.send_end((!self.is_released_on_drop).then(|| End::Fail(reason_for_drop())), false);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::broker::{Broker, Compacted, OffsetReset, ReplicaStats};
-use crate::client::OffsetAndMetadata;
+use crate::client_types::OffsetAndMetadata;
 use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::group::{GroupDescription, GroupListing};

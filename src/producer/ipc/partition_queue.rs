@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::calls::Produced;
-use crate::client::{ProducerRecord, RecordMetadata};
+use crate::client_types::{ProducerRecord, RecordMetadata};
 use crate::error::Result;
 use crate::producer::ack::DeliveryReport;
 use crate::record::BatchBuilder;

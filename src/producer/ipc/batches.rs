@@ -10,7 +10,7 @@ use super::calls::{AbandonTransaction, DescribeTopic, IsQueueDeleted, Produce, P
 use super::partition_queue::{PartitionQueue, QueuedRecord, WaitingBatch};
 use super::transactions::Transaction;
 use crate::broker::ClientSchemas;
-use crate::client::{OwnedRecord, ProducerRecord};
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::config::{Acks, ProducerConfig};
@@ -18,8 +18,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{CallId, Client};
 use crate::producer::ack::DeliveryReport;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
-use crate::producer::remote::{PartitionCount, ProducerTransport};
 use crate::producer::transactions::{TxnOperation, is_fatal, not_transactional_error};
+use crate::producer::transport::{PartitionCount, ProducerTransport};
 use crate::record::BatchBuilder;
 use crate::schedule::ScheduleAck;
 use crate::serialization::Schemas;
@@ -35,7 +35,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 1024;
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct SocketTransport(Arc<Sender>);
+pub(super) struct IpcTransport(Arc<Sender>);
 
 /// The state that a producer shares with the callbacks of its requests.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ struct SentBatch {
 /// Batches whose records must be reported once the lock is released.
 type Finished = Vec<(SentBatch, Result<Produced>)>;
 
-impl SocketTransport {
+impl IpcTransport {
     pub(super) fn client(&self) -> &Client {
         &self.0.client
     }
@@ -104,7 +104,7 @@ impl SocketTransport {
 
     pub(super) fn new(client: &Arc<Client>, config: ProducerConfig, queue: Option<Arc<str>>) -> Self {
         let transaction = config.get_transactional_id().map(|_| Transaction::new());
-        SocketTransport(Arc::new(Sender {
+        IpcTransport(Arc::new(Sender {
             client: Arc::clone(client),
             config,
             queue,
@@ -268,7 +268,7 @@ fn fail(partition: &TopicPartition, batch: WaitingBatch, error: Error) -> (SentB
     (SentBatch { number, partition: partition.clone(), records, size }, Err(error))
 }
 
-impl ProducerTransport for SocketTransport {
+impl ProducerTransport for IpcTransport {
     fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>> {
         let (sender, count) = (Arc::clone(&self.0), Arc::<OneShot<PartitionCount>>::default());
         sender.watch_topics(&mut sender.state.lock(), None); // first, so that no later change is missed
