@@ -50,10 +50,7 @@ fn main() -> ExitCode {
 fn run() -> Result<bool> {
     let stop = stop_on_signals()?; // before opening, because recovery can take a while
     let store = open()?;
-    match store.create_topic(TOPIC, 1, TopicConfig::new()) {
-        Err(error) if !matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => return Err(error.into()),
-        _ => {}
-    }
+    store.create_topic_if_missing(TOPIC, 1, TopicConfig::new())?;
     let producer = store.producer(ProducerConfig::new())?;
     let config = ConsumerConfig::new().group_id("clock").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = store.consumer(config.enable_auto_commit(false))?;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use thalweg::queue::{Delivery, End, JobId, Priority, Queue, QueueConfig};
-use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ErrorKind, ProducerRecord, Result, TopicConfig};
+use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ProducerRecord, Result, TopicConfig};
 
 const CUSTOMERS: [&str; 7] = ["ann", "bob", "chen", "dara", "emil", "farah", "gus"];
 const PRODUCTS: [&str; 5] = ["pears", "quinces", "plums", "walnuts", "figs"];
@@ -31,10 +31,7 @@ fn main() -> std::result::Result<(), Box<dyn Error>> {
     }
 
     let broker = Broker::open(&directory)?;
-    match broker.create_topic("orders", 4, TopicConfig::new()) {
-        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-        created => drop(created?),
-    }
+    broker.create_topic_if_missing("orders", 4, TopicConfig::new())?;
     let mails = broker.queue_with("mails", QueueConfig::new().max_attempts(3))?;
     let (invoices, exports) = (broker.queue("invoices")?, broker.queue("exports")?);
     mails.cron("daily-digest", "0 7 * * *", "Europe/Berlin", r#"{"template":"digest"}"#)?;

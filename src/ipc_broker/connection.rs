@@ -19,7 +19,7 @@ use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
 use crate::sync::Arc;
-use crate::topic::{CheckpointReport, TopicDescription};
+use crate::topic::{CheckpointReport, TopicDescription, create_or_describe};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
@@ -198,6 +198,16 @@ impl Connection {
     /// See [`Broker::create_topic`].
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.change_topics(CreateTopic { name: name.to_owned(), partitions, config: checked_properties(&config)? })
+    }
+
+    /// See [`Broker::create_topic_if_missing`].
+    pub fn create_topic_if_missing(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: TopicConfig,
+    ) -> Result<TopicDescription> {
+        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
     }
 
     /// See [`Broker::alter_topic`].

@@ -107,7 +107,7 @@ impl QueueConfig {
         self
     }
 
-    /// Same as [`max_attempts`](QueueConfig::max_attempts).
+    /// The older name of [`max_attempts`](QueueConfig::max_attempts). Prefer that.
     pub fn tries(self, count: i32) -> Self {
         self.max_attempts(count)
     }
@@ -120,7 +120,7 @@ impl QueueConfig {
         self
     }
 
-    /// Same as [`retry_backoff`](QueueConfig::retry_backoff).
+    /// The older name of [`retry_backoff`](QueueConfig::retry_backoff). Prefer that.
     pub fn first_retry_after(self, wait: Duration) -> Self {
         self.retry_backoff(wait)
     }
@@ -134,7 +134,7 @@ impl QueueConfig {
         self
     }
 
-    /// Same as [`job_timeout`](QueueConfig::job_timeout).
+    /// The older name of [`job_timeout`](QueueConfig::job_timeout). Prefer that.
     pub fn time_for_a_job(self, time: Duration) -> Self {
         self.job_timeout(time)
     }
@@ -428,6 +428,8 @@ impl Queue {
     /// Adds a job. When [`wait`](Ack::wait) returns, workers can see the job, and it is as durable as the queue's
     /// [`durability`](QueueConfig::durability) requires. By default, that means synced to disk.
     ///
+    /// Prefer [`job(..).push()`](Queue::job), which has options and returns the job's id, or [`push_all`](Queue::push_all) for many jobs.
+    ///
     /// # Errors
     ///
     /// The same as [`Producer::send`].
@@ -435,7 +437,7 @@ impl Queue {
         self.producer().send(ProducerRecord::new(&self.name, &job))
     }
 
-    /// Adds a job with a key. See [`one_at_a_time_by_key`](QueueConfig::one_at_a_time_by_key).
+    /// Adds a job with a key. Prefer [`job(..).key(..).push()`](super::JobBuilder::key).
     ///
     /// # Errors
     ///
@@ -454,10 +456,10 @@ impl Queue {
         self.producer().send_all(jobs.iter().map(|job| ProducerRecord::new(&self.name, job)))
     }
 
-    /// Adds a job that workers receive after `delay`.
+    /// Adds a job that workers receive after `delay`. Prefer [`job(..).delay(..).push()`](super::JobBuilder::delay).
     ///
     /// Until then, the job does not count as waiting in the queue. It can be [cancelled](Broker::cancel_scheduled) with the id
-    /// that its acknowledgement returns. Like [`Producer::schedule`], the call can block, so prefer [`job`](Queue::job) in a task.
+    /// that its acknowledgement returns. Like [`Producer::schedule`], the call can block.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -483,6 +485,7 @@ impl Queue {
     }
 
     /// Adds a job that workers receive at `time`, in milliseconds since the Unix epoch. Otherwise it works like `push_after`.
+    /// Prefer [`job(..).at(..).push()`](super::JobBuilder::at).
     ///
     /// # Errors
     ///

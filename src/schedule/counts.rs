@@ -13,7 +13,7 @@ pub struct ScheduleStats {
     /// The number of records that were lost because their topic's settings had changed and it rejected them. The reason
     /// is logged.
     pub refused: u64,
-    /// Same as [`deferred`](Self::deferred).
+    /// The older name of [`deferred`](Self::deferred). Prefer that.
     pub put_off: u64,
     /// The number of times that corrupt data in the schedule was skipped. Its location is logged.
     pub unreadable: u64,

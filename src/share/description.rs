@@ -87,14 +87,14 @@ pub struct SharePartitionDescription {
     /// The number of unfinished records, delivered or not. Gaps left by compaction are counted too. `None` if the
     /// partition is not open or is damaged.
     pub backlog: Option<i64>,
-    /// Same as [`locked_records`](Self::locked_records).
+    /// The older name of [`locked_records`](Self::locked_records). Prefer that.
     pub in_hand: i64,
     /// The number of records below [`end`](Self::end) that wait for a retry, for an earlier record with their key, or
     /// for a free worker.
     pub waiting: i64,
-    /// Same as [`is_at_capacity`](Self::is_at_capacity).
+    /// The older name of [`is_at_capacity`](Self::is_at_capacity). Prefer that.
     pub is_held_up: bool,
-    /// Same as [`pending_dead_letters`](Self::pending_dead_letters).
+    /// The older name of [`pending_dead_letters`](Self::pending_dead_letters). Prefer that.
     pub dead_letters_under_way: i64,
     /// The error of the last attempt to write a dead letter, or `None` if that attempt succeeded.
     pub dead_letter_error: Option<String>,
@@ -116,7 +116,7 @@ pub struct SharePartitionDescription {
     pub expired: u64,
     /// The number of dead letters written since the broker was opened.
     pub dead_letters: u64,
-    /// Same as [`mean_processing_time`](Self::mean_processing_time).
+    /// The older name of [`mean_processing_time`](Self::mean_processing_time). Prefer that.
     pub mean_time_in_hand: Option<Duration>,
 }
 

@@ -115,6 +115,16 @@ impl Topics {
     }
 }
 
+/// Creates a topic, or describes the one that has its name. If that is deleted in between, the creation is tried once more.
+pub(crate) fn create_or_describe<T>(create: impl Fn() -> Result<T>, describe: impl FnOnce() -> Result<T>) -> Result<T> {
+    match create() {
+        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+            none_if_unknown(describe())?.map_or_else(create, Ok)
+        }
+        created => created,
+    }
+}
+
 /// Converts the result of a lookup, so that `None` means that the topic or partition does not exist. Other errors are kept.
 pub(crate) fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
     match found {

@@ -134,7 +134,7 @@ impl<T: 'static> Queue<T> {
         Ok(JobInfo::new(job, value))
     }
 
-    /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk.
+    /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk. Prefer [`job(..).push()`](Queue::job).
     ///
     /// # Errors
     ///
@@ -144,7 +144,7 @@ impl<T: 'static> Queue<T> {
         self.producer.send(Record::new(self.raw.name(), job))
     }
 
-    /// Adds a job with a key. See [`Queue::push_with_key`](RawQueue::push_with_key).
+    /// Adds a job with a key. Prefer [`job(..).key(..).push()`](JobBuilder::key).
     ///
     /// # Errors
     ///
@@ -163,7 +163,7 @@ impl<T: 'static> Queue<T> {
         jobs.into_iter().map(|job| self.push(job)).collect()
     }
 
-    /// Adds a job that workers receive after `delay`. See [`Queue::push_after`](RawQueue::push_after).
+    /// Adds a job that workers receive after `delay`. Prefer [`job(..).delay(..).push()`](JobBuilder::delay).
     ///
     /// # Errors
     ///
@@ -173,7 +173,7 @@ impl<T: 'static> Queue<T> {
         self.push_at(self.raw.timestamp_after_delay(delay), job)
     }
 
-    /// Adds a job that workers receive at `time`. See [`Queue::push_at`](RawQueue::push_at).
+    /// Adds a job that workers receive at `time`. Prefer [`job(..).at(..).push()`](JobBuilder::at).
     ///
     /// # Errors
     ///

@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::config::TopicConfig;
 use crate::error::Result;
-use crate::topic::TopicDescription;
+use crate::topic::{TopicDescription, create_or_describe};
 
 impl Broker {
     /// Creates a topic with the partitions `0..partitions`. The topic is durable when the call returns.
@@ -17,6 +17,23 @@ impl Broker {
     /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid setting.
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         Ok(self.engine().create_topic(name, partitions, config)?.describe())
+    }
+
+    /// Creates a topic unless it exists, and describes it. Call it at each start of the application.
+    ///
+    /// An existing topic keeps its partitions and settings, even if they differ from the arguments. To change them, use
+    /// [`create_partitions`](Broker::create_partitions) and [`alter_topic`](Broker::alter_topic).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`create_topic`](Broker::create_topic), except for `TopicAlreadyExists`.
+    pub fn create_topic_if_missing(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: TopicConfig,
+    ) -> Result<TopicDescription> {
+        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
     }
 
     /// Replaces all settings of a topic.

@@ -21,7 +21,7 @@ use crate::producer::Producer;
 use crate::queue::QueueTopics;
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::{TopicDescription, check_topic_name};
+use crate::topic::{TopicDescription, check_topic_name, create_or_describe};
 
 /// A connection to a Kafka cluster. It creates the same [`Producer`], [`Consumer`] and [`Queue`](crate::queue::Queue) types as a [`Broker`], so a
 /// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) lists the
@@ -177,6 +177,20 @@ impl Cluster {
             return Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config));
         }
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))
+    }
+
+    /// Creates a topic unless it exists, like [`Broker::create_topic_if_missing`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`create_topic`](Cluster::create_topic), except for `TopicAlreadyExists`.
+    pub fn create_topic_if_missing(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: TopicConfig,
+    ) -> Result<TopicDescription> {
+        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
     }
 
     /// Describes a topic, like [`Broker::topic`]. The topic id is not available and is all zeros.

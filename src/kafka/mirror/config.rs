@@ -102,7 +102,7 @@ impl MirrorConfig {
         self
     }
 
-    /// Same as [`max_attempts`](MirrorConfig::max_attempts).
+    /// The older name of [`max_attempts`](MirrorConfig::max_attempts). Prefer that.
     pub fn tries(self, count: u32) -> Self {
         self.max_attempts(count)
     }
@@ -119,7 +119,7 @@ impl MirrorConfig {
         self
     }
 
-    /// Same as [`retain_until_mirrored`](MirrorConfig::retain_until_mirrored).
+    /// The older name of [`retain_until_mirrored`](MirrorConfig::retain_until_mirrored). Prefer that.
     pub fn holds_records(self, holds: bool) -> Self {
         self.retain_until_mirrored(holds)
     }
@@ -143,7 +143,7 @@ impl MirrorConfig {
         self
     }
 
-    /// Same as [`retry_timeout`](MirrorConfig::retry_timeout).
+    /// The older name of [`retry_timeout`](MirrorConfig::retry_timeout). Prefer that.
     pub fn patience(self, time: Duration) -> Self {
         self.retry_timeout(time)
     }

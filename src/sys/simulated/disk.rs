@@ -243,7 +243,7 @@ impl SimulatedDisk {
         self.state.lock().has_page_cache_identity = false;
     }
 
-    /// Same as [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity).
+    /// The older name of [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity). Prefer that.
     pub fn switch_off_whereabouts(&self) {
         self.switch_off_cache_identity();
     }

@@ -197,3 +197,22 @@ fn non_portable_topic_names_are_rejected_when_configured() {
         }
     }
 }
+
+#[test]
+fn create_topic_if_missing_keeps_an_existing_topic_and_reports_other_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    let config = TopicConfig::new().max_message_bytes(500);
+    let created = std::thread::scope(|scope| {
+        let create = || broker.create_topic_if_missing("t", 2, config.clone()).unwrap();
+        [(); 4].map(|()| scope.spawn(create)).map(|thread| thread.join().unwrap())
+    });
+    broker.close().unwrap();
+
+    let broker = Broker::open(dir.path()).unwrap();
+    let found = thalweg::Store::create_topic_if_missing(&broker, "t", 5, TopicConfig::new()).unwrap();
+    assert_eq!(created.each_ref().map(|topic| topic.id()), [found.id(); 4]);
+    assert_eq!((found.partition_count(), found.config()), (2, &config));
+    let error = broker.create_topic_if_missing("a/b", 1, config).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
+}
