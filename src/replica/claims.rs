@@ -144,10 +144,12 @@ impl Identity {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let value = |key| text.lines().find_map(|line| line.strip_prefix(key));
+        let lines =
+            || text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()).filter(|line| !line.is_empty());
+        let value = |key| lines().find_map(|line| line.strip_prefix(key));
         let identity =
             Identity { writer: value("writer=")?.parse().ok()?, topic_changes: value("topic-changes=")?.parse().ok()? };
-        identity.to_text().lines().eq(text.lines()).then_some(identity)
+        identity.to_text().lines().eq(lines()).then_some(identity)
     }
 
     fn to_text(self) -> String {

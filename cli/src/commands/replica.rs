@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 use thalweg::admin::OwnerKind;
-use thalweg::replica::{Point, Replica, RestoreOptions};
+use thalweg::replica::{Point, Replica, ReplicaFailure, RestoreOptions};
 use thalweg::{BrokerConfig, Connection, ErrorKind};
 
 use crate::cli::GlobalOptions;
@@ -97,21 +97,7 @@ impl ReplicaCommand {
             Action::Verify { deep, scratch } => {
                 self.verify(common, deep.then(|| scratch.clone().unwrap_or_else(std::env::temp_dir)))
             }
-            Action::TakeOver(Timeout { timeout }) => {
-                match self.application(common)? {
-                    Some(application) => wait_with_spinner(|| application.take_over_replica(*timeout))?,
-                    None => {
-                        let replica = common.open_read_only().and_then(|_| self.open(common))?;
-                        write_for_application(&common.dir)?;
-                        replica.take_over(&common.dir)?;
-                    }
-                }
-                finish(
-                    common,
-                    &json!({"taken_over": true}),
-                    "this directory now writes to the replica, and any other is fenced",
-                )
-            }
+            Action::TakeOver(Timeout { timeout }) => self.take_over(common, *timeout),
             Action::Restore { at, if_missing, pause_queues } => {
                 let options =
                     at.iter().fold(RestoreOptions::new().pause_queues(*pause_queues), |it, time| it.at(*time));
@@ -170,10 +156,26 @@ impl ReplicaCommand {
         }
     }
 
+    fn take_over(&self, common: &GlobalOptions, timeout: Duration) -> Result<()> {
+        let taken_over = |text| finish(common, &json!({"taken_over": true}), text);
+        if let Some(application) = self.application(common)? {
+            wait_with_spinner(|| application.take_over_replica(timeout))?;
+            return taken_over("any other writer is fenced, and this directory is the newest point");
+        }
+        let replica = common.open_read_only().and_then(|_| self.open(common))?;
+        write_for_application(&common.dir)?;
+        replica.take_over(&common.dir)?;
+        taken_over(
+            "any other writer is fenced; this directory becomes the newest point only when its application starts",
+        )
+    }
+
     fn status(&self, common: &GlobalOptions) -> Result<()> {
         let status = self.application(common)?.map(|application| ReplicaStatus::of(&application)).transpose()?;
         let Some(status) = status.flatten() else {
-            let Some(newest) = self.open(common)?.points()?.pop() else {
+            let replica = self.open(common)?;
+            check_intact(&replica)?;
+            let Some(newest) = replica.points()?.pop() else {
                 return failed("the replica has no point: check its URL");
             };
             let text = format!("the application is not running; the newest point is of {}", time_text(newest.time));
@@ -188,7 +190,8 @@ impl ReplicaCommand {
 
     fn points(&self, common: &GlobalOptions) -> Result<()> {
         let (mut out, mut table) = (common.output(), Table::new(&["TIME", "AT", "EPOCH", "NUMBER", "GAP", "STATE"]));
-        for point in self.open(common)?.points()? {
+        let replica = self.open(common)?;
+        for point in replica.points()? {
             out.json(&point_json(&point))?;
             let numbers = [
                 point.time.to_string(),
@@ -199,8 +202,9 @@ impl ReplicaCommand {
             let state = if point.is_intact { "intact" } else { "damaged" };
             table.add_row([time_text(point.time)].into_iter().chain(numbers).chain([state.to_owned()]));
         }
-        if table.is_empty() { out.text("the replica has no point") } else { out.table(&table) }?;
-        Ok(out.flush()?)
+        if table.is_empty() { out.text("the replica has no readable point") } else { out.table(&table) }?;
+        out.flush()?;
+        check_intact(&replica)
     }
 
     fn verify(&self, common: &GlobalOptions, scratch: Option<PathBuf>) -> Result<()> {
@@ -249,7 +253,8 @@ impl ReplicaCommand {
         }
         if !if_missing {
             notice(
-                "this copy does not write to the replica; if it replaces the original, run `thalweg replica take-over`",
+                "this copy does not write to the replica; if it replaces the original, run `thalweg replica take-over` \
+                 with the same -d and --url",
             );
         }
         let object = json!({
@@ -262,15 +267,27 @@ impl ReplicaCommand {
     }
 }
 
+/// Fails if the replica is damaged, because its list of points can then be incomplete.
+fn check_intact(replica: &Replica) -> Result<()> {
+    let problems = match replica.verify() {
+        Err(error) if matches!(error.kind(), ErrorKind::Replica { failure: ReplicaFailure::NoPoint, .. }) => Vec::new(),
+        found => found?.problems,
+    };
+    let Some(first) = problems.first() else { return Ok(()) };
+    notice(format!("{first}; `thalweg replica verify` lists the damage"));
+    Err(CommandError::Damage(None))
+}
+
 fn url_of(config: &BrokerConfig) -> String {
     config.to_properties().into_iter().find(|(key, _)| *key == "replica.url").map(|(_, url)| url).unwrap_or_default()
 }
 
 /// The application stores the path of a directory in its absolute form.
 fn is_same_url(stored: &str, named: &str) -> bool {
+    let resolve = |path: PathBuf| path.canonicalize().unwrap_or(path);
     let path = std::path::absolute(named.strip_prefix("file://").unwrap_or(named));
     stored.trim_end_matches('/') == named.trim_end_matches('/')
-        || path.is_ok_and(|path| path == std::path::Path::new(stored))
+        || path.is_ok_and(|path| resolve(path) == resolve(stored.into()))
 }
 
 fn point_json(point: &Point) -> Value {

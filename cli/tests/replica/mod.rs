@@ -90,5 +90,7 @@ fn damage_exits_with_3_and_names_the_newest_intact_point() {
     copy.text(&["replica", "restore", "--url", url, "--at", time], b"");
     assert_eq!(copy.text(&["consume", "t"], b""), "first\n");
     fs::remove_file(pack).unwrap();
-    assert_eq!(dir.run_failing(&["replica", "verify"]).0, 3);
+    for action in ["verify", "points", "status"] {
+        assert_eq!(dir.run_failing(&["replica", action]).0, 3);
+    }
 }

@@ -61,7 +61,10 @@ impl<'a> BackupTarget<'a> {
             {
                 TargetState::Incomplete
             }
-            Ok(_) => return Err(target.io_error(io::ErrorKind::DirectoryNotEmpty.into())),
+            Ok(_) => {
+                let reason = "directory not empty; use a new directory, or remove its files, including hidden ones";
+                return Err(target.io_error(io::Error::new(io::ErrorKind::DirectoryNotEmpty, reason)));
+            }
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(target.io_error(error)),
             Err(error) if target.path.is_symlink() || target.path.file_name().is_none() => {
                 return Err(Error::io("find the directory behind", &target.path, error));

@@ -184,6 +184,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn misspelled_key_is_refused_but_one_of_kafka_is_not() {
+        for (key, meant) in [("replica.ulr", "replica.url"), ("replica.s3.endpont", "replica.s3.endpoint")] {
+            assert!(BrokerConfig::from_properties([(key, "x")]).unwrap_err().to_string().ends_with(meant));
+        }
+        BrokerConfig::from_properties([("replica.fetch.max.bytes", "1"), ("replica.lag.time.max.ms", "1")]).unwrap();
+    }
+
+    #[test]
     fn urls_are_parsed_or_refused_without_their_secrets() {
         let s3 = |bucket, prefix| Some(ReplicaLocation::S3 { bucket, prefix });
         let directory = |path: &str| Some(ReplicaLocation::Directory(path.into()));

@@ -80,6 +80,10 @@ fn configure(mut builder: AmazonS3Builder, bucket: &str, settings: S3Settings<'_
             _ => return Err(invalid("the endpoint is not an https or http URL without credentials")),
         }
     }
+    let mut keys = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token].into_iter().filter_map(get);
+    if settings.credentials.is_none() && keys.any(|key| key.contains(char::is_control)) {
+        return Err(invalid("a variable with credentials has a line break or another control character"));
+    }
     // These are the cases in which `object_store` does not fall back to the metadata service.
     let has_credentials = get(Key::AccessKeyId).is_some()
         || get(Key::WebIdentityTokenFile).and(get(Key::RoleArn)).is_some()
@@ -258,13 +262,20 @@ fn to_io_error(error: &object_store::Error) -> io::Error {
         (_, Some(300..=499 | 501), _) => io::ErrorKind::InvalidInput,
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, describe(error))
+    let advice = if status_code(error).is_none() { "; check the network and the endpoint's URL" } else { "" };
+    io::Error::new(kind, describe(error) + advice)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::{BrokerConfig, S3Credentials};
+
+    #[test]
+    fn credentials_with_a_line_break_are_refused() {
+        let environment = [(Key::AccessKeyId, "id\r"), (Key::SecretAccessKey, "secret")];
+        assert!(configured(&environment, BrokerConfig::new()).map(drop).unwrap_err().contains("line break"));
+    }
 
     /// These tests only inspect the builder. They never build a client.
     fn configured(environment: &[(Key, &str)], config: BrokerConfig) -> Result<AmazonS3Builder, String> {

@@ -131,7 +131,7 @@ impl Session {
             (None, _) => {
                 return Err(fenced_error(
                     &shared.objects,
-                    "it belongs to another directory, of which this may be a copy",
+                    "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged",
                 ));
             }
             (Some(_), _) => {

@@ -180,6 +180,9 @@ impl Shared {
         }
         let previous = std::mem::replace(&mut status.stats.state, state);
         result.as_ref().err().into_iter().for_each(|error| status.record_error(now, error));
+        if state == ReplicaState::Fenced {
+            status.replicated = None; // no restore finds the points of a fenced writer
+        }
         if state == ReplicaState::Running && status.fence.is_complete() {
             status.fence = Arc::default();
         }

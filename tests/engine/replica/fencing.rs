@@ -80,6 +80,7 @@ fn writer_that_wakes_after_a_takeover_and_its_cleanup_damages_nothing() {
     send_each(&frozen, ["of the old machine"]);
     Background::of(&frozen).replicate(); // it publishes in its own epoch, and begins the sweep that is overdue
     assert_eq!(frozen.stats().replica.unwrap().state, ReplicaState::Fenced);
+    assert_ne!(frozen.stats().replica.unwrap().lag_bytes, 0);
     send_each(&frozen, ["the broker still works"]);
     rig.disk.kill_broker(frozen);
     fails_as(try_flush(&rig.open("data")), ReplicaFailure::Fenced);
