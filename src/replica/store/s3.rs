@@ -110,12 +110,20 @@ impl Store for S3Store {
 
     fn get(&self, name: &str, len_max: usize) -> io::Result<Bytes> {
         let (path, options) = (self.path(name), GetOptions::new().with_range(Some(0..len_max as u64)));
-        self.run(|client| async move {
+        let response = self.run(|client| async move {
             match client.get_opts(&path, options).await {
-                Err(error) if error_code(&error).as_deref() == Some("InvalidRange") => Ok(Bytes::new()), // it is empty
-                response => response?.bytes().await,
+                Err(error) if error_code(&error).as_deref() == Some("InvalidRange") => Ok(None), // it is empty
+                response => response.map(Some),
             }
-        })
+        })?;
+        let Some(response) = response else { return Ok(Bytes::new()) };
+        // The caller's thread allocates, so that its next pack reuses this memory. Each of the runtime's threads would keep its own.
+        let buffer = Vec::with_capacity(len_max.min(response.range.end.saturating_sub(response.range.start) as usize));
+        let append = |mut buffer: Vec<u8>, chunk: Bytes| {
+            buffer.extend_from_slice(&chunk);
+            std::future::ready(Ok(buffer))
+        };
+        self.run(|_| response.into_stream().try_fold(buffer, append)).map(Bytes::from)
     }
 
     fn list(&self, directory: &str, after: &str) -> io::Result<Vec<(String, u64)>> {

@@ -143,12 +143,15 @@ impl Worker {
             }
         }
         // A writer that claims after this check reads the replica after that, and so finds what was just flushed.
-        let interval = if self.is_busy_since_claim_check { BUSY_CLAIM_CHECK } else { IDLE_CLAIM_CHECK };
+        let is_store_down =
+            published.as_ref().is_err_and(|error| failure_of(error) == Some(ReplicaFailure::Unavailable));
+        let interval =
+            if self.is_busy_since_claim_check && !is_store_down { BUSY_CLAIM_CHECK } else { IDLE_CLAIM_CHECK };
         if requests.is_some() || interval <= now.saturating_duration_since(self.claim_checked_at) {
             match check_not_fenced(&shared.objects, epoch) {
                 Ok(()) => (self.claim_checked_at, self.is_busy_since_claim_check) = (now, false),
                 Err(error) if is_fenced(&error) || published.is_ok() => return Err(error),
-                Err(_) => {}
+                Err(_) => self.claim_checked_at = now,
             }
         }
         published.map(drop)
