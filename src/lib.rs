@@ -1,63 +1,67 @@
-//! An embedded, durable log with Kafka's semantics and file format. Topics, partitions, consumer groups and job queues run in your
-//! process and live in one directory.
+//! Durable job queues and event logs in your own process and directory, with Kafka's semantics and file format.
 //!
-//! ```
-//! use std::time::Duration;
-//! use thalweg::{AutoOffsetReset, Broker, ConsumerConfig};
-//! use thalweg::{ProducerConfig, ProducerRecord, TopicConfig};
+//! Choose it when one machine is enough, and you would rather not run a server for a queue. An acknowledged job or record survives a power loss, and
+//! [every promise](manual::promises) has tests. The [`manual`] begins with a [tutorial](manual::tutorial).
 //!
-//! # fn main() -> thalweg::Result<()> {
-//! # let dir = tempfile::tempdir().unwrap();
-//! # let dir = dir.path();
-//! let broker = Broker::open(dir)?; // locks the directory, and recovers after a crash
-//! broker.create_topic("orders", 4, TopicConfig::new())?;
+//! # Jobs
 //!
-//! let producer = broker.producer(ProducerConfig::new())?;
-//! let ack = producer.send(ProducerRecord::new("orders", "two pears").key("alice"))?;
-//! ack.wait()?; // the record is on disk
+//! A queue gives each job to one worker, and retries it if it fails. [Async workers](manual::queue) run on any runtime.
 //!
-//! let config = ConsumerConfig::new().group_id("billing");
-//! let mut consumer = broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest))?;
-//! consumer.subscribe(&["orders"])?;
-//! for record in consumer.poll(Duration::from_secs(1))?.iter() {
-//!     assert_eq!(record.value(), Some(&b"two pears"[..]));
+//! ```rust,no_run
+//! fn main() -> thalweg::Result<()> {
+//!     let broker = thalweg::Broker::open("data")?; // recovers after a crash
+//!     let mails = broker.queue("mails")?;
+//!     mails.job("to: ann").push().wait()?; // on disk
+//!     mails.work_until_empty(8, |job| println!("{}", job.text()))?; // return an error to retry
+//!     broker.close()
 //! }
-//! consumer.commit_sync()?; // the group resumes here, also after a restart
-//! consumer.close()?;
-//! broker.close()
-//! # }
 //! ```
 //!
-//! The [`manual`] has one page for each question. Start with [concepts](manual::concepts), [producing](manual::producer) and
-//! [consuming](manual::consumer).
+//! # Events
+//!
+//! A topic keeps its records in order, and every consumer group reads all of them.
+//!
+//! ```rust,no_run
+//! use std::time::Duration;
+//! use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig};
+//!
+//! fn main() -> thalweg::Result<()> {
+//!     let broker = Broker::open("data")?;
+//!     broker.create_topic_if_missing("orders", 4, TopicConfig::new())?;
+//!     let producer = broker.producer(ProducerConfig::new())?;
+//!     producer.send(ProducerRecord::new("orders", "two pears").key("alice"))?.wait()?; // on disk
+//!
+//!     let config = ConsumerConfig::new().group_id("billing").auto_offset_reset(AutoOffsetReset::Earliest);
+//!     let mut consumer = broker.consumer(config)?;
+//!     consumer.subscribe(&["orders"])?;
+//!     for record in &consumer.poll(Duration::from_secs(10))? {
+//!         println!("{}: {}", record.offset(), record.text());
+//!     }
+//!     consumer.commit_sync()?; // the next run resumes here
+//!     consumer.close()?;
+//!     broker.close()
+//! }
+//! ```
 //!
 //! # Main types
 //!
 //! | type | task |
 //! |---|---|
-//! | [`Broker`] | opens a data directory, manages topics and groups, and creates producers and consumers |
-//! | [`Producer`] | sends [`ProducerRecord`]s and returns an [`Ack`] for each; supports [transactions](manual::transactions) |
-//! | [`Consumer`] | reads as a member of a group, and commits offsets |
-//! | [`queue::Queue`] | gives jobs to workers, and retries failed jobs |
-//! | [`Partition`], [`fetch::Fetcher`] | read by offset, without a group |
-//! | [`typed::Producer`], [`typed::Consumer`] | send and read your own types instead of bytes |
-//! | [`server::Server`](manual::server) | lets Kafka's clients connect (feature `server`) |
-//! | [`Connection`] | sends, works and administers in a directory that another process has open |
-//! | [`ReadOnlyBroker`] | reads a directory that another process has open |
-//! | [`admin::verify`], [`admin::repair`], [`admin::dump`] | check, repair and print a closed directory |
-//!
-//! # What survives a crash
-//!
-//! A topic's [`Durability`] determines when a record is acknowledged, and what it survives from then on. By default an
-//! acknowledged record survives a power loss, and consumers see only such records. Every batch has a checksum, which is verified
-//! before its records are returned. Clients of the server verify it themselves. The manual lists
-//! [every promise with its tests](manual::promises).
+//! | [`Broker`] | opens a data directory, and creates queues, topics, producers and consumers |
+//! | [`queue::Queue`] | pushes jobs, and runs their workers |
+//! | [`Producer`], [`Consumer`] | send and read the records of topics |
+//! | [`typed::Queue`], [`typed::Producer`], [`typed::Consumer`] | do the same with your own types |
+//! | [`Partition`] | reads by offset, without a group |
+//! | [`Connection`], [`ReadOnlyBroker`] | use a directory that another process has open |
 //!
 //! # Limits
 //!
-//! - Only one process has a directory open at a time. [Others](manual::processes) send it requests.
-//! - There is no failover. A [continuous backup](manual::replica) survives the loss of the machine, except for about the last second.
-//! - The crate is made for Linux and local file systems. It supports [macOS and Windows](manual::systems) for development.
+//! - One process owns a directory. [Others](manual::processes) on that machine connect to it.
+//! - There is no failover. A [continuous backup](manual::replica) survives the loss of the machine, except for the writes since
+//!   its last upload, usually about a second.
+//! - A job or record can be delivered twice after a crash.
+//! - The crate is for Linux. Its code for [macOS and Windows](manual::systems) has not been tested on those systems.
+//! - It is young, and has no production record yet. The programs and data of every [release](manual::upgrades) keep working.
 //!
 //! # Features
 //!
@@ -65,7 +69,7 @@
 //! |---|---|---|
 //! | `gzip`, `lz4`, `snappy` | on | compression; batches in a disabled codec can be stored but not decoded |
 //! | `zstd` | off | zstd compression; needs a C compiler |
-//! | `serde` | off | JSON values: `serialization::JsonSerializer` and `JsonDeserializer` |
+//! | `serde` | off | JSON jobs and values: `Queue::json`, `JsonSerializer` and `JsonDeserializer` |
 //! | `avro` | off | [Avro values](manual::avro): `AvroSerializer` and `AvroDeserializer`; adds about fifty dependencies |
 //! | `async` | off | [`Consumer`] as a `Stream`; futures work without this feature |
 //! | `cron` | off | [recurring jobs](manual::jobs#recurring-jobs) with cron expressions and time zones |
@@ -76,7 +80,7 @@
 //! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
 //! | `simulation` | off | a disk with simulated power cuts and faults, a `TestBroker` with a manual clock, and a `MockConsumer`, for tests |
 
-// Each module uses only the layers below it, which `tests/repository/layering.rs` checks. CONTRIBUTING.md has the map.
+// Each module uses only the layers below it, which `tests/repository/layering.rs` checks. ARCHITECTURE.md has the map.
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("thalweg requires a 64-bit target: it maps log segments of up to 2 GiB each into the address space");
@@ -200,6 +204,6 @@ pub type ConsumerWaker = consumer::Waker;
 #[deprecated(note = "renamed to `thalweg::fetch::Waker`")]
 pub type FetchWaker = fetch::Waker;
 
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "serde"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

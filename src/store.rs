@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::kafka::Cluster;
 use crate::producer::Producer;
 use crate::queue::{DeadLetter, Queue, QueueConfig, Redriven};
-use crate::topic::{TopicDescription, create_or_describe};
+use crate::topic::{TopicDescription, describe_or_create};
 
 /// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time.
 ///
@@ -44,7 +44,7 @@ pub trait Store: Send + Sync {
     ///
     /// See [`Broker::create_topic_if_missing`].
     fn create_topic_if_missing(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
-        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
+        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
     }
 
     /// Describes a topic.

@@ -240,6 +240,8 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     let letter: serde_json::Value = serde_json::from_str(letters().trim()).unwrap();
     assert_eq!((&letter["reason"], &letter["value"]), (&"no such address".into(), &"to: ann".into()));
     assert!(dir.text(&["queue"], b"").lines().any(|line| line.starts_with("mails") && line.contains(" 3 ")));
+    let notices = || String::from_utf8(dir.run_with(&["queue"], b"").stderr).unwrap();
+    assert!(notices().contains("the queue mails has 1 dead letter"), "{}", notices());
     let peeked = dir.text(&["queue", "peek", "mails", "-n", "1"], b"");
     assert!(peeked.lines().count() == 1 && peeked.starts_with("1\t") && peeked.contains("to: bob"), "{peeked}");
     drop(queue);
@@ -248,6 +250,7 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     assert!(dir.text(&["queue", "redrive", "mails", "--reason", "address"], b"").starts_with("1 dead letter would"));
     assert_eq!(dir.text(&["queue", "redrive", "mails", "--execute"], b""), "sent 1 again\n");
     assert_eq!(letters(), "");
+    assert!(!notices().contains("dead letter"), "{}", notices());
     assert_eq!(dir.text(&["consume", "mails", "--from", "-1"], b""), "to: ann\n");
 }
 

@@ -28,7 +28,7 @@ use crate::types::{Offset, TopicPartition};
 ///
 /// It performs no recovery. After a crash of the owner, it reads up to the first incomplete batch and reports any data after that
 /// as corrupt. After a power cut, it refuses a partition whose newest records are only in the
-/// [journal](crate::manual::durability#the-journal), until a broker or [`repair`](crate::repair) has replayed them. Until a
+/// [journal](crate::manual::engine#the-journal), until a broker or [`repair`](crate::repair) has replayed them. Until a
 /// broker has opened the directory, the last committed transactions can also appear open in some of their partitions. It knows only the stored state of [groups](ReadOnlyBroker::groups).
 ///
 /// It can also read the directory of a Kafka broker. Do not [repair](crate::repair) a directory while a `ReadOnlyBroker` has it

@@ -34,6 +34,48 @@ use crate::wait::Waker;
 ///
 /// One thread uses a consumer at a time. Dropping the consumer leaves the group. Call [`close`](Consumer::close) instead to see
 /// errors.
+///
+/// # Where a consumer resumes
+///
+/// `auto.offset.reset` applies to records that existed before the group. If a partition is added while the group is subscribed to its
+/// topic, by name or by pattern, the group reads it from the start. With `auto.offset.reset=none` this is an error instead.
+///
+/// The broker remembers a subscription while it is open and the group has members or offsets. It also stores which new partitions
+/// the group has not read yet, so their records are not skipped after a restart. With `latest`, partitions that are added at any
+/// other time are read from the end. Use `earliest` if you need their records.
+///
+/// A consumer can lose a partition and regain it, through `assign`, `unsubscribe` or a rebalance. It then resumes as follows:
+///
+/// | committed offset | `auto.offset.reset` | the consumer resumes |
+/// |---|---|---|
+/// | exists | any | at that offset; records that were read but not committed are redelivered |
+/// | none | `latest` | at its previous position |
+/// | none | `by_duration` | at its previous position, or at the configured time if that is earlier |
+/// | none | `earliest` | at the log start |
+/// | none | `none` | where the application seeks to; until then `poll` fails |
+///
+/// # Recreated topics
+///
+/// A recreated topic is a different topic. Its offsets start at 0. Commits and seeks with offsets of the old topic fail with
+/// `InconsistentTopicId`. So does `commit_sync` after a poll that returned records of the old
+/// topic. The next `poll` switches to the new topic, and the next commit includes the other partitions. Automatic commits skip the
+/// old topic.
+///
+/// # Differences from Kafka
+///
+/// - A new group does not wait for more members. `group.initial.rebalance.delay.ms` is 0 instead of 3000, because a rebalance within
+///   one process is cheap.
+/// - Members learn of a rebalance immediately, not at their next heartbeat.
+/// - A partition that is added after a group has subscribed is read from the start. Kafka's consumers start at its end when it is
+///   assigned, and miss the earlier records.
+/// - Paused partitions stay paused through a rebalance if the consumer keeps or regains them.
+/// - A commit after `seek_to_beginning` or `seek_to_end` commits the new position. Kafka commits nothing until the next poll.
+/// - If offsets are committed for a group without members, their retention time counts from that commit.
+/// - With `group.protocol=consumer`, offsets age from the time when the last member left. In Kafka they age from their commit, so a
+///   group that has been idle for long can lose its offsets in a restart.
+/// - `Consumer::assign` triggers an automatic commit of the previous partitions.
+/// - A consumer that regains a partition without a committed offset resumes at its previous position, even with `latest`.
+/// - After the [wall clock jumps](crate::manual::engine#when-the-clock-is-set), expiry pauses for a day.
 pub struct Consumer {
     pub(super) backend: ConsumerBackend,
 }

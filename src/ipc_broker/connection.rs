@@ -19,7 +19,7 @@ use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
 use crate::sync::Arc;
-use crate::topic::{CheckpointReport, TopicDescription, create_or_describe};
+use crate::topic::{CheckpointReport, TopicDescription, describe_or_create};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
@@ -58,6 +58,70 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// - [`NotRunning`](ErrorKind::NotRunning) if the owner has not returned within the
 ///   [reconnect timeout](ConnectionConfig::reconnect_timeout). It is safe to repeat the call.
 /// - [`ConnectionLost`](ErrorKind::ConnectionLost) if the call may or may not have taken effect.
+///
+/// # When a process ends
+///
+/// | event | effect |
+/// |---|---|
+/// | The owner restarts or is killed. | Clients reconnect. Their calls wait up to the reconnect timeout, one minute by default. A `take` with a shorter timeout returns `None`. |
+/// | The owner is stopped, for example in a debugger. | Calls wait until it continues. A new connection fails after ten seconds. |
+/// | A send, push or scheduled record has no response yet. | The client repeats it, and it is stored once. |
+/// | A call that is not safe to repeat has no response yet, such as creating a topic, shifting offsets or a redrive. | It fails with `ConnectionLost`, and may have taken effect, also in part. A repeated redrive sends the letters of the interrupted one again. An interrupted backup is marked as incomplete. |
+/// | A worker has jobs when the owner restarts or is killed. | Its handlers continue, and their results count. The next owner holds those jobs and their keys until the worker claims them, for up to ten seconds. No attempt is used. |
+/// | The owner and the worker both crash, as in a power cut. | The jobs are delivered again after those ten seconds. That counts like a crash of the owner's own handlers. |
+/// | A worker is killed, or is unresponsive for `local.socket.timeout.ms` (30 s). | Its jobs are delivered again at once. If it had only one, that has used an attempt. Otherwise none has, and [the culprit is found](crate::manual::engine#jobs-that-crash-the-process) by running them apart. |
+/// | Such a worker comes back. | Its handlers are signalled. One that succeeds anyway finishes its job, but it may have run beside another delivery. |
+/// | A worker closes its queue or connection. | Its jobs are delivered again, and no attempt is used. |
+///
+/// If the worker or the owner is of release 0.1.2, a restart of the owner signals the handlers and delivers their jobs again.
+///
+/// A record is recognized by a producer id and a sequence number in its batch. The owner remembers at least one id per
+/// connection and partition, of about 200 bytes, for `producer.id.expiration.ms` (one day). Keep that above the reconnect timeout, and
+/// reuse connections. If the pushing process itself is killed and pushes again, that is a new job, unless it has a
+/// [unique key](crate::manual::jobs).
+///
+/// # Differences from the owner's process
+///
+/// - There are no consumers and no share consumers. For those, run the [server](crate::manual::server). A transaction therefore cannot commit offsets.
+/// - A record in a transaction is synced before it is acknowledged. An open transaction continues after a restart of the owner.
+/// - A push, or the end of a job, is in the log only once its acknowledgement has resolved. Dropping a producer, a queue or the
+///   connection waits up to five seconds for those that are outstanding; `Connection::close` also reports their failure.
+/// - `schedule`, `push_after` and `push_at` block until the record is durable. So do other calls that return no future, for one round trip.
+///   `JobBuilder::push` blocks while 1,024 pushes are unanswered.
+/// - A send that meets a full disk or store fails with a retriable error. It waits neither for `delivery.timeout.ms` nor under
+///   `store.full.policy=block`.
+/// - `linger.ms` has no effect: records collect in a batch while eight batches of their partition are unanswered.
+/// - A handler that exceeds the job timeout is signalled, but its job stays `running` until it returns.
+/// - Producer callbacks run on the connection's thread. They cannot wait for the owner.
+/// - A forked child must connect itself, and must not wait for its parent's acknowledgements.
+///
+/// # Who may connect
+///
+/// Root, the owner's user, the application's user and the user who owns the directory may connect. So may the directory's group, if it has write permission
+/// when the owner starts and the directory has no ACL. The socket's mode enforces this, and the owner also checks each peer's credentials. Only root and the owner's
+/// user can ask for a backup, because that writes elsewhere.
+///
+/// Containers can share the directory as a volume, with PID, user and mount namespaces of their own. An owner in a user namespace cannot
+/// tell apart the users outside it, so for them the socket's mode alone decides. If an owner may not change the socket's user or group, it
+/// admits the directory's through an ACL on the socket.
+///
+/// If the socket is deleted, the owner creates it again within a second, and open connections continue.
+/// `local.socket.enable=false` turns the socket off. If it cannot be created, the broker
+/// logs a warning and opens without it. On Windows, `connect` fails.
+///
+/// # Limits
+///
+/// | resource | limit |
+/// |---|---|
+/// | connections | `local.socket.max.connections`, 100; a waiting `ReadOnlyBroker` uses one too |
+/// | a request, and so a record | `local.socket.request.max.bytes`, 8 MiB; and 200,000 list items |
+/// | per connection | 30,000 waiting requests of 40 MiB in all, 20,000 running jobs, 1,000 queue handles that work |
+/// | a listing of jobs | 64 MiB |
+///
+/// For each connection, the owner has one thread, and up to four more during administrative calls. It buffers one request and 1 MiB of
+/// responses, in addition to the calls in progress. Without connections, one thread checks the socket's file each second.
+///
+/// The protocol has a version, which client and owner negotiate. A client keeps working with owners of later releases.
 #[derive(Debug)]
 pub struct Connection(Owner);
 
@@ -73,7 +137,7 @@ enum Owner {
 pub enum OwnerKind {
     /// The application.
     Application,
-    /// An application of release `58814e4d`, which cannot tell a tool that it [wants the directory](Broker::is_wanted).
+    /// An application of release 0.1.2, which cannot tell a tool that it [wants the directory](Broker::is_wanted).
     OlderApplication,
     /// A tool that has [borrowed](Broker::borrow) the directory, because the application is not running.
     Tool,
@@ -207,7 +271,7 @@ impl Connection {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
+        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
     }
 
     /// See [`Broker::alter_topic`].
@@ -340,6 +404,8 @@ impl Connection {
     ///
     /// `target` is a path of this process. The owner writes the backup if it sees the same directory and may write to it.
     /// Otherwise this process does, from a temporary backup in the data directory.
+    ///
+    /// That needs space for the last segment of each partition. The files then belong to the user of this process.
     pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
         match &self.0 {
             Owner::ThisProcess(broker) => broker.checkpoint(target),

@@ -1,59 +1,53 @@
-//! The manual, with one page for each question.
+//! The manual. Begin with the [tutorial](self::tutorial).
 //!
-//! # First steps
+//! # Start
 //!
-//! | page | question |
-//! |---|---|
-//! | [Concepts](self::concepts) | What are topics, partitions, segments and groups? [Which call do I want?](self::concepts#which-call-do-i-want) |
-//! | [Producing](self::producer) | How do I send records? |
-//! | [Consuming](self::consumer) | How do I read records? |
-//! | [Delivery guarantees](self::delivery) | How do I commit, and what is delivered twice? |
-//! | [Alternatives](self::alternatives) | When is SQLite, LMDB, Redis or Kafka the better choice? |
+//! - [Tutorial](self::tutorial): build a service with jobs and events, kill it, and look at it.
+//! - [Concepts](self::concepts): queue or topic, and Kafka's terms.
+//! - [Alternatives](self::alternatives): when another tool is the better choice.
 //!
-//! # Building an application
+//! # Build
 //!
-//! | page | question |
-//! |---|---|
-//! | [Consumer groups](self::groups) | How do consumers share partitions? |
-//! | [Transactions](self::transactions) | How do I process each record exactly once? |
-//! | [Job queues](self::queue) | How do I run jobs with retries? |
-//! | [Controlling jobs](self::jobs) | How do I track, cancel, deduplicate, repeat and throttle jobs? |
-//! | [Scheduled records](self::schedule) | How do I send a record for later delivery? |
-//! | [Reading by offset](self::fetch) | How do I read without a group? |
-//! | [Avro schemas](self::avro) | What happens when the type of my records changes? |
+//! - [Job queues](self::queue): workers, retries and dead letters.
+//! - [Controlling jobs](self::jobs): status, cancellation, unique, delayed and recurring jobs, and tests.
+//! - [Producing](self::producer): sending records.
+//! - [Consuming](self::consumer): polling and committing.
+//! - [Consumer groups](self::groups): sharing partitions.
+//! - [Transactions](self::transactions): processing each record exactly once.
+//! - [Reading by offset](self::fetch): reading without a group.
+//! - [Avro schemas](self::avro): changing the type of records.
+//! - [Other processes](self::processes): workers and scripts beside the application.
 //!
-//! # Running it
+//! # Operate
 //!
-//! | page | question |
-//! |---|---|
-//! | [Durability](self::durability) | What survives which failure? |
-//! | [Retention and compaction](self::retention) | When are records deleted? |
-//! | [Compaction in detail](self::compaction) | When does compaction run, and what does it cost? |
-//! | [Operations](self::operations) | How do I back up and repair? What if the disk is full? |
-//! | [Continuous backup](self::replica) | How do I survive the loss of the machine? |
-//! | [Other processes](self::processes) | How do scripts, workers and operators use a running application? |
-//! | [Metrics](self::metrics) | What should I monitor? |
-//! | [The `thalweg` command](self::command) | How do I inspect a directory from a shell? |
-//! | [The web pages](self::ui) | How do I watch queues and retry jobs in a browser? |
-//! | [Upgrades](self::upgrades) | What stays compatible? |
-//! | [Systems](self::systems) | What is different on macOS and Windows? |
+//! - [Deployment](self::deployment): shutdown, systemd, containers and sizing.
+//! - [Durability](self::durability): what survives which failure.
+//! - [Retention and compaction](self::retention): when records are deleted.
+//! - [Continuous backup](self::replica): surviving the loss of the machine.
+//! - [Backups and repair](self::operations): one-time backups, and damaged files.
+//! - [Metrics](self::metrics): what to monitor.
+//! - [The command](self::command): the shell and the web pages.
+//! - [Troubleshooting](self::troubleshooting): symptoms and error texts.
+//! - [Releases and upgrades](self::upgrades): what stays compatible.
 //!
-//! # Working with Kafka
+//! # Kafka
 //!
-//! | page | question |
-//! |---|---|
-//! | [The server](self::server) | How do Kafka's clients connect? |
-//! | [Kafka clusters](self::cluster) | How do I run my program on a cluster, or mirror topics to one? |
-//! | [Moving from and to Kafka](self::kafka) | How do I move a directory? |
+//! - [The server](self::server): letting Kafka's clients connect.
+//! - [Running on a cluster](self::cluster): the same program on Apache Kafka.
+//! - [Mirroring and migrating](self::mirror): copying records to or from a cluster.
+//! - [Moving a directory](self::kafka): taking over Kafka's files, and back.
 //!
 //! # Reference
 //!
-//! | page | question |
-//! |---|---|
-//! | [Settings](self::settings) | Which settings exist, and what are their defaults? |
-//! | [Performance](self::speed) | How fast is it, and where are other engines faster? |
-//! | [File format](self::file_format) | What is in a data directory? |
-//! | [Promises](self::promises) | What is guaranteed, and which tests check it? |
+//! - [Settings](self::settings): every key, with its default and meaning.
+//! - [Performance](self::speed): how fast it is, and where others are faster.
+//! - [macOS and Windows](self::systems): what is different there.
+//!
+//! # Internals
+//!
+//! - [The engine](self::engine): group commit, the journal, recovery, and rare cases.
+//! - [File format](self::file_format): the files of a data directory and of a replica.
+//! - [Promises](self::promises): the guarantees, their tests, and the reason for every sync.
 
 // Pages are read on a code host and in rustdoc, so they link by label: [`Broker::open`], or [text][groups#listeners]. The foot of
 // a page defines its labels for the code host, as relative paths. `links.txt` defines them for rustdoc. It comes first here,
@@ -69,65 +63,85 @@ macro_rules! pages {
     )*};
 }
 
+// A page whose examples need a feature is left out of the documentation tests without it.
 pages! {
-    /// When to use thalweg, and when SQLite, LMDB, Redis or Kafka.
+    /// When another tool is the better choice.
     alternatives,
-    /// What happens when the Avro schema of your records changes.
+    /// Changing the type of records.
     avro,
-    /// How to run a program on a Kafka cluster, or mirror topics to one.
+    /// The same program on Apache Kafka.
+    #[cfg(any(not(doctest), feature = "kafka"))]
     cluster,
-    /// How to inspect and change a directory from a shell.
+    /// The shell and the web pages.
     command,
-    /// When compaction runs, what it costs, and how it can fail.
-    compaction,
-    /// Topics, partitions, segments, offsets and groups, and which call to use for sending and reading.
+    /// Queue or topic, and Kafka's terms.
     concepts,
-    /// How to subscribe, poll, seek and stop.
+    /// Polling and committing.
     consumer,
-    /// The four ways to commit, and what each delivers twice.
-    delivery,
-    /// What survives which failure, and what an application sees.
+    /// Shutdown, systemd, containers and sizing.
+    deployment,
+    /// What survives which failure.
     durability,
-    /// How to survive the loss of the machine.
-    replica,
-    /// How to read by offset, without a group.
+    /// Group commit, the journal, recovery, and rare cases.
+    engine,
+    /// Reading without a group.
     fetch,
-    /// The files in a data directory, and their layout.
+    /// The files of a data directory and of a replica.
     file_format,
-    /// How consumers share partitions.
+    /// Sharing partitions.
     groups,
-    /// How to track, cancel, deduplicate, repeat and throttle jobs.
+    /// Status, cancellation, unique, delayed and recurring jobs, and tests.
+    #[cfg(any(not(doctest), feature = "cron"))]
     jobs,
-    /// How to move a directory from Apache Kafka, or to it.
+    /// Taking over Kafka's files, and back.
     kafka,
-    /// What to monitor, and how to export metrics to Prometheus.
+    /// What to monitor.
     metrics,
-    /// How to back up, limit, repair and upgrade a directory.
+    /// Copying records to or from a cluster.
+    #[cfg(any(not(doctest), feature = "kafka"))]
+    mirror,
+    /// One-time backups, and damaged files.
     operations,
-    /// How scripts, workers and operators use a running application.
+    /// Workers and scripts beside the application.
     processes,
-    /// How to send records, and what happens until they are acknowledged.
+    /// Sending records.
     producer,
     /// The guarantees, their tests, and the reason for every sync.
     promises,
-    /// How to run jobs, with retries and dead letters.
+    /// Workers, retries and dead letters.
     queue,
+    /// Surviving the loss of the machine.
+    replica,
     /// When records are deleted.
     retention,
-    /// How to send a record for later delivery.
-    schedule,
-    /// How Kafka's clients connect.
+    /// Letting Kafka's clients connect.
+    #[cfg(any(not(doctest), feature = "server"))]
     server,
-    /// All keys, with their defaults and ranges.
+    /// Every key, with its default and meaning.
     settings,
-    /// How fast thalweg is, and where other engines are faster.
+    /// How fast it is, and where others are faster.
     speed,
-    /// What is different on macOS and Windows.
+    /// What is different there.
     systems,
-    /// How to write to several partitions and commit offsets atomically.
+    /// Processing each record exactly once.
     transactions,
-    /// How to watch queues, topics and groups in a browser, and retry jobs there.
-    ui,
-    /// What stays compatible in newer versions.
+    /// Symptoms and error texts.
+    troubleshooting,
+    /// Build a service with jobs and events, kill it, and look at it.
+    #[cfg(any(not(doctest), feature = "serde"))]
+    tutorial,
+    /// What stays compatible.
     upgrades,
 }
+
+/// Now a part of [retention and compaction](crate::manual::retention#compaction).
+pub mod compaction {}
+
+/// Now a part of [consuming](crate::manual::consumer#committing).
+pub mod delivery {}
+
+/// Now a part of [controlling jobs](crate::manual::jobs#scheduled-records).
+pub mod schedule {}
+
+/// Now a part of [the command](crate::manual::command#the-web-pages).
+pub mod ui {}

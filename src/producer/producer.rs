@@ -29,6 +29,43 @@ use crate::types::TopicPartition;
 ///
 /// Dropping a producer writes its buffered records, but does not wait for syncs. It waits at most half a second for other threads
 /// that are writing. Records that the disk rejects at that point fail. Use [`close`](Producer::close) to wait for all records.
+///
+/// # Retries
+///
+/// The producer retries a batch after a transient error, such as a full disk or a lack of file handles. It first waits for
+/// `retry.backoff.ms`, and doubles the wait each time, up to `retry.backoff.max.ms`. Retries keep the order of records. The batch
+/// fails `delivery.timeout.ms` after its first record was sent, with a `Timeout` error that names the cause. With `retries=0` it
+/// fails immediately.
+///
+/// `delivery.timeout.ms` also limits the wait for an unresponsive disk. The records may or may not be in the log in that case. The
+/// timeout does not interrupt a running sync.
+///
+/// The producer splits a batch that is too large for its topic. This happens if the batch compressed less than expected, or if
+/// `max.message.bytes` was lowered. A record that is too large by itself fails without affecting the others.
+///
+/// # Callbacks
+///
+/// A producer's callbacks for one partition run one at a time, in the order of sending. They run on the thread that completes the record,
+/// which is a sending thread or a background thread. A callback may send. Inside a callback, `flush` and waits for unacknowledged
+/// records fail with `IllegalState`, and `close` does not wait.
+///
+/// # Errors of a send
+///
+/// | cause | error | reported by |
+/// |---|---|---|
+/// | a negative partition or timestamp | `IllegalArgument` | `send` |
+/// | a partitioner returns a negative number | `IllegalArgument` | `send` |
+/// | the producer is closed | `Closed` | `send` |
+/// | a `transactional.id` without an open [transaction](crate::manual::transactions) | `IllegalState` | `send` |
+/// | a serializer fails | `Serialization`; nothing is sent | `send` of `typed::Producer` |
+/// | an invalid topic name, or an internal topic | `InvalidTopic` | acknowledgement |
+/// | a missing topic or partition | `Timeout` after `max.block.ms`, caused by `UnknownTopicOrPartition`; the name is logged immediately | acknowledgement |
+/// | a record larger than `max.request.size`, `buffer.memory` or the topic's `max.message.bytes` | `RecordTooLarge` | acknowledgement |
+/// | no buffer memory within `max.block.ms` | `BufferExhausted` | acknowledgement |
+/// | a record without a key in a compacted topic | `InvalidRecord` | acknowledgement |
+/// | a timestamp outside the topic's limits | `InvalidTimestamp` | acknowledgement |
+/// | `linger.ms` + `request.timeout.ms` exceeds `delivery.timeout.ms` | `InvalidConfig` | `Broker::producer` |
+/// | a configuration key that Kafka does not have | none; a warning suggests the nearest key, and `ProducerConfig::unknown_keys` lists it | `from_properties` |
 #[derive(Debug)]
 pub struct Producer {
     pub(super) backend: ProducerBackend,

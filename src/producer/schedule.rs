@@ -18,7 +18,7 @@ impl Producer {
     ///
     /// The scheduled record is written when the call returns, and durable when the acknowledgement resolves. You can
     /// [wait](ScheduleAck::wait) for the acknowledgement, `await` it, or [detach](ScheduleAck::detach) it. The
-    /// [manual](crate::manual::schedule) describes what survives a crash.
+    /// [manual](crate::manual::jobs#scheduled-records) describes what survives a crash.
     ///
     /// Writing the first record for an hour of the schedule creates a partition, so that call blocks on some syncs. An async task can
     /// avoid that for jobs with [`JobBuilder::delay`](crate::queue::JobBuilder::delay).

@@ -102,7 +102,7 @@ impl Queue {
     /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue.
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted.
     /// - [`Closed`](ErrorKind::Closed), or an error from reading the job's state.
-    /// - The error of an [unavailable partition](crate::manual::jobs#missing-or-damaged-state) that the answer depends on.
+    /// - The error of an [unavailable partition](crate::manual::engine#missing-job-state) that the answer depends on.
     pub fn status(&self, id: impl Into<JobId>) -> Result<JobStatus> {
         self.call("the status of a job", GetJobStatus { queue: self.shared_name(), id: id.into() })
     }

@@ -139,7 +139,7 @@ impl QueueConfig {
         self.job_timeout(time)
     }
 
-    /// Makes jobs with the same key run one at a time, in the order of sending.
+    /// Makes jobs with the same key run one at a time, in the order of sending within each priority.
     pub fn one_at_a_time_by_key(self) -> Self {
         self.concurrency_per_key(1)
     }
@@ -658,7 +658,7 @@ impl Queue {
     /// # Errors
     ///
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
-    /// Also the error of an [unavailable partition](crate::manual::jobs#missing-or-damaged-state) that the count depends on.
+    /// Also the error of an [unavailable partition](crate::manual::engine#missing-job-state) that the count depends on.
     pub fn len(&self) -> Result<u64> {
         self.count(u64::MAX)
     }

@@ -60,6 +60,11 @@ impl<'a> Record<'a> {
         self.value
     }
 
+    /// Returns the value as text. Invalid UTF-8 is replaced with U+FFFD, and a tombstone is empty.
+    pub fn text(&self) -> Cow<'a, str> {
+        String::from_utf8_lossy(self.value.unwrap_or_default())
+    }
+
     /// Returns the headers in the order in which they were written. Keys may repeat.
     #[inline]
     pub fn headers(&self) -> Headers<'a> {

@@ -55,7 +55,7 @@ impl<'a> Background<'a> {
         self.0.checkpoint_manually();
     }
 
-    /// Creates the [journal](crate::manual::durability#the-journal) now, as concurrent syncs of several partitions would.
+    /// Creates the [journal](crate::manual::engine#the-journal) now, as concurrent syncs of several partitions would.
     /// Does nothing if it exists, is disabled, or has no space. Ten [ticks](Background::tick) without a sync remove it.
     pub fn start_journal(self) {
         self.0.start_journal();

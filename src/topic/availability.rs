@@ -115,13 +115,11 @@ impl Topics {
     }
 }
 
-/// Creates a topic, or describes the one that has its name. If that is deleted in between, the creation is tried once more.
-pub(crate) fn create_or_describe<T>(create: impl Fn() -> Result<T>, describe: impl FnOnce() -> Result<T>) -> Result<T> {
-    match create() {
-        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
-            none_if_unknown(describe())?.map_or_else(create, Ok)
-        }
-        created => created,
+/// Describes a topic, or else creates it. An existing topic therefore needs no permission to create one.
+pub(crate) fn describe_or_create<T>(describe: impl Fn() -> Result<T>, create: impl FnOnce() -> Result<T>) -> Result<T> {
+    match none_if_unknown(describe())?.map_or_else(create, Ok) {
+        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => describe(),
+        topic => topic,
     }
 }
 

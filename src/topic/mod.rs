@@ -34,7 +34,7 @@ mod topic_map;
 mod topic_name;
 mod topics;
 
-pub(crate) use availability::{Availability, create_or_describe, none_if_unknown};
+pub(crate) use availability::{Availability, describe_or_create, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};

@@ -21,7 +21,8 @@ static LINK: LazyLock<Regex> =
 fn every_link_resolves() {
     let rustdoc = Page::parse(RUSTDOC_LINKS).definitions;
     let mut wrong = Vec::new();
-    let others = ["README.md", "CHANGELOG.md"].map(|name| (root().join(name), None));
+    let others = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "benches/README.md"]
+        .map(|name| (root().join(name), None));
     for (path, rustdoc) in pages().into_iter().map(|path| (path, Some(&rustdoc))).chain(others) {
         let faults = Page::read(&path).faults(&path, rustdoc);
         wrong.extend(faults.iter().map(|fault| format!("{}: {fault}", path.strip_prefix(root()).unwrap().display())));
@@ -49,6 +50,29 @@ fn every_page_is_in_both_tables_of_contents() {
         assert!(MODULES.contains(&format!("\n    {name},\n")), "mod.rs has no module for {name}.md");
         assert!(MODULES.contains(&format!("](self::{name})")), "the table in mod.rs has no link to {name}");
     }
+}
+
+#[test]
+fn every_rust_example_is_compiled() {
+    for path in pages().into_iter().chain([root().join("README.md")]) {
+        let text = fs::read_to_string(&path).unwrap();
+        for language in text.lines().filter_map(|line| line.trim_start().strip_prefix("```")).step_by(2) {
+            assert!(
+                ["rust", "rust,no_run", "sh", "text", "ini"].contains(&language),
+                "{}: {language:?}",
+                path.display()
+            );
+        }
+    }
+}
+
+#[test]
+fn pages_for_users_stay_short() {
+    let is_internal =
+        |path: &PathBuf| ["engine.md", "file_format.md", "promises.md"].iter().any(|it| path.ends_with(it));
+    let texts = pages().into_iter().filter(|path| !is_internal(path)).map(|path| fs::read_to_string(path).unwrap());
+    let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
+    assert!(words <= 26_000, "{words} words: move rare cases to the documentation of their items");
 }
 
 #[test]

@@ -5,6 +5,39 @@
 //! - [`pages`] render HTML from the parts in [`view`]. The templates escape all text.
 //!
 //! Every page works without JavaScript. The script only reloads a page in place, and helps with selections and keys.
+//!
+//! # Behaviour at the limits
+//!
+//! Discarding, cancelling and retrying all dead letters ask for a confirmation. A reset of one topic covers all its partitions.
+//! It applies exactly the offsets of its preview, and fails if the group has committed since or has members. `--read-only` removes all actions.
+//!
+//! After the application starts or stops, a page waits up to `--max-wait` (3 s) for the directory to be read again. Then it answers
+//! with status 503, and reloads itself.
+//!
+//! While the application runs, the pages ask it through its socket. Otherwise they read the files, without the lock and
+//! without writing, so the application can start at any time. In that state no job is running, groups have no members, and recovery
+//! has not run yet. An application whose socket is turned off counts as not running.
+//!
+//! An action on a closed directory opens it for that moment, as a command does. If a retry of dead letters is interrupted, repeating it
+//! can put some jobs back twice.
+//!
+//! - A page shows the first 64 KiB of a text and the first 4 KiB of binary data, with a link to download all of it.
+//! - A queue does not keep the jobs that are done or cancelled, so they are not listed. Their own pages still show their status.
+//! - A search reads for 40 ms, or longer if it has read very little, and then offers to continue. It is case-sensitive, reads one
+//!   partition after another, and skips aborted and open transactions.
+//! - The newest records and live following cover 32 partitions, or the one that you enter. With a filter, following examines the newest
+//!   2,000 offsets of each.
+//! - The 500 largest queues, groups and topics each have a chart.
+//! - Totals of a large directory can be several seconds old, because reading them takes at most a twentieth of the time.
+//! - Reading a closed directory takes about 1 ms per partition, at the start and after each change. Pages say so meanwhile. At the start
+//!   they appear after a third of `--max-wait`, and the figures follow.
+//! - A running application counts a queue's scheduled jobs once they have been listed, and up to 100,000. For jobs from `push_after`,
+//!   that first listing reads the whole queue, and its workers and pushes wait for it.
+//! - Retrying or discarding all dead letters does not apply to those that arrive after the question.
+//! - If a queue's dead-letter topic is shared, or is not `dlq.<queue>`, counting its letters reads them all.
+//!
+//! The pages, the command and the metrics show the same figures. A backlog includes the scheduled jobs that are overdue. In a partition
+//! where a group has not committed yet, all records count as its lag.
 
 mod actions;
 mod directory;

@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::config::TopicConfig;
 use crate::error::Result;
-use crate::topic::{TopicDescription, create_or_describe};
+use crate::topic::{TopicDescription, describe_or_create};
 
 impl Broker {
     /// Creates a topic with the partitions `0..partitions`. The topic is durable when the call returns.
@@ -33,7 +33,7 @@ impl Broker {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
+        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
     }
 
     /// Replaces all settings of a topic.

@@ -105,6 +105,7 @@ impl BrokerConfig {
         &self.replica_url
     }
 
+    #[cfg_attr(not(feature = "s3"), allow(dead_code, reason = "only the S3 store reads these"))]
     pub(crate) fn get_replica_s3(&self) -> S3Settings<'_> {
         S3Settings {
             endpoint: &self.replica_s3_endpoint,

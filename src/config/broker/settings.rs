@@ -618,7 +618,7 @@ settings! {
         store_reserve_bytes: u64 = 1 << 20;
         fn store_reserve_bytes(bytes: u64) = bytes, get_store_reserve_bytes;
 
-        /// `journal.max.bytes` (not a Kafka key): the maximum size of the [journal](crate::manual::durability#the-journal), which
+        /// `journal.max.bytes` (not a Kafka key): the maximum size of the [journal](crate::manual::engine#the-journal), which
         /// makes several partitions durable with one sync. Default 67108864 (64 MiB), range 32768 to 1073741824, or 0 to sync
         /// each partition's file directly. The journal also takes at most 1/32 of [`store_max_bytes`](BrokerConfig::store_max_bytes).
         ///
@@ -729,6 +729,8 @@ settings! {
         is_for_tool: bool = false;
     } and SettingKey {
         name: "group.consumer.migration.policy",
+        #[cfg(test)]
+        documentation: "`group.consumer.migration.policy`: whether a group with members can change its protocol.",
         range: "disabled, because groups cannot change their protocol in this version",
         typo_hint: "another key: the nearest is group.consumer.migration.policy",
         get: |_| Some("disabled".to_owned()),

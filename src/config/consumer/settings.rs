@@ -124,7 +124,7 @@ settings! {
         /// [`auto_commit_interval`](Self::auto_commit_interval), `poll` then commits what earlier polls returned, and `close`
         /// commits the rest. Default true with a `group.id`, otherwise false.
         ///
-        /// A returned record counts as processed. Turn this off to [commit after processing](crate::manual::delivery).
+        /// A returned record counts as processed. Turn this off to [commit after processing](crate::manual::consumer#committing).
         "enable.auto.commit" in "true or false";
         enable_auto_commit: Option<bool> = None;
         fn enable_auto_commit(enable: bool) = Some(enable);

@@ -31,6 +31,9 @@ use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampTyp
 pub(super) struct SettingKey<C: 'static> {
     /// The key's name, as in Kafka.
     pub(super) name: &'static str,
+    /// The documentation of the setter, whose first sentence is the key's meaning in the manual.
+    #[cfg(test)]
+    pub(super) documentation: &'static str,
     /// A description of the accepted values. An error message prints it after the word "expected".
     pub(super) range: &'static str,
     /// The "did you mean" text that suggests this key. It is added to the error when a user gives an unknown key with a
@@ -48,7 +51,7 @@ pub(super) struct SettingKey<C: 'static> {
 /// order of `to_properties`:
 ///
 /// ```text
-/// /// What the setter does.
+/// /// `its.key.ms`: its meaning, which the manual shows. The default, the range and the details follow.
 /// "its.key.ms" in "the range, as errors and the manual show it" if |field| condition;
 /// field: Type = default;
 /// fn setter(argument: Type) = what the field becomes, getter;
@@ -61,7 +64,7 @@ macro_rules! settings {
         $(#[$about:meta])*
         pub struct $config:ident in $table:ident {
             $(
-                $(#[$doc:meta])*
+                $(#[doc = $doc:literal])*
                 $key:literal in $range:literal $(if $accepts:expr)?;
                 $field:ident: $type:ty = $default:expr;
                 fn $setter:ident($arg:ident: $arg_type:ty) = $value:expr $(, $getter:ident)?;
@@ -80,6 +83,8 @@ macro_rules! settings {
         pub(in crate::config) const $table: &[SettingKey<$config>] = &[
             $(SettingKey {
                 name: $key,
+                #[cfg(test)]
+                documentation: concat!($($doc),*),
                 range: $range,
                 typo_hint: concat!("another key: the nearest is ", $key),
                 get: |config| config.$field.to_text(),
@@ -91,7 +96,7 @@ macro_rules! settings {
 
         impl $config {
             $(
-                $(#[$doc])*
+                $(#[doc = $doc])*
                 pub fn $setter(mut self, $arg: $arg_type) -> Self {
                     self.$field = $value;
                     $crate::config::keys::mark_explicit!($table, self, $key);

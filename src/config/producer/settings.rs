@@ -64,9 +64,8 @@ settings! {
         delivery_timeout: Option<Duration> = None;
         fn delivery_timeout(time: Duration) = Some(in_whole_millis(time));
 
-        /// `request.timeout.ms`: the time limit of one request to a Kafka cluster. Default 30000 (30 s), range 0 to 2147483647.
-        ///
-        /// With a local broker, it only affects the minimum of [`delivery_timeout`](Self::delivery_timeout).
+        /// `request.timeout.ms`: the time limit of one request to a Kafka cluster, and with `linger.ms` the minimum of
+        /// `delivery.timeout.ms`. Default 30000 (30 s), range 0 to 2147483647. It has no other effect on a local broker.
         "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         request_timeout: Duration = Duration::from_secs(30);
         fn request_timeout(time: Duration) = in_whole_millis(time);
@@ -122,8 +121,8 @@ settings! {
         compression_type: Compression = Compression::None;
         fn compression_type(compression: Compression) = compression, get_compression_type;
 
-        /// `compression.gzip.level`: default -1, which is the codec's default; range 1 to 9, or -1. Higher levels give smaller
-        /// batches and are slower.
+        /// `compression.gzip.level`: higher levels give smaller batches and are slower. Default -1, which is the codec's default;
+        /// range 1 to 9, or -1.
         "compression.gzip.level" in "1 to 9, or -1 for the default" if |level| *level == -1 || (1..=9).contains(level);
         compression_gzip_level: i32 = -1;
         fn compression_gzip_level(level: i32) = level;
@@ -134,12 +133,13 @@ settings! {
         compression_lz4_level: i32 = 9;
         fn compression_lz4_level(level: i32) = level;
 
-        /// `compression.zstd.level`: default 3, range -131072 to 22. Higher levels give smaller batches and are slower.
+        /// `compression.zstd.level`: higher levels give smaller batches and are slower. Default 3, range -131072 to 22.
         "compression.zstd.level" in "-131072 to 22" if |level| (-131_072..=22).contains(level);
         compression_zstd_level: i32 = 3;
         fn compression_zstd_level(level: i32) = level;
 
-        /// `max.in.flight.requests.per.connection`: default 5, range 1 to 2147483647, or 1 to 5 with idempotence.
+        /// `max.in.flight.requests.per.connection`: the number of unanswered requests to a Kafka broker.
+        /// Default 5, range 1 to 2147483647, or 1 to 5 with idempotence.
         ///
         /// It has an effect only on a cluster. A local broker writes the batches of a partition one at a time.
         "max.in.flight.requests.per.connection" in "1 to 2147483647" if is_count;

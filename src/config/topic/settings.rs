@@ -261,8 +261,9 @@ settings! {
         message_timestamp_after_max: Duration = Duration::from_secs(3600);
         fn message_timestamp_after_max(limit: Duration) = in_whole_millis(limit), get_message_timestamp_after_max;
 
-        /// `cleanup.policy`: which records are deleted. The values are `delete` (the default), `compact`, `compact,delete`, and
-        /// the empty string, which keeps everything. See [retention and compaction](crate::manual::retention).
+        /// `cleanup.policy`: which records are deleted: old ones (`delete`), replaced ones (`compact`), both, or none.
+        /// The default is `delete`. `compact,delete` selects both, and the empty string none. See
+        /// [retention and compaction](crate::manual::retention).
         ///
         /// `delete` removes old segments, even if they hold the latest value of a key. `compact` rewrites old segments and
         /// rejects records without a key. A compacted topic grows without limit if new keys keep arriving.
@@ -287,7 +288,7 @@ settings! {
         /// Age is measured by record timestamps, so a timestamp in the future keeps its segment and all later ones. The broker
         /// deletes whole segments and checks every five minutes, so records stay somewhat longer than this.
         ///
-        /// After the [wall clock jumps](crate::manual::retention#when-the-clock-is-set), the broker logs a warning and pauses
+        /// After the [wall clock jumps](crate::manual::engine#when-the-clock-is-set), the broker logs a warning and pauses
         /// expiry for a day, also across restarts. If the clock jumps every day, only
         /// [`retention_bytes`](Self::retention_bytes) limits the topic.
         ///

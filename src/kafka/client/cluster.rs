@@ -21,11 +21,10 @@ use crate::producer::Producer;
 use crate::queue::QueueTopics;
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::{TopicDescription, check_topic_name, create_or_describe};
+use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 
 /// A connection to a Kafka cluster. It creates the same [`Producer`], [`Consumer`] and [`Queue`](crate::queue::Queue) types as a [`Broker`], so a
-/// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) lists the
-/// differences.
+/// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) has the setup.
 ///
 /// ```no_run
 /// use thalweg::kafka::Cluster;
@@ -42,6 +41,100 @@ use crate::topic::{TopicDescription, check_topic_name, create_or_describe};
 /// ```
 ///
 /// Clones share one connection. Producers and consumers keep working after the `Cluster` is dropped.
+///
+/// # Differences from a broker
+///
+/// | API or situation | on a cluster | reason |
+/// |---|---|---|
+/// | `RecordMetadata::durability` | always `Os`; `ProducerRecord::durability` has no effect | Kafka acknowledges a record when the replicas have it, and does not report whether it is on their disks |
+/// | the first `poll` after `subscribe` | can return before partitions are assigned | the rebalance involves members on other machines |
+/// | `poll` while the cluster is unreachable | returns no records when its timeout ends | librdkafka retries by itself |
+/// | positions after `assign`, a rebalance, or a seek to the beginning or end | are looked up in the background, so a short `poll` can return before they are known. The end of a partition is its end when the cluster responds: call `position` before producing records that the consumer must see | a poll does not wait for the cluster beyond its timeout |
+/// | `commit_async` while such a seek is pending | commits the result of the seek, but `CommitAck::offsets` and interceptors do not list that partition | the offset is not known when the call returns |
+/// | the `poll` in which a pattern loses its last topic | waits for the commits in flight, and until the consumer has left its group | librdkafka has no subscription without topics |
+/// | dropping a consumer | blocks until it has left its group. In async code, use `close_async` | librdkafka closes synchronously |
+/// | `auto.offset.reset=latest` | also applies to partitions that are added or reassigned later, so records can be missed | Kafka does not report when a partition was created |
+/// | `current_lag`, and `position` after a seek to the beginning or end | send a request to the cluster. A transaction marker counts as a record | only the cluster knows the end offset |
+/// | assignors | only `range`, `roundrobin` and `cooperative-sticky`. The default list, `range, cooperative-sticky`, selects `range` | librdkafka has no others |
+/// | `enforce_rebalance` | has no effect | librdkafka does not support it |
+/// | `subscribe_group_pattern` | returns an error | librdkafka does not support it |
+/// | `group_metadata` | has no generation or member id | librdkafka does not expose them |
+/// | `CloseOptions::membership` | has no effect: a static member stays in the group, and other members leave | librdkafka decides this |
+/// | a timestamp of 0 | is replaced with the current time | librdkafka treats 0 as no timestamp |
+/// | the first record for a topic | waits for the cluster's metadata, even in `try_send` | the partitioner needs the partition count |
+/// | partitions that are added to a topic | are used after at most five minutes, or as soon as a record names one of them | the producer caches the partition count |
+/// | `ProducerStats`, `ConsumerMetrics` | count records, bytes, commits and rebalances. All other values are 0 or missing | they describe the local log |
+/// | dropping a producer | waits up to 3 s for its records | a new producer must first get a producer id |
+/// | `compression.*.level` | has no effect | librdkafka has its own levels: set its `compression.level` |
+/// | `unsubscribe`, and a rebalance | wait up to 10 s for commits in flight. Polls return on time during a rebalance | a commit must finish before its partitions are revoked |
+/// | `create_topic` | passes on `cleanup.policy`, `max.message.bytes`, `message.timestamp.type`, `retention.ms` and `retention.bytes`, and drops all other settings | a cluster rejects settings that it does not know |
+/// | Avro schemas | are neither stored nor checked for compatibility. Give the deserializer every schema that records were written with | only a data directory stores schemas |
+/// | `ShareConsumer`, scheduled records other than jobs, `PartitionWriter` | are not available | they need a local `Broker` |
+///
+/// # Settings
+///
+/// A number that is valid on a broker is clamped to the range that librdkafka accepts:
+///
+/// | setting | range on a cluster |
+/// |---|---|
+/// | `fetch.max.bytes` | 1000000 to 2147483135 |
+/// | `fetch.min.bytes` | 1 to 100000000 |
+/// | `max.partition.fetch.bytes` | 1 to 1000000000 |
+/// | `fetch.max.wait.ms` | at most 5 minutes |
+/// | `retry.backoff.ms`, `retry.backoff.max.ms` | 1 ms to 5 minutes |
+/// | `session.timeout.ms`, `heartbeat.interval.ms` | 1 ms to 1 hour. With `group.protocol=consumer`, the cluster decides both |
+/// | `max.poll.interval.ms` | at most 1 day. With the classic protocol, at least `session.timeout.ms` |
+/// | `batch.size` | at least 1 |
+/// | `max.request.size` | 1000 to 1000000000 |
+/// | `max.in.flight.requests.per.connection` | at most 1000000 |
+/// | `request.timeout.ms` | 1 ms to 15 minutes |
+/// | `transaction.timeout.ms` | at least 1 s |
+/// | `delivery.timeout.ms` | at least 1 ms. For a transactional producer, at most `transaction.timeout.ms` |
+/// | `linger.ms` | at most 15 minutes. If it is not below the delivery timeout, it becomes half of that timeout |
+///
+/// Consumers and the mirror read all four of Kafka's codecs, including zstd, whichever codec features are enabled.
+///
+/// # Errors
+///
+/// `poll` hides only errors that pass by themselves: a broken connection, a timeout, a change of leader or coordinator, a subscribed
+/// topic that does not exist yet, and a membership that the consumer regains by rejoining. It returns every other error, including a
+/// rejected login or certificate, a missing permission, and a code that it does not know. librdkafka reports some errors, such as a
+/// missing permission, only once until their cause changes. Later polls are then empty, so do not discard an error.
+///
+/// `Error::is_retriable` is true for connection errors, timeouts and the codes that Kafka's Java client retries. It is false for a
+/// topic that the client may not use, which fails at once instead of after `max.block.ms`. It is also false for every send of a producer
+/// that is fenced (`ProducerFenced`) or has had another fatal error: create a new producer.
+///
+/// # Queues
+///
+/// | event | result |
+/// |---|---|
+/// | a worker process crashes | Its jobs run again after its `session.timeout.ms`, which is 8 s unless you set that property, or 10 s later if their partitions had moved. Only those that had started use an attempt |
+/// | a job keeps crashing its process | It becomes a dead letter once it has crashed alone. Other jobs pause for that, as [on a broker](crate::manual::engine#jobs-that-crash-the-process). This last attempt is stored before its handler starts, so a kill in between also counts |
+/// | a process joins or leaves | Running jobs continue where they are, for as long as they take |
+/// | the cluster is unreachable or full, or the group is full | The workers wait and log a warning. `close` fails within 30 s and an acknowledgement within a minute, but an open handle still stores the outcome later. A process that misses its session counts as crashed |
+/// | the cluster loses acknowledged records, as in an unclean leader election | If the workers had read one of them, `take`, `work`, `len` and a migration fail, because new jobs may have the offsets of finished ones. Stop the workers, and reset their group in that partition to an offset before the loss. The jobs from there on run again. Keep `unclean.leader.election.enable=false` |
+/// | the cluster refuses a retry or a dead letter | The job is kept, the handle starts no other, and `take`, `work` and `close` return the error |
+///
+/// - Status, results, progress, cancellation, pausing, job lists, `oldest`, `describe`, `run_due`, priorities, unique and recurring
+///   jobs, limits per key and rate limits fail with an error that names them.
+/// - Settings apply to the handle that was opened with them. Of the topic's settings, only `max.message.bytes` is passed on.
+/// - Each partition serves one handle at a time, and up to 200 running jobs. **For several worker processes, first create the topic with
+///   as many partitions**, and with `retention.ms=-1`. A handle that has had no free worker for 10 s leaves its partitions to the others.
+/// - A delay is rounded up by about 0.2 s, or by up to 1.2 s if over 200 jobs have similar delays. Busy workers, a slow cluster,
+///   rebalances and differences between the machines' clocks add to that rounding.
+/// - `take` can time out while the handle joins its group. While a job is due, it waits at least 1 s for the cluster.
+/// - `len` reads all delayed jobs. In a backlog above 1,000 jobs or 1 MiB, it also counts transaction markers and aborted jobs.
+/// - Finished jobs keep their disk space. Kafka's retention would also delete unfinished ones, so it is unlimited. Set one that exceeds
+///   your longest backlog and delay.
+///
+/// The queue reserves the headers `__retry.id`, `.attempts`, `.due`, `.timestamp` and `.probe`, and removes them from a pushed job.
+///
+/// The workers' group, `<queue>.thalweg-workers`, is independent of a queue with the same name in the application of a thalweg server. To work on that queue, use
+/// `Broker::connect` or Kafka's share consumer.
+///
+/// To prove that a share group of release 0.1.2 has no job left, the workers write an empty record with the header `__retry.probe` to each
+/// partition that had jobs, and wait until the group delivers it. Handlers never see it, but other consumers of the topic do.
 #[derive(Clone, Debug)]
 pub struct Cluster(Arc<ClusterConnection>);
 
@@ -190,7 +283,7 @@ impl Cluster {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        create_or_describe(|| self.create_topic(name, partitions, config.clone()), || self.topic(name))
+        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
     }
 
     /// Describes a topic, like [`Broker::topic`]. The topic id is not available and is all zeros.

@@ -126,7 +126,7 @@ impl MirrorConfig {
 
     /// Sets whether [`run_once`](super::Mirror::run_once) also translates committed offsets, so that each consumer
     /// group resumes on the target with the same unread records. In compacted topics, groups restart at the beginning.
-    /// It then moves only the [unfinished jobs](crate::manual::cluster#migrating) of each job queue. The default is `false`.
+    /// It then moves only the [unfinished jobs](crate::manual::mirror#migrating) of each job queue. The default is `false`.
     ///
     /// The run fails if a group has members on the cluster, or if its unread records differ between source and target.
     /// A group that is already further ahead on the target is not changed. With `true`, the mirror deletes no local

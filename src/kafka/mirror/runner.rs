@@ -48,6 +48,100 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// exactly once, even across crashes and network failures.
 ///
 /// Created by [`Broker::mirror`].
+///
+/// # Failures
+///
+/// | event | result |
+/// |---|---|
+/// | the application or the cluster crashes, or the connection breaks | No record is lost or duplicated, as seen by consumers with `isolation.level=read_committed` |
+/// | the cluster is unreachable | Records accumulate in the directory, and producers are not affected. `Mirror::stats` reports the backlog, its age and the error |
+/// | the application is frozen, or its machine is suspended, for longer than `transaction.timeout.ms` | The cluster aborts the open transaction, and the mirror sends its records again |
+/// | the address is wrong | The same as for an unreachable cluster. `run_once` returns the error after `MirrorConfig::retry_timeout` (`--patience`) |
+/// | the cluster rejects the credentials | `run` returns an error |
+/// | the directory reaches its size limit | `store_full_policy` applies. Unreplicated records that it drops are counted as `lost` |
+/// | a topic does not exist on the cluster | The mirror creates it with the same partition count and the settings that `create_topic` passes on. |
+/// | a topic has fewer partitions on the cluster | `run` returns an error |
+/// | a local log is corrupt | The records before the corruption are replicated, and so are all other partitions. `Mirror::stats` and the result of `run_once` report the location |
+/// | a batch on the cluster is corrupt | Copying of that partition stops before the batch, and the other partitions continue. `Mirror::stats` and `run_once` report `CorruptRecord` with the partition and offset. So does every `poll` of a consumer, until it seeks past the batch. Setting `check.crcs=false` turns the checksums off |
+/// | the cluster rejects a record, for example because it is too large | After three attempts (`MirrorConfig::max_attempts`) the record is dead-lettered, and replication continues. |
+/// | the cluster rejects a record's timestamp | One of the clocks may be wrong, so the partition is blocked and the mirror reports the error. The record is dead-lettered only if, by the local clock, it is too old for the topic or more than a day too far in the future |
+/// | a local transaction is open | Its records, and all later records of those partitions, wait until it ends. `run_once` leaves them for a later run |
+/// | the mirror may not read a topic's settings | The mirror retries and reports the error. It needs the permission `DescribeConfigs` |
+/// | the cluster does not support transactions | `run` returns an error if the cluster reports this. If the cluster has fewer brokers than its `transaction.state.log.replication.factor`, the mirror retries and reports the error |
+/// | the directory is restored from a backup | `run` returns an error if the cluster's records differ from the directory's |
+/// | a copied topic is deleted and recreated on the cluster | `run` returns an error when it finds that the topic is shorter than the copy, or finds different records after reconnecting. Delete the copy, or give it another name |
+///
+/// A blocked or unreadable partition does not delay the others. The mirror retries it every 5 seconds. The backlog, the lag, the number
+/// of lost records and the last error are also available as [metrics](crate::manual::metrics).
+///
+/// Records keep their partition, key, value, headers and timestamp, but not their offset. A missing timestamp, or one of 0, is replaced
+/// with the current time, as is every timestamp in a topic with `message.timestamp.type=LogAppendTime`. Topics named `dlq.*` are not
+/// mirrored.
+///
+/// The mirror rejects client settings that would lose or duplicate records, such as `isolation.level=read_uncommitted`.
+///
+/// # Permissions
+///
+/// No client needs a permission on a group that you did not name. librdkafka requires a group id, so the mirror uses `thalweg-mirror`,
+/// and a consumer without `group.id` uses `thalweg`. Neither joins or commits, but librdkafka asks for the group's coordinator. If the
+/// cluster denies that, the denials appear in its authorizer log and have no other effect.
+///
+/// # Retention
+///
+/// The mirror sets `retention.ms` and `retention.bytes` of its topics to -1
+/// before it first connects, and does not change them back. `thalweg mirror` prints each change, and
+/// names the groups that keep it from deleting records (`MirrorStats::blocking_groups`). If `thalweg mirror --once` fails before it can
+/// replicate anything, for example because of a wrong address, it restores the settings and deletes the group that it created.
+///
+/// Compaction continues. While the mirror lags, a compacted topic can lose older values of a key, and tombstones older than
+/// `delete.retention.ms`. The cluster would then keep a key that was deleted locally, so set `delete.retention.ms` above the longest
+/// outage that you expect.
+///
+/// # Several mirrors of one topic
+///
+/// Each mirror commits its positions to a local group, `thalweg-mirror-<id>@<address>`, so that other mirrors do not delete records
+/// that it still needs. Create all mirrors before the first one runs. The group also stores the mirror's topic pattern, in an entry for
+/// `__mirror_pattern`, which protects topics that are created later.
+///
+/// A mirror that no longer runs retains its records until its group is deleted, or expires after `offsets.retention.minutes`. This also
+/// applies to the old group after a change of address or id: delete it once the new mirror runs. A mirror whose group is missing counts
+/// `lost` from its checkpoint on the cluster, so it can count the same gap twice.
+///
+/// # Local copies of a cluster's topics
+///
+/// - The last record of each batch gets an extra header, `thalweg.mirror.next`, with the next offset to read on the cluster.
+/// - The mirror also commits that offset to a local group, `thalweg-mirror-<id>`. Keep the group: the mirror resumes from it after
+///   retention has emptied a copy.
+/// - Invalid UTF-8 in a header name becomes U+FFFD.
+/// - A negative timestamp becomes -1, which means that the record has none.
+/// - Records without a key are copied into a compacted topic too. Compaction removes them, as it does on the cluster.
+/// - A batch above 100 MB needs a higher `receive.message.max.bytes`, which is a librdkafka property.
+/// - A local topic that already exists keeps its settings. If they reject a record, for example by `max.message.bytes`, copying of that
+///   partition stops before the record, and the other partitions continue. `Mirror::stats` and `run_once` report the error. Change the
+///   setting to resume.
+/// - Offsets that the cluster deletes before they are copied count as `lost`.
+///
+/// A mirror does not replicate a copy back to its source topic, because that would duplicate the records. Exclude the copy from
+/// `--topics`, or give the target another name with `--prefix`. The mirror recognizes the source by comparing a copied record, so this
+/// check works only while the cluster still has one.
+///
+/// # Migrating
+///
+/// In a directory and on a thalweg server, the records and the translated offsets are synced before a migration succeeds, in every
+/// durability mode. A Kafka cluster protects them by replication.
+///
+/// A group that is already further ahead on the target is not changed, and the command names it. A second run therefore never rewinds
+/// a group. On a cluster, a group's lag can be higher than it was locally, usually by one per partition, because each transaction marker
+/// takes an offset.
+///
+/// | direction | jobs | dead letters | after an interruption |
+/// |---|---|---|---|
+/// | to a cluster | keep their ids, attempts and due times. Priorities, unique keys, pauses and recurrence are dropped | stay in the directory | workers that do not use `read_committed` can run up to 10,000 jobs twice |
+/// | to a directory | keep only their due times. Upgrade a queue of release 0.1.2 first, and use a directory without jobs | are copied if `--topics` matches, even handled ones. With `--prefix`, they go to `dlq.<prefix><queue>` | up to 1,000 jobs can run twice |
+///
+/// A migration fails while an open transaction hides jobs. A repeated migration to a cluster moves only new jobs. It fails if the target's
+/// topics were deleted, or if the directory was restored to a state before the last migrated job. With a new mirror id, it moves all
+/// unfinished jobs again.
 #[derive(Debug)]
 pub struct Mirror {
     engine: Arc<Engine>,

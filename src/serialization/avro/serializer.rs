@@ -21,8 +21,7 @@ use crate::types::RecordPart;
 /// data directory, and its id is added as the header `__value_schema_id` or `__key_schema_id`. [The
 /// manual](crate::manual::avro) explains schema evolution.
 ///
-/// An Avro record maps to any struct with the same fields, regardless of the struct's name. [The
-/// manual](crate::manual::avro#types) lists the cases in which names matter.
+/// An Avro record maps to any struct with the same fields, regardless of the struct's name.
 ///
 /// ```
 /// use thalweg::Headers;
@@ -45,6 +44,27 @@ use crate::types::RecordPart;
 /// assert_eq!(read, order);
 /// # Ok::<(), thalweg::serialization::SerializerError>(())
 /// ```
+///
+/// # Types
+///
+/// | Avro | Rust |
+/// |---|---|
+/// | `int`, `date` | `i32` |
+/// | `long`, timestamps | `i64` |
+/// | `float`, `double` | `f32`, `f64` |
+/// | `decimal` | the bytes of its unscaled number, big-endian, for example with the crate `serde_bytes` |
+/// | `uuid`, as `string` or as `fixed` of 16 bytes | `uuid::Uuid`; a value cannot mix the two |
+/// | record, enum | a struct with the same fields, an enum with the same symbols |
+///
+/// The names of Rust types matter only in three cases. In these, use `#[serde(rename = "...")]` to match the name in the schema:
+///
+/// - A struct is the value of a union with branches other than `null` and that record. Alternatively, use an enum with one
+///   single-value variant per branch, in the same order. Such an enum needs no names.
+/// - A variant of such an enum has fields of its own. Name it after its record.
+/// - A struct has no field names, such as `struct Id(i64)`. It maps to a record with that name. With `#[serde(transparent)]` it maps
+///   to its content, here a `long`.
+///
+/// `send` fails if a value does not match its schema.
 #[derive(Clone, Debug)]
 pub struct AvroSerializer {
     schema: AvroSchema,

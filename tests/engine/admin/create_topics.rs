@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thalweg::{BrokerConfig, CleanupPolicy, Durability, ErrorKind, TimestampType, TopicConfig};
+use thalweg::{Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, TimestampType, TopicConfig};
 
 use crate::support::{TestDir, no_fsync};
 
@@ -212,7 +212,7 @@ fn create_topic_if_missing_keeps_an_existing_topic_and_reports_other_errors() {
     let broker = Broker::open(dir.path()).unwrap();
     let found = thalweg::Store::create_topic_if_missing(&broker, "t", 5, TopicConfig::new()).unwrap();
     assert_eq!(created.each_ref().map(|topic| topic.id()), [found.id(); 4]);
-    assert_eq!((found.partition_count(), found.config()), (2, &config));
+    assert_eq!((found.partitions(), found.config()), (2, &config));
     let error = broker.create_topic_if_missing("a/b", 1, config).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
 }

@@ -309,5 +309,15 @@ fn list_queues(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     for (group, _) in groups.iter().filter(|(_, is_paused)| *is_paused) {
         notice(pause_notice(&group.listing.group));
     }
+    // Without this, a queue whose jobs have all failed would look idle.
+    match common.open_read_only()?.browse_jobs().and_then(|browser| browser.queues()) {
+        Ok(queues) => {
+            for queue in queues.iter().filter(|queue| 0 < queue.dead) {
+                let (name, count) = (&queue.name, units::pluralize(queue.dead, "dead letter"));
+                notice(format!("the queue {name} has {count}: see `thalweg queue dead-letters {name}`"));
+            }
+        }
+        Err(error) => notice(format!("cannot count the dead letters: {error}")),
+    }
     Ok(())
 }

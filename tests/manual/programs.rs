@@ -1,0 +1,45 @@
+//! Runs each complete program of the README, the front page and the manual twice in one directory, as a reader does.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+include!(concat!(env!("OUT_DIR"), "/programs.rs"));
+
+/// Names the program that this process runs instead of the test.
+const PROGRAM: &str = "THALWEG_MANUAL_PROGRAM";
+
+/// What each run of a program must print.
+const EXPECTED: [(&str, &str); 5] = [
+    ("readme_0", "mail to ann@example.org"),
+    ("readme_1", "two pears"),
+    ("lib_0", "to: ann"),
+    ("lib_1", "two pears"),
+    ("tutorial_0", "signed up ann@example.org"),
+];
+
+#[test]
+fn complete_programs_run_twice_in_a_row() {
+    if let Ok(name) = std::env::var(PROGRAM) {
+        return PROGRAMS.iter().find(|(other, _)| *other == name).unwrap().1();
+    }
+    assert!(EXPECTED.iter().all(|(name, _)| PROGRAMS.iter().any(|(other, _)| other == name)));
+    std::thread::scope(|scope| {
+        for (name, _) in PROGRAMS {
+            scope.spawn(|| run_twice(name));
+        }
+    });
+}
+
+fn run_twice(name: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let input = directory.path().join("input");
+    fs::write(&input, "ann@example.org\n").unwrap();
+    for run in 1..=2 {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.arg("--nocapture").env(PROGRAM, name).current_dir(&directory).stdin(File::open(&input).unwrap());
+        let output = command.output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let expected = EXPECTED.iter().find(|(other, _)| *other == name).map_or("", |(_, text)| text);
+        assert!(output.status.success() && printed.contains(expected), "run {run} of {name}: {output:?}");
+    }
+}
