@@ -8,7 +8,6 @@
 
 #[path = "../cli/tests/replica/minio.rs"]
 mod minio;
-#[allow(dead_code, reason = "each benchmark uses a part")]
 mod support;
 
 use std::io::Write;

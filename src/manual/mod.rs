@@ -1,4 +1,4 @@
-//! The manual. Begin with the [tutorial](self::tutorial).
+//! The manual. Begin with the [tutorial].
 //!
 //! # Start
 //!

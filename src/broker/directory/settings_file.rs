@@ -84,7 +84,7 @@ mod tests {
             read("\u{feff}# a note\rSTORE.MAX.BYTES = 5\rof.a.later.release=1").unwrap().get_store_max_bytes(),
             Some(5)
         );
-        for damaged in ["\0\0\0", "s\0t\0=\01\0", "store.max.bytes=\"5\"", "store.max"] {
+        for damaged in ["\0\0\0", "s\0t\0=\x001\0", "store.max.bytes=\"5\"", "store.max"] {
             assert!(read(damaged).unwrap_err().to_string().contains("start the application"), "{damaged:?}");
         }
     }

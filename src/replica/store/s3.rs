@@ -161,7 +161,9 @@ impl Store for S3Store {
 
     fn cancel(&self) {
         // Dropping a runtime would wait for the application's provider, and panics inside another runtime.
-        self.runtime.lock().take().map(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
     }
 }
 

@@ -48,11 +48,14 @@ impl ReadAhead {
     }
 }
 
+/// A partition, and the offset from which to load it.
+type Request = (Weak<Partition>, Offset);
+
 /// The loads that a broker's readers have requested.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAheadQueue {
     /// At most one request per partition. `None` while there is no thread.
-    requests: Mutex<Option<VecDeque<(Weak<Partition>, Offset)>>>,
+    requests: Mutex<Option<VecDeque<Request>>>,
     requested: Condvar,
 }
 

@@ -51,7 +51,9 @@ fn open_transaction_is_aborted_and_later_offsets_get_a_new_leader_epoch() {
     for (value, is_open) in [("aborted", false), ("open", true)] {
         producer.begin_transaction().unwrap();
         producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
-        is_open.then_some(Ok(())).unwrap_or_else(|| producer.abort_transaction()).unwrap();
+        if !is_open {
+            producer.abort_transaction().unwrap();
+        }
         flush(&broker);
     }
     let copy = rig.restore(&RestoreOptions::new()).unwrap();

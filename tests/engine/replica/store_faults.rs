@@ -181,8 +181,8 @@ fn close_uploads_what_is_appended_during_its_flush() {
     let broker = rig.disk.open_broker_with_threads(&rig.path("data"), rig.config().replica_interval(DAY)).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
     flush(&broker);
-    let producer = broker.producer(thalweg::ProducerConfig::new().enable_idempotence(false)).unwrap();
-    producer.send(thalweg::ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
+    let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
+    producer.send(ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
     let partition = broker.partition(&crate::support::tp(0)).unwrap();
     let batch = partition.fetch(0, &thalweg::FetchOptions::new()).unwrap().slices().next().unwrap();
     let held = rig.store.hold_writes();

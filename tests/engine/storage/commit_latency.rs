@@ -139,7 +139,8 @@ fn no_fsync_with(settings: [(&str, &str); 2]) -> TopicConfig {
 #[test]
 fn each_kind_of_background_work_is_split_only_while_there_are_commits() {
     let (writes, deletions) = ("a sync is split into pieces", "a deleted file is shortened");
-    let cases: [(&str, _, fn(&Broker, &TempDir)); 6] = [
+    type Work = fn(&Broker, &TempDir);
+    let cases: [(&str, _, Work); 6] = [
         ("compaction", writes, |broker, _| _ = broker.compact_now().unwrap()),
         ("compaction", deletions, |broker, _| _ = broker.compact_now().unwrap()),
         ("backup", writes, |broker, dir| _ = broker.checkpoint(dir.path().join("backup")).unwrap()),

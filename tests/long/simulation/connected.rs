@@ -43,6 +43,7 @@ struct Runs {
 }
 
 /// Prints an event if `THALWEG_SHOW` is set.
+#[expect(clippy::print_stdout, reason = "it was asked for")]
 fn show(event: std::fmt::Arguments<'_>) {
     if env::var_os("THALWEG_SHOW").is_some() {
         println!("{:11.6} {event}", scheduler::elapsed().as_secs_f64());

@@ -231,6 +231,7 @@ impl Machine {
         process.models().restart(&restart);
     }
 
+    #[expect(clippy::print_stdout, reason = "the history was asked for")]
     fn cut_power(&mut self, process: &Process, survival: Survival) {
         let cut = Cut { at: self.disk.operations(), survival, seed: below(1 << 20) as u64 };
         process.note(format!("* power {cut}"));

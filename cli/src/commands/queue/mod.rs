@@ -313,7 +313,7 @@ fn list_queues(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     match common.open_read_only()?.browse_jobs().and_then(|browser| browser.queues()) {
         Ok(queues) => {
             for queue in queues.iter().filter(|queue| 0 < queue.dead) {
-                let (name, count) = (&queue.name, units::pluralize(queue.dead, "dead letter"));
+                let (name, count) = (&queue.name, pluralize(queue.dead, "dead letter"));
                 notice(format!("the queue {name} has {count}: see `thalweg queue dead-letters {name}`"));
             }
         }
