@@ -113,8 +113,9 @@ pub(super) fn check_not_fenced(objects: &Objects, epoch: Epoch) -> Result<()> {
 
 pub(super) fn fenced_error(objects: &Objects, cause: &str) -> Error {
     let reason = format!(
-        "this directory does not write to the replica {}, because {cause}; if this is the copy that should continue, run \
-         `thalweg replica take-over`, and otherwise change replica.url",
+        "this directory does not write to the replica {}, because {cause}; if the data directory was lost, stop the \
+         application and run `thalweg replica restore`; if this copy should replace the replica's state, run \
+         `thalweg replica take-over`; otherwise change replica.url",
         objects.url()
     );
     replica_error(ReplicaFailure::Fenced, reason)

@@ -291,6 +291,9 @@ fn delete_records(
         ));
         Ok(())
     });
+    if deleted.is_ok() && rows.iter().all(|(_, old, new)| old == new) {
+        notice("no record is before that position");
+    }
     let mut table = Table::new(&["PARTITION", "OLD FIRST", "NEW FIRST"]);
     let printed = rows.into_iter().try_for_each(|(name, old, new)| {
         table.add_row([name.partition().to_string(), old.to_string(), new.to_string()]);

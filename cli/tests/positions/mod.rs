@@ -146,6 +146,8 @@ fn records_are_deleted_only_with_execute() {
         assert_eq!(dir.outcome(&format!("topics delete-records t --before {position} --execute"), b"").0, 1);
     }
     assert_eq!(dir.line("consume t --count", b""), "100\n");
-    dir.line("topics delete-records t --before 98 --execute", b"");
+    let finds_nothing =
+        || dir.outcome("topics delete-records t --before 98 --execute", b"").1.contains("no record is before");
+    assert_eq!([finds_nothing(), finds_nothing()], [false, true]);
     assert_eq!(dir.line("consume t -g g", b""), "98\n99\n");
 }
