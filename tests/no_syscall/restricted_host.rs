@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, libc::c_long)] = calls! {
     SYS_rt_sigreturn SYS_sched_getaffinity SYS_sched_yield SYS_set_robust_list SYS_set_tid_address SYS_sigaltstack SYS_statfs
     SYS_statx SYS_sysinfo SYS_tgkill SYS_uname SYS_unlinkat SYS_utimensat SYS_write SYS_writev
     SYS_accept4 SYS_bind SYS_connect SYS_eventfd2 SYS_fchmodat SYS_fgetxattr SYS_getsockopt SYS_listen SYS_recvfrom SYS_sendto
-    SYS_getxattr SYS_shutdown SYS_socket
+    SYS_getrusage SYS_getxattr SYS_shutdown SYS_socket
 };
 
 #[cfg(target_arch = "x86_64")]
