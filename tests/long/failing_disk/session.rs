@@ -115,7 +115,7 @@ impl<'a> FaultSession<'a> {
         match run(self.broker()?) {
             Ok(done) => Some(done),
             Err(error) => {
-                let target_exists = call == "back up" && error.to_string().ends_with("directory not empty");
+                let target_exists = call == "back up" && error.to_string().contains("directory not empty");
                 let is_read_only = self.broker()?.stats().read_only_partitions > 0;
                 if self.case.is_single_failure() && !target_exists && !is_read_only {
                     self.violations.push(format!("{call} failed again on retry: {error:?}"));

@@ -328,6 +328,10 @@ impl Logs {
                 *state = Transaction::InDoubt;
             }
         }
+        // A restore that undoes a deletion replaces the later topic, whose offsets then belong to other records.
+        if self.deletions.iter().any(|(_, end)| restart.keep(*end) != *end) {
+            self.maybe_deleted_before = restart.at;
+        }
         self.deletions.iter_mut().for_each(|(_, end)| *end = restart.keep(*end));
         self.maybe_deleted_before = self.maybe_deleted_before.min(restart.at);
         self.failed.clear();
