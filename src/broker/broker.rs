@@ -497,7 +497,10 @@ impl Broker {
             closed = self.engine.topics.close().and(journal.close());
         };
         match self.engine.replica.get() {
-            Some(replica) => replicated = replica.close(&mut close_logs),
+            Some(replica) => {
+                self.engine.topics.end_appends(); // the last point would lack them
+                replicated = replica.close(&mut close_logs);
+            }
             None => close_logs(),
         }
         self.engine.topics.close_files();

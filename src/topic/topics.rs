@@ -367,6 +367,13 @@ impl Topics {
         }
     }
 
+    /// Makes further appends to all existing partitions fail with `Closed`, so that the next cut has their last records.
+    pub(crate) fn end_appends(&self) {
+        for topic in self.all().iter() {
+            topic.partitions.iter().filter_map(|partition| partition.log().ok()).for_each(Log::end_appends);
+        }
+    }
+
     /// Closes every partition, and rejects further topic changes. Continues after a failure, and returns the first
     /// error.
     pub(crate) fn close(&self) -> Result<()> {

@@ -47,6 +47,11 @@ impl Log {
         results
     }
 
+    /// Makes all further appends fail with `Closed`. The log can still be synced, cut and read until it is closed.
+    pub(crate) fn end_appends(&self) {
+        self.writer.lock().end_appends();
+    }
+
     /// Closes a single log.
     #[cfg(test)]
     pub(crate) fn close(&self) -> Result<()> {

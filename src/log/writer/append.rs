@@ -140,7 +140,7 @@ impl Log {
 
         let mut writer = self.writer.lock();
         self.check_not_failed()?;
-        if writer.closed {
+        if writer.rejects_appends {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
         if let Some(Err(error)) = writer.segment_writer.as_ref().map(|file| file.check_eviction_sync()) {

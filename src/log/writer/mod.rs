@@ -51,7 +51,9 @@ pub(super) struct LogWriter {
     producers: ProducerStateManager,
     /// The state for appending small batches through a writable memory map, without a system call.
     mapped_append_state: MappedAppendState,
-    /// Whether the log has been closed and rejects appends.
+    /// Whether appends fail with `Closed`. It is set at the close, or shortly before.
+    rejects_appends: bool,
+    /// Whether the log has been closed.
     closed: bool,
     pub(super) cuts: JoinedCuts,
 }
@@ -68,6 +70,7 @@ impl LogWriter {
             failed_batch_crc: None,
             producers,
             mapped_append_state: MappedAppendState::default(),
+            rejects_appends: false,
             closed: false,
             cuts: JoinedCuts::default(),
         }
@@ -88,9 +91,15 @@ impl LogWriter {
         self.closed
     }
 
-    /// Rejects all further appends. Returns whether the writer was already closed.
-    pub(super) fn close(&mut self) -> bool {
+    /// Rejects all further appends.
+    pub(super) fn end_appends(&mut self) {
         self.close_write_map();
+        self.rejects_appends = true;
+    }
+
+    /// Rejects all further appends, and finishes the active segment's index. Returns whether the writer was already closed.
+    pub(super) fn close(&mut self) -> bool {
+        self.end_appends();
         if let Some(segment_writer) = self.segment_writer.as_ref().filter(|_| !self.closed) {
             segment_writer.add_final_time_index_entry();
         }

@@ -89,17 +89,14 @@ impl ReplicaHook for Writer {
         let flushed = self.flush(false, timeout);
         // Otherwise nothing would ever expire in the replica of a program that runs only briefly.
         self.shared.running_sweep().and_then(|sweep| sweep.wait_until(deadline));
-        let flushed = flushed.and_then(|()| match self.stats().lag_bytes {
-            0 => Ok(()),
-            _ => self.flush(false, deadline.map_or(timeout, |end| end.saturating_duration_since(clock.instant()))),
-        });
         self.shared.stop();
         if let Runner::Thread { handle, exit } = &self.runner {
             let handle = handle.lock().take();
             let _ = handle.filter(|_| exit.wait_timeout(STOP_TIMEOUT).is_some()).map(JoinHandle::join); // it catches panics
         }
         close_logs();
-        let appended = || replica_error(ReplicaFailure::Source, "another thread appended during the close");
+        let appended =
+            || replica_error(ReplicaFailure::Source, "another thread wrote to a new partition during the close");
         let flushed = flushed.and_then(|()| if self.stats().lag_bytes == 0 { Ok(()) } else { Err(appended()) });
         flushed.map_err(|error| {
             let reason =

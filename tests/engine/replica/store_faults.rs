@@ -176,7 +176,7 @@ fn hanging_upload_keeps_no_deleted_segment_open() {
 }
 
 #[test]
-fn close_uploads_what_is_appended_during_its_flush() {
+fn close_rejects_appends_that_its_last_point_would_lack() {
     let rig = Rig::new();
     let broker = rig.disk.open_broker_with_threads(&rig.path("data"), rig.config().replica_interval(DAY)).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
@@ -188,8 +188,9 @@ fn close_uploads_what_is_appended_during_its_flush() {
     let held = rig.store.hold_writes();
     let closing = std::thread::spawn(move || broker.close());
     held.wait_for(1);
-    partition.append_batch(&batch, thalweg::Acks::All).unwrap();
+    let appended = partition.append_batch(&batch, thalweg::Acks::All);
     drop(held);
     closing.join().unwrap().unwrap();
-    assert_eq!(rig.newest_values(), ["a", "a"]);
+    assert_eq!(*appended.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(rig.newest_values(), ["a"]);
 }

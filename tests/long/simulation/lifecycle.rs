@@ -261,7 +261,7 @@ impl Machine {
 
 fn crash(process: &Process) {
     process.disk.kill();
+    process.enter(Phase::Dead); // before another thread can run and find the disk dead
     process.store.kill();
-    process.enter(Phase::Dead);
     process.note("* crash");
 }
