@@ -39,6 +39,11 @@ impl QueueState {
         !self.undecided.contains_key(&id)
     }
 
+    /// Returns whether a scheduled job may still be sent only because its final outcome is not durable.
+    pub(in crate::jobs) fn has_undecided_scheduled_job(&self) -> bool {
+        self.undecided.keys().any(|id| self.is_scheduled(*id))
+    }
+
     pub(in crate::jobs) fn latest_outcome(&self, id: JobId) -> Option<OutcomeKind> {
         self.outcomes.get(id).map(|outcome| outcome.kind)
     }

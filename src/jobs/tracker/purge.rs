@@ -41,6 +41,9 @@ impl Tracker {
     fn purge_scheduled(&self) -> Result<u64> {
         self.complete_replacements()?;
         let count = self.end_jobs(&self.scheduled_ids(None, usize::MAX)?, QueueState::purge)?;
+        if self.lock().has_undecided_scheduled_job() {
+            self.context.store.pending_write()?.wait()?; // that job was not listed, and would outlive the purge
+        }
         self.lock().release_ended_scheduled_keys();
         Ok(count)
     }

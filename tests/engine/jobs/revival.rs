@@ -411,3 +411,16 @@ fn job_is_not_done_while_a_failed_write_may_have_cancelled_it() {
     assert_ne!(w.q.status(id).ok(), Some(DONE));
     assert_eq!(w.restart(Restart::Kill).q.status(id).unwrap(), JobStatus::Cancelled);
 }
+
+#[test]
+fn purge_fails_while_a_scheduled_job_has_an_undecided_cancellation() {
+    let w = World::new();
+    w.q.cancel(w.push("creates the store")).unwrap();
+    let id = w.q.job("job").delay(HOUR).push().wait().unwrap().id;
+    w.advance(SECOND);
+    w.disk.fail(Fault::of(OperationKind::Write).written(10_000));
+    w.disk.fail(Fault::of(OperationKind::SetLen));
+    assert!(w.q.cancel(id).unwrap_err().to_string().contains("could not be undone"));
+    assert!(matches!(w.status(id), JobStatus::Scheduled { .. }));
+    assert!(w.q.purge().unwrap_err().to_string().contains("could not be undone"));
+}

@@ -224,4 +224,5 @@ impl Process {
 fn is_caused_by_close(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Closed | ErrorKind::TransactionAbortable { .. })
         || error.to_string().contains("closed")
+        || error.to_string().contains("files of the deleted topic") // the close has interrupted that deletion
 }
