@@ -147,6 +147,12 @@ impl PinnedDirectory {
     /// is a forked child. Called before each modification.
     #[inline]
     pub(super) fn check_not_lost_or_forked(&self) -> io::Result<()> {
+        let is_owner = self.fork_guard.is_current() && self.ownership_lost_reason.get().is_none();
+        if is_owner { Ok(()) } else { self.fail_as_lost_or_forked() }
+    }
+
+    #[cold]
+    fn fail_as_lost_or_forked(&self) -> io::Result<()> {
         self.fork_guard.check().map_err(io::Error::other)?;
         self.ownership_lost_reason.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }
