@@ -1,6 +1,6 @@
 //! The size of fault searches in tests. The integration tests include this file by its path.
 //!
-//! Plain `cargo test` runs a short seeded sample of each search. `.ci/run` sets `THALWEG_FULL` and runs all of it.
+//! By default, each search runs a short seeded sample. `.ci/run` sets `THALWEG_FULL` and runs all of it.
 
 #![allow(dead_code, reason = "not every test binary uses every function")]
 

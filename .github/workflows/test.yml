@@ -20,7 +20,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal && rustup default stable
-      - run: cargo test --no-fail-fast
+      - run: cargo test --no-fail-fast && cargo test-slow --no-fail-fast
+        shell: bash
         env:
           THALWEG_FULL: "1"
           THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}

@@ -6,3 +6,4 @@ mod availability;
 mod layering;
 mod manual;
 mod promises;
+mod suites;

@@ -1,7 +1,7 @@
 //! Disk failure tests. Each disk operation of a workload fails in turn, either once with various errors or permanently.
 //! Acknowledged data must remain, in the running broker, after a kill, and after a power cut.
 //!
-//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//! The defaults are those of the full search (`THALWEG_FULL`). Otherwise a smaller sample runs.
 //!
 //! | variable | default | meaning |
 //! |---|---|---|

@@ -2,7 +2,7 @@
 //! topics change, the disk fails, the process is killed, and power is lost. [`world`] lists the invariants that are
 //! checked after each step.
 //!
-//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//! The defaults are those of the full search (`THALWEG_FULL`). Otherwise a smaller sample runs.
 //!
 //! | variable | default | meaning |
 //! |---|---|---|

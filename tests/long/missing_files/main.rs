@@ -3,7 +3,7 @@
 //! The oracle is an intact copy. While the item is away, every answer must equal the oracle's or be an error, and the broker does
 //! its housekeeping, accepts what it can, and runs jobs. After the item is put back, nothing may be missing.
 //!
-//! `THALWEG_LONG` runs the whole table, `THALWEG_FULL` every fifth row, and plain `cargo test` a sample. `THALWEG_ITEM` selects all
+//! `THALWEG_LONG` runs the whole table, `THALWEG_FULL` every fifth row, and the default a sample. `THALWEG_ITEM` selects all
 //! rows whose name contains its value.
 
 #![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]

@@ -1,7 +1,7 @@
 //! Model-based tests: scripts of operations run against both the engine and a simple model made of vectors. Negative
 //! controls show that the comparison detects bugs.
 //!
-//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//! The defaults are those of the full search (`THALWEG_FULL`). Otherwise a smaller sample runs.
 //!
 //! | variable | default | |
 //! |---|---|---|

@@ -15,7 +15,7 @@ use world::{DONE, HOUR, MINUTE, Restart, SECOND, World};
 
 const ENOSPC: i32 = 28;
 
-/// Returns the crashes to check within `operations`. A kill leaves what `Survival::Everything` does. Plain `cargo test`
+/// Returns the crashes to check within `operations`. A kill leaves what `Survival::Everything` does. The default run
 /// checks a sample of them.
 fn crashes(operations: RangeInclusive<usize>) -> impl Iterator<Item = (usize, Survival)> {
     let survivals = if crate::is_long() { Survival::ALL } else { &[Survival::Nothing, Survival::Everything] };

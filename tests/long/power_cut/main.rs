@@ -1,7 +1,7 @@
 //! Power cut tests. Workloads run on a simulated disk that tracks unsynced data. The disk state after a power cut at
 //! many points is then opened, and compared with what had been acknowledged.
 //!
-//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//! The defaults are those of the full search (`THALWEG_FULL`). Otherwise a smaller sample runs.
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
