@@ -93,8 +93,9 @@ impl Newest {
         let exhausted = || ObjectId::claim(self.epoch).damage("has the last possible epoch");
         let epoch = self.epoch.checked_add(1).ok_or_else(exhausted)?;
         objects.check_create_is_exclusive(epoch)?;
-        let (id, claim) =
-            (ObjectId::claim(epoch), Claim { writer, nonce: random_u64(), parent: self.chain.map(|it| it.last) });
+        let parent = self.chain.map(|chain| chain.last);
+        parent.map_or(Ok(()), |parent| objects.sync(parent))?; // a claim without its parent is damage
+        let (id, claim) = (ObjectId::claim(epoch), Claim { writer, nonce: random_u64(), parent });
         separate_damage(objects.put(id, &encode_object(id, &claim, &[])?))?.map_err(|_| {
             let reason = format!("another process has just claimed the replica {}", objects.url());
             replica_error(ReplicaFailure::Unavailable, reason)

@@ -86,7 +86,7 @@ impl Store for DirectoryStore {
         let names = if_found(self.disk.names(&dir))?.unwrap_or_default();
         self.check_root()?;
         if self.access == Access::Write && !names.is_empty() {
-            self.disk.sync_dir(&dir, SyncPoint::ReplicaObjectName)?; // a killed writer may have left names unsynced
+            self.sync(directory)?;
         }
         let mut found = Vec::new();
         for name in names.into_iter().filter(|name| after < name.as_str()) {
@@ -106,6 +106,10 @@ impl Store for DirectoryStore {
         names.iter().try_for_each(|name| {
             none_if(io::ErrorKind::NotFound, self.disk.remove_file(&self.root.join(name))).map(drop)
         })
+    }
+
+    fn sync(&self, directory: &str) -> io::Result<()> {
+        if_found(self.disk.sync_dir(&self.root.join(directory), SyncPoint::ReplicaObjectName)).map(drop)
     }
 
     fn remove_if_empty(&self, directory: &str) {

@@ -48,6 +48,11 @@ trait Store: fmt::Debug + Send + Sync {
     /// Deletes objects. One that is missing counts as deleted.
     fn delete(&self, names: &[String]) -> io::Result<()>;
 
+    /// Makes the objects in `directory` durable. A writer that has failed or was killed can leave some that are only visible.
+    fn sync(&self, _directory: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Removes what a top directory without objects still occupies.
     fn remove_if_empty(&self, _directory: &str) {}
 
@@ -171,6 +176,12 @@ impl Objects {
             return Err(store_error("use", &self.url, &io::Error::new(io::ErrorKind::Unsupported, cause)));
         }
         Ok(())
+    }
+
+    /// Makes an object of another writer durable, if it exists.
+    pub(super) fn sync(&self, id: ObjectId) -> Result<()> {
+        let directory = id.kind.directory(id.epoch);
+        self.store.sync(&directory).map_err(|error| store_error(&format!("sync {directory} of"), &self.url, &error))
     }
 
     pub(super) fn exists(&self, id: ObjectId) -> Result<bool> {

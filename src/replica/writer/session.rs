@@ -245,7 +245,10 @@ impl Session {
         if changes.files.iter().any(|(name, content)| content.is_some() && topic_name_from_file_name(name).is_some()) {
             let identity = Identity { topic_changes: self.identity.topic_changes.saturating_add(1), ..self.identity };
             // A point is worth more than recognizing a stale copy, so a full disk does not stop it.
-            self.identity = shared.write_identity(identity).map_or(self.identity, |()| identity);
+            match shared.write_identity(identity) {
+                Ok(()) => self.identity = identity,
+                Err(error) => tracing::warn!("{error}; an older copy of this directory may not be recognized as stale"),
+            }
         }
         let Identity { writer, topic_changes } = self.identity;
         let gap_records = self.base.newest.map_or(0, |_| gap_records);

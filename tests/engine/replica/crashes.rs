@@ -106,3 +106,28 @@ fn interrupted_restore_leaves_nothing_that_opens_and_can_be_repeated() {
         }
     }
 }
+
+/// Defends D37.
+#[test]
+fn claim_makes_the_point_durable_that_a_failed_writer_has_left() {
+    for is_restore in [false, true] {
+        let rig = Rig::new();
+        let broker = rig.open("data");
+        publish(&broker, "a");
+        publish(&broker, "b");
+        send_each(&broker, ["c"]);
+        rig.store.fail(Fault::of(OperationKind::SyncDir).for_ever());
+        try_flush(&broker).unwrap_err();
+        rig.disk.kill_broker(broker);
+        rig.store.heal();
+        match is_restore {
+            true => _ = rig.replica().restore_if_missing(rig.path("new"), &RestoreOptions::new()).unwrap(),
+            false => rig.replica().take_over(rig.path("data")).unwrap(),
+        }
+
+        let (next, cut) = (Rig::new(), Cut { at: rig.store.operations(), survival: Survival::Nothing, seed: 0 });
+        rig.store.cut(&cut).write(rig.path("replica"), next.path("replica")).unwrap();
+        next.assert_intact();
+        assert_eq!(next.newest_values(), ["a", "b", "c"]);
+    }
+}
