@@ -342,7 +342,9 @@ impl Queue {
         let settings = settings.map(|settings| to_owned_properties(settings.group_id(&*name).to_properties()));
         let topic = to_owned_properties(topic.to_stored_properties());
         let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
-        let producer = Producer::for_client(client, producer_config(max_message_bytes), Some(Arc::clone(&name)))?;
+        let config = producer_config(max_message_bytes);
+        let max_block = config.get_max_block().max(client.reconnect_timeout()); // a push waits for the owner like any call
+        let producer = Producer::for_client(client, config.max_block(max_block), Some(Arc::clone(&name)))?;
         Ok(Queue {
             producer: Arc::new(producer),
             deferred_pushes: Arc::default(),

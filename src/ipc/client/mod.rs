@@ -122,6 +122,10 @@ impl Client {
         spawned.map(drop).map_err(|error| Error::io("start a thread for the connection", &self.shared.directory, error))
     }
 
+    pub(crate) fn reconnect_timeout(&self) -> Duration {
+        self.shared.reconnect_timeout
+    }
+
     /// Fails if the client was closed, or belongs to the parent of this process.
     pub(crate) fn check_open(&self) -> Result<()> {
         self.check_not_forked()?;

@@ -211,3 +211,22 @@ fn repeated_run_is_found() {
     let mut failures = (0..100).filter_map(|seed| run(seed, Event::LostConnections, Event::Close).failure);
     assert!(failures.next().unwrap().contains("has run"));
 }
+
+#[test]
+fn first_push_waits_for_the_owner_as_long_as_any_other_call() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().join("data");
+    let outcome = Simulation::new(0).run(move || {
+        let Owner { data, disk, broker } = Owner::open(data, SimulatedDisk::new());
+        let (queue, connection) = connect(&data);
+        broker.close().unwrap();
+        let pushing = thread::spawn(move || queue.push("job").unwrap().wait().unwrap());
+        thread::sleep(LONG / 2);
+        let owner = Owner::open(data, disk);
+        pushing.join().unwrap();
+        assert_eq!(connection.queue("jobs").unwrap().len().unwrap(), 1);
+        connection.close().unwrap();
+        owner.broker.close().unwrap();
+    });
+    assert_eq!(outcome.failure, None);
+}
