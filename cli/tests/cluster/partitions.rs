@@ -35,3 +35,11 @@ fn producer_recovers_after_its_topic_is_recreated_with_fewer_partitions() {
     let sent = send(&key).or_else(|_| send(&key)).unwrap();
     assert_eq!(sent.partition.partition(), 0);
 }
+
+#[test]
+fn create_topic_if_missing_keeps_the_partitions_of_an_existing_topic() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let create = |count| cluster.create_topic_if_missing("t", count, TopicConfig::new()).unwrap().partitions();
+    assert_eq!([2, 5].map(create), [2, 2]);
+}

@@ -17,6 +17,8 @@ fn transcript(connection: &Connection) -> Vec<String> {
     note!(
         connection.create_topic("t", 1, no_fsync()).map(shape),
         connection.create_topic("t", 1, no_fsync()).map(shape),
+        connection.create_topic_if_missing("t", 3, no_fsync()).map(shape),
+        connection.create_topic_if_missing("new", 3, no_fsync()).map(shape),
         connection.create_topic("a b", 1, no_fsync()).map(shape),
         connection.create_topic("u", 1, no_fsync().max_message_bytes(usize::MAX)).map(shape),
         connection.alter_topic("t", TopicConfig::new().durability(Durability::Interval)).map(shape),
