@@ -220,6 +220,7 @@ impl StateLog {
             .cleanup_policy(CleanupPolicy::Delete)
             .retention(None)
             .segment_bytes(settings.get_share_coordinator_state_topic_segment_bytes())
+            .segment_age(std::time::Duration::MAX) // pruning goes by size, so small segments would pile up
             .durability(durability.min(Durability::Interval));
         let partitions = settings.get_share_coordinator_state_topic_num_partitions();
         StateLog {

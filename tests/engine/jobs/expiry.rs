@@ -82,3 +82,15 @@ fn cancellation_outlives_its_retention_while_the_scheduled_job_is_deferred() {
     w.advance(2 * HOUR);
     assert!(!w.run_all().contains(&"cancelled".to_owned()));
 }
+
+#[test]
+fn delivery_state_of_a_quiet_queue_gains_no_segments() {
+    let w = World::new();
+    for _ in 0..5 {
+        w.push("weekly");
+        w.run_all();
+        w.advance(8 * DAY);
+    }
+    let files = std::fs::read_dir(w.data().join("__share_group_state-0")).unwrap().map(|entry| entry.unwrap().path());
+    assert_eq!(files.filter(|path| path.extension().is_some_and(|end| end == "log")).count(), 1);
+}
