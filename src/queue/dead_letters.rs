@@ -202,7 +202,8 @@ impl Broker {
     /// A job that returns to its queue keeps its id, its priority and its unique key. If another job holds that key now, the
     /// dead letter is kept and counted in [`conflicts`](Redriven::conflicts). A job that is in its queue already is not added again.
     /// If a job is on record as cancelled, replaced or done, its dead letter is discarded without being counted. Among the dead
-    /// versions of a `replace` key, a newer one replaces an older one.
+    /// versions of a `replace` key, a newer one replaces an older one. A version that has finished holds no key, so it does not keep
+    /// an older dead one from running: [discard](Broker::discard) the letters whose payload is out of date.
     ///
     /// The original topic accepts the record even if its `max.message.bytes` has been lowered since. Other groups that
     /// read the topic also see the record again. Pass a different topic to avoid that.

@@ -8,7 +8,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{ID_HEADER, RedriveDecision};
 use crate::record::BatchBuilder;
 use crate::share::{
-    DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
+    DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, Priority, append_dead_letter_or_redriven_record,
+    finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, check_topic_name, none_if_unknown};
@@ -69,7 +70,10 @@ impl<'a> DeadLetterRedrive<'a> {
         else {
             return Ok(None);
         };
-        let name = self.target_topic.unwrap_or(origin.topic());
+        let is_own_queue = |target: &&str| {
+            Priority::split_topic(origin.topic()).0 == *target && self.engine.topics.get(origin.topic()).is_ok()
+        };
+        let name = self.target_topic.filter(|target| !is_own_queue(target)).unwrap_or(origin.topic());
         check_topic_name(name)?;
         let topic = self.engine.topics.get(name)?;
         let (key, count) = (record.key.as_deref(), topic.partition_count());

@@ -424,3 +424,13 @@ fn purge_fails_while_a_scheduled_job_has_an_undecided_cancellation() {
     assert!(matches!(w.status(id), JobStatus::Scheduled { .. }));
     assert!(w.q.purge().unwrap_err().to_string().contains("could not be undone"));
 }
+
+#[test]
+fn redrive_that_names_the_queue_keeps_the_priority() {
+    let w = World::new();
+    w.q.job("job").priority(Priority::High).push().wait().unwrap();
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    w.broker.redrive("q", |_| true, Some("q")).unwrap();
+    assert_eq!(w.take().priority(), Priority::High);
+}
