@@ -53,11 +53,9 @@ fn explain_error(parser: &CronParser, fields: [&str; 7], rewritten: &[String]) -
         parser.parse(&format!("{}{text}{}", "* ".repeat(index), " *".repeat(6 - index))).is_err()
     };
     match rewritten.iter().enumerate().position(is_invalid).and_then(|index| FIELDS.iter().zip(fields).nth(index)) {
-        Some((Field { unit, min, max, .. }, text)) => {
-            format!(
-                "`{}` is not a valid field of {unit} ({min} to {max}): {LAYOUT_ADVICE}",
-                shorten(text).escape_debug()
-            )
+        Some((Field { unit, min, max, names }, text)) => {
+            let (text, or) = (shorten(text).escape_debug(), if names.is_empty() { "" } else { ", or " });
+            format!("`{text}` is not a valid field of {unit} ({min} to {max}{or}{names}): {LAYOUT_ADVICE}")
         }
         None => LAYOUT_ADVICE.to_owned(),
     }
@@ -76,7 +74,7 @@ pub(super) fn likely_mistake(expression: &str) -> Option<String> {
             "either kind of day is enough here, but {other} would require both: write `+{weekdays}` for that"
         ));
     }
-    let is_quartz = field_count == 7 || field_count == 6 && days == "?";
+    let is_quartz = field_count == 7 || days == "?";
     if is_quartz && weekdays.split([',', '-']).any(|day| day.starts_with(|first: char| first.is_ascii_digit())) {
         return Some("Monday is 1 here, but 2 in Quartz: write the days as names, such as `MON-FRI`".to_owned());
     }
@@ -175,6 +173,7 @@ mod tests {
             ("0/90 * * * *", "@every"),
             ("0 9 1/1 * MON", "+MON"),
             ("0 24 * * *", "`24` is not a valid field of hours (0 to 23)"),
+            ("0 9 * * MONDAY", "or SUN MON"),
             ("0 9 * * * /bin/backup", "without a command"),
             ("rate(5 minutes)", "@every 5m"),
             ("0 18 ? * MON-FRI *", "seconds first"),
@@ -193,6 +192,7 @@ mod tests {
             "*/90 * * * *",
             "0 */36 * * *",
             "0 0 9 ? * 2-6",
+            "0 9 ? * 2-6",
             "0 0 9 ? * 6#3",
         ] {
             assert!(parse(doubtful).is_ok() && likely_mistake(doubtful).is_some(), "{doubtful}");

@@ -120,6 +120,14 @@ impl Entry {
         }
     }
 
+    /// Skips the missed occurrences up to `due`.
+    pub(super) fn skip_missed(&mut self, due: Timestamp) {
+        if let Some(calendar) = &self.calendar {
+            self.record.progress.skip_to(calendar, due);
+            (self.record.is_catching_up, self.is_unwritten) = (false, true);
+        }
+    }
+
     /// Moves the progress back if the wall clock was set back.
     pub(super) fn check_clock(&mut self, now: Timestamp) {
         if now < std::mem::replace(&mut self.checked_at, now)

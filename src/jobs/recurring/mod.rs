@@ -270,7 +270,11 @@ impl Tracker {
         let is_overlapping = !may_overlap && self.has_unfinished_job(entry)?;
         if is_overlapping || occurrences.is_empty() {
             tracing::debug!(queue = &**self.name(), name, is_overlapping, "skipping the due runs of a recurring job");
-            entry.advance_past(latest);
+            if is_missed {
+                entry.skip_missed(latest)
+            } else {
+                entry.advance_past(latest)
+            }
             return Ok(());
         }
         has_space.clone()?;

@@ -74,6 +74,11 @@ impl Progress {
         if spans.next().is_some_and(|current| DAY_MS <= time.saturating_sub(*current.start())) {
             self.passed.retain(|span| *span.start() <= time.saturating_add(DAY_MS));
         }
+        self.skip_to(calendar, time);
+    }
+
+    /// Continues after `time` without having lived through it. If the clock is wrong, the skipped occurrences are still to come.
+    pub(super) fn skip_to(&mut self, calendar: &Calendar, time: Timestamp) {
         self.next_due = self.first_free_after(calendar, time, self.next_due.unwrap_or(time));
     }
 

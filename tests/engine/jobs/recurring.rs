@@ -394,3 +394,23 @@ fn entries_that_are_due_together_share_their_syncs() {
     });
     assert_eq!(few, many);
 }
+
+#[test]
+fn occurrence_that_a_wrong_clock_has_skipped_runs_at_the_right_time() {
+    for (policy, is_busy) in [(MissedRuns::Skip, false), (MissedRuns::Once, true)] {
+        let w = World::new();
+        w.q.recurring("report", Recurrence::cron("0 7 1 * *").missed_runs(policy), "job").unwrap();
+        is_busy.then(|| w.q.trigger_recurring("report").unwrap());
+        let due = next_run(&w);
+        let error = due - w.now() + 86_400_000;
+        for jump in [error, -error] {
+            w.disk.clock().set_wall_clock(jump);
+            w.advance(5 * SECOND);
+        }
+        assert_eq!((w.run_all().len(), next_run(&w)), (is_busy.into(), due));
+        let downtime = Duration::from_millis((due - w.now()) as u64) - MINUTE;
+        let w = w.restart_after(Restart::Kill, downtime);
+        w.advance(MINUTE);
+        assert_eq!(run_due_times(&w), [due]);
+    }
+}
