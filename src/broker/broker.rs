@@ -194,7 +194,9 @@ impl Broker {
             shares.remove_deleted_topic(topic)?;
             schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
-        topics.finish_pending_deletions(delete_topic_state, &mut recovery);
+        for topic in topics.finish_pending_deletions(delete_topic_state, &mut recovery) {
+            jobs.on_topic_deleted(&topic, true);
+        }
         schedule.start();
         if recovery.are_partitions_whole() {
             // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every

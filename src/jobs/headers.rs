@@ -19,6 +19,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use uuid::Uuid;
 
 use super::id::{JobId, QueueTag};
+use crate::error::{Error, Result};
 use crate::record::{Headers, Record};
 use crate::share::{JOB_HEADER_PREFIX, JobLocation};
 use crate::types::{NO_TIMESTAMP, Timestamp};
@@ -143,6 +144,17 @@ impl JobId {
     pub(crate) fn of_record_if_any(queue_topic_id: Uuid, location: JobLocation, record: Option<&Record<'_>>) -> JobId {
         let without_record = || JobId::at(QueueTag::of(queue_topic_id), location, NO_TIMESTAMP);
         record.map_or_else(without_record, |record| JobId::of_record(queue_topic_id, location, record))
+    }
+}
+
+pub(super) fn check_application_headers<'a>(
+    mut headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+) -> Result<()> {
+    match headers.find(|(name, _)| name.starts_with(JOB_HEADER_PREFIX)) {
+        None => Ok(()),
+        Some((name, _)) => Err(Error::illegal_argument(format!(
+            "a header of a job cannot be called {name:?}: the prefix {JOB_HEADER_PREFIX} is reserved"
+        ))),
     }
 }
 

@@ -1,8 +1,10 @@
 //! The record of losses after which a job without an outcome may not have succeeded.
 //!
-//! Recovery lists its losses in `thalweg.losses`. Records that an operator gives up, while no broker can tell the job store, are listed
-//! in [`DROPPED_JOBS_FILE`]. It has the same format, with an offset above the dropped records as the description, and is never cleared.
+//! Recovery lists its losses in `thalweg.losses`. Records that an operator gives up, while no broker can tell the job store, and corrupt
+//! entries of the schedule are listed in [`DROPPED_JOBS_FILE`]. It has the same format, with an offset above the dropped records
+//! as the description, and is never cleared.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
@@ -11,7 +13,7 @@ use super::state::QueueState;
 use crate::error::{Error, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
-use crate::sync::Arc;
+use crate::sync::{Arc, Mutex};
 use crate::sys::Disk;
 use crate::topic::{
     Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, RecoveryReport, RestoreHistory,
@@ -117,11 +119,13 @@ impl Deletion {
     }
 }
 
-/// The losses that were on record when a directory was opened.
+/// The losses that were on record when a directory was opened, and those that the schedule has found since.
 #[derive(Debug)]
 pub(super) struct LostJobs {
     losses: Vec<PossibleLoss>,
     deletions: Vec<Deletion>,
+    /// For each slot of the schedule, an offset above its lost records.
+    slot_ends: Mutex<BTreeMap<i32, Offset>>,
     read_at: Timestamp,
 }
 
@@ -131,7 +135,17 @@ impl LostJobs {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
         let deletions = losses.iter().filter_map(Deletion::parse).collect();
-        let mut lost = LostJobs { losses, deletions, read_at: layout.clock.now() };
+        let slot_end = |loss: &PossibleLoss| {
+            Some((
+                partition_of(loss).filter(|(topic, _)| *topic == SCHEDULE_TOPIC)?.1,
+                loss.what.parse::<Offset>().ok()?,
+            ))
+        };
+        let mut slot_ends = BTreeMap::new();
+        for (slot, end) in losses.iter().filter_map(slot_end) {
+            slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);
+        }
+        let mut lost = LostJobs { losses, deletions, slot_ends: Mutex::new(slot_ends), read_at: layout.clock.now() };
         if let Some(store) = store
             && lost.is_unrecorded_reset(store)?
         {
@@ -142,6 +156,16 @@ impl LostJobs {
             });
         }
         Ok(lost)
+    }
+
+    /// Durably records that any job in a `slot` of the schedule may be lost. An entry can be the copy of any earlier one.
+    pub(super) fn add_scheduled(&self, layout: &DirectoryLayout, slot: &Partition) -> Result<()> {
+        let (name, end) = (slot.name(), slot.log_end()?);
+        if end <= self.slot_ends.lock().get(&name.partition()).copied().unwrap_or(0) {
+            return Ok(());
+        }
+        self.slot_ends.lock().insert(name.partition(), end);
+        record_dropped_jobs(&*layout.disk, &layout.dir, name, end, layout.clock.now())
     }
 
     /// Returns the time before which a job of `queue`, or its outcome, may have been lost. It is 0 if none was.
@@ -176,10 +200,8 @@ impl LostJobs {
             _ if self.deletions.iter().any(|deletion| deletion.may_include(id)) => Ok(true),
             (Some(id), _) => {
                 // The time of a scheduled job says nothing about this, because it is the due time.
-                let mut of_slot =
-                    self.losses.iter().filter(|loss| partition_of(loss) == Some((SCHEDULE_TOPIC, id.wheel_slot())));
-                Ok(of_slot.any(|loss| loss.what.parse().is_ok_and(|end: Offset| id.offset() < end))
-                    || restores.generation_at(id.wheel_slot(), id.offset())? != id.generation())
+                let is_lost = self.slot_ends.lock().get(&id.wheel_slot()).is_some_and(|end| id.offset() < *end);
+                Ok(is_lost || restores.generation_at(id.wheel_slot(), id.offset())? != id.generation())
             }
             (None, Some(JobLocation { priority, partition, offset })) if restores.may_have_lost_jobs_of(queue) => {
                 let pushed_at = if now < id.timestamp() { Timestamp::MIN } else { id.timestamp() }; // by a wrong clock

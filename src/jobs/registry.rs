@@ -22,7 +22,7 @@ use crate::share::{
     SharePartition,
 };
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
-use crate::topic::{DeletionObserver, Partition, RecoveryReport, Topic, Topics};
+use crate::topic::{DeletionObserver, Partition, PendingWrite, RecoveryReport, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Offload, Timer};
 
@@ -292,15 +292,30 @@ impl Jobs {
         Ok(is_cancelled)
     }
 
-    /// Updates the trackers after the deletion of the topic `name`. The caller must not hold a lock.
-    pub(crate) fn on_topic_deleted(&self, name: &str) {
+    /// Stores that a queue loses jobs if the topic `name` has one of its priorities, so that a crash during the deletion cannot
+    /// hide that. An error does not stop the deletion, which may free the disk.
+    pub(crate) fn before_topic_deletion(&self, name: &str) {
+        if Priority::split_topic(name).1 != Priority::Normal
+            && self.context.topics.get(name).is_ok()
+            && let Ok(Some(tracker)) = self.tracker_of_topic(name)
+        {
+            let _ = tracker.on_priority_lost();
+        }
+    }
+
+    /// Updates the trackers after an attempt to delete the topic `name`. The caller must not hold a lock.
+    pub(crate) fn on_topic_deleted(&self, name: &str, has_existed: bool) {
         let (queue, _) = Priority::split_topic(name);
         for tracker in self.all_trackers().iter().filter(|tracker| **tracker.name() == *queue) {
             if tracker.is_deleted() {
                 self.trackers.write().remove(&tracker.topic_id());
                 tracker.delete_state();
-            } else if queue != name {
-                let _ = tracker.on_jobs_lost().and(tracker.truncate_to_log_ends());
+            } else if queue != name && has_existed {
+                // The rebuild frees the keys of the lost jobs before the deletion returns.
+                let _ = tracker
+                    .on_priority_lost()
+                    .and(tracker.truncate_to_log_ends())
+                    .and(tracker.on_delivery_state_reset());
             }
         }
     }
@@ -347,8 +362,8 @@ impl QueueObserver for Jobs {
         }
     }
 
-    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<()> {
-        self.existing_tracker(queue.topic_id()).map_or(Ok(()), |tracker| tracker.before_accept(first, last))
+    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<Option<PendingWrite>> {
+        self.existing_tracker(queue.topic_id()).map_or(Ok(None), |tracker| tracker.before_accept(first, last))
     }
 
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()> {
@@ -395,7 +410,14 @@ impl ScheduleObserver for Jobs {
         let _released = std::mem::take(&mut *self.context.uncommitted_sends.lock());
     }
 
-    fn on_records_lost(&self) {
+    fn on_rejected(&self, topic: &str, id: ScheduledId) -> Result<()> {
+        self.tracker_of_topic(topic)?.map_or(Ok(()), |tracker| tracker.on_rejected(id))
+    }
+
+    fn on_records_lost(&self, slot: &Partition) {
+        if let Err(error) = self.context.lost.add_scheduled(self.context.topics.layout(), slot) {
+            tracing::error!("{error}; after a restart, a lost scheduled job may be reported as done");
+        }
         for tracker in self.all_trackers() {
             let _ = tracker.on_jobs_lost();
         }

@@ -203,8 +203,8 @@ impl Deliveries {
 
     /// Stops delivering records, and waits up to `grace` for the workers to finish their current ones.
     ///
-    /// Records that are still acquired after that are released without counting as an attempt, and their number is
-    /// returned. Later acknowledgements of these records have no effect.
+    /// Records that are still acquired after that are released, and their number is returned. That counts as an attempt
+    /// only for a handler that has exceeded its time limit. Later acknowledgements of these records have no effect.
     ///
     /// # Errors
     ///

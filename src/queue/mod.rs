@@ -169,7 +169,7 @@
 //! | feature | for a share consumer |
 //! |---|---|
 //! | pause, rate limit, concurrency per key, recurring jobs | They apply. |
-//! | status, unique keys | They follow its acknowledgements. The window of a key is written before the acknowledgement but synced within a second, so a power cut can free the key. |
+//! | status, unique keys | They follow its acknowledgements. The window of a key, and the success of a redriven or cancelled job, are durable before the acknowledgement. A local `poll_async`, `commit_async` or `close` does not wait for that, so a power cut within a second can undo them. |
 //! | cancellation | A cancelled job is not delivered. A consumer that already has it is not signalled. |
 //! | priorities | It must also subscribe to the two priority topics. |
 //! | ids | Jobs that came from the schedule or from a redrive have it in the header `__job.id`. A record that is forwarded to a queue is a new job, because a queue removes the headers that start with `__job.` from the records it receives. |

@@ -116,7 +116,7 @@ impl ShareConsumer {
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         let clock = Arc::clone(&self.engine.clock);
         let deadline = clock.instant().checked_add(timeout);
-        if let Some(records) = self.begin_poll()? {
+        if let Some(records) = self.begin_poll(true)? {
             return Ok(records);
         }
         loop {
@@ -144,7 +144,7 @@ impl ShareConsumer {
         self.engine.check_open()?;
         let offload = Arc::clone(&self.engine.offload);
         self.member.prepare_acquisition(&offload).await;
-        if let Some(records) = offload.defer_blocking_steps(|| self.begin_poll()).0? {
+        if let Some(records) = offload.defer_blocking_steps(|| self.begin_poll(false)).0? {
             return Ok(records);
         }
         let waiter = Arc::clone(&self.waiter);
@@ -163,7 +163,7 @@ impl ShareConsumer {
     }
 
     /// Submits the acknowledgements of the previous poll, and tries once to acquire records.
-    fn begin_poll(&mut self) -> Result<Option<ConsumerRecords>> {
+    fn begin_poll(&mut self, may_sync: bool) -> Result<Option<ConsumerRecords>> {
         self.engine.check_open()?;
         if !self.member.is_subscribed() {
             return Err(Error::illegal_state("cannot poll: the share consumer has not subscribed to any topic"));
@@ -180,7 +180,7 @@ impl ShareConsumer {
         }
         // This only queues the acknowledgements. They are written to the share state log in one append with the
         // acquisition below.
-        let sent = self.submit_acks();
+        let sent = self.submit_acks(may_sync);
         let (acquired, previous) = match self.renew_locks_of_renew_acks() {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
             None => {
@@ -304,7 +304,7 @@ impl ShareConsumer {
     ///
     /// [`Closed`](ErrorKind::Closed).
     pub fn commit_sync(&mut self) -> Result<Vec<(TopicPartition, Result<()>)>> {
-        let acks = self.commit_async()?;
+        let acks = self.commit(true)?;
         Ok(acks.into_iter().map(|(partition, ack)| (partition, ack.wait())).collect())
     }
 
@@ -314,8 +314,12 @@ impl ShareConsumer {
     ///
     /// The same as [`commit_sync`](ShareConsumer::commit_sync).
     pub fn commit_async(&mut self) -> Result<Vec<(TopicPartition, ShareAck)>> {
+        self.commit(false)
+    }
+
+    fn commit(&mut self, may_sync: bool) -> Result<Vec<(TopicPartition, ShareAck)>> {
         self.engine.check_open()?;
-        let sent = self.submit_acks();
+        let sent = self.submit_acks(may_sync);
         let written = write_pending_acks(sent);
         self.mark_failed_acks_for_retry(&written);
         Ok(written.into_iter().map(|(partition, outcome)| (partition, ShareAck::new(outcome))).collect())
@@ -323,7 +327,7 @@ impl ShareConsumer {
 
     /// Passes the acknowledgements that were not submitted yet to their share-partitions, which queue them for the next
     /// write to the share state log. For each partition, either all are queued or none.
-    fn submit_acks(&mut self) -> Vec<PendingAcks> {
+    fn submit_acks(&mut self, may_sync: bool) -> Vec<PendingAcks> {
         let is_explicit = self.is_explicit_ack_mode();
         let mut by_partition: Vec<(Arc<SharePartition>, Vec<_>)> = Vec::new();
         for polled in &mut self.last_polled_deliveries {
@@ -334,7 +338,7 @@ impl ShareConsumer {
             }
         }
         let sent = by_partition.into_iter().filter(|(_, actions)| !actions.is_empty());
-        sent.map(|(share, actions)| (Arc::clone(&share), share.end_deliveries(actions))).collect()
+        sent.map(|(share, actions)| (Arc::clone(&share), share.end_deliveries(actions, may_sync))).collect()
     }
 
     /// Marks the acknowledgements whose write failed as not submitted, so that the next poll or commit retries them.
@@ -416,7 +420,7 @@ impl ShareConsumer {
             self.last_polled_deliveries.clear(); // the broker released them when it closed
             return Ok(());
         }
-        let sent = if self.is_explicit_ack_mode() { self.submit_acks() } else { Vec::new() };
+        let sent = if self.is_explicit_ack_mode() { self.submit_acks(false) } else { Vec::new() };
         let outcome = write_pending_acks(sent).into_iter().try_for_each(|(_, outcome)| outcome.map(drop));
         let has_records = !std::mem::take(&mut self.last_polled_deliveries).is_empty();
         let released = if has_records { self.member.release_all(true).map(drop) } else { Ok(()) };

@@ -24,8 +24,11 @@ pub(crate) trait ScheduleObserver: Send + Sync {
     /// Lets the records that were sent or skipped so far be deleted, because the progress covers them or their space is needed.
     fn release_sent_records(&self);
 
-    /// Reports that records were dropped because they are corrupt, or because their topic rejected them.
-    fn on_records_lost(&self);
+    /// Reports that a record is dropped because its topic rejects it. After an error, it is reported as lost.
+    fn on_rejected(&self, topic: &str, id: ScheduledId) -> Result<()>;
+
+    /// Reports that records of `slot` are dropped, for example because they are corrupt.
+    fn on_records_lost(&self, slot: &Partition);
 }
 
 /// What happens to a due record.
@@ -147,7 +150,7 @@ impl Schedule {
                     _ => {} // the unsynced records of a failed slot were not acknowledged
                 }
                 let (end, progress) = (end.min(slot.high_watermark()?), left.progress_of(number, wheel));
-                *offset = for_each_record(slot, *offset..end, |entry| {
+                let read = for_each_record(slot, *offset..end, |entry| {
                     report.cancelled.extend(cancelled_id(entry));
                     let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                     let is_deleted =
@@ -158,6 +161,8 @@ impl Schedule {
                         visit(stored);
                     }
                 })?;
+                *offset = read.next_offset;
+                report.unread.add_truncation(number, read.has_skipped.then_some(0));
             }
         }
         Ok(report)

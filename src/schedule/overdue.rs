@@ -324,19 +324,27 @@ pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Resu
     })
 }
 
+pub(crate) struct RangeRead {
+    pub(crate) next_offset: Offset,
+    /// Whether a record that the log still has could not be read.
+    pub(crate) has_skipped: bool,
+}
+
 /// Visits the records that [can be read](read_skipping_corruption) at `offsets`, and any later ones that the last fetch
-/// returns. Returns the offset at which to continue.
+/// returns.
 pub(crate) fn for_each_record(
     partition: &Partition,
     mut offsets: Range<Offset>,
     mut visit: impl FnMut(&Record<'_>),
-) -> Result<Offset> {
+) -> Result<RangeRead> {
+    let mut has_skipped = false;
     while !offsets.is_empty() {
         let records = read_skipping_corruption(partition, offsets.start)?;
+        has_skipped |= records.is_empty() && partition.log_start()? <= offsets.start;
         for record in &records {
             visit(&record);
         }
         offsets.start = records.next_offset().max(offsets.start + 1);
     }
-    Ok(offsets.start)
+    Ok(RangeRead { next_offset: offsets.start, has_skipped })
 }

@@ -125,7 +125,8 @@ fn for_each_unsent(
         unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
         let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
-        for_each_record(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
+        let read = for_each_record(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
+        unread.add_truncation(number, read.has_skipped.then_some(0));
         for_each_record(&slot, offsets, |entry| {
             let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
             if (entry.timestamp() <= now || selection == Unsent::All)

@@ -509,7 +509,7 @@ impl Schedule {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
         tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
-        self.observer().inspect(|observer| observer.on_records_lost());
+        self.observer().inspect(|observer| observer.on_records_lost(slot));
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
 

@@ -281,7 +281,16 @@ impl DueEntriesSender {
             FailureAction::Drop => &schedule.counts.dropped_for_missing_target,
             FailureAction::Reject => {
                 tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
-                schedule.observer().inspect(|observer| observer.on_records_lost());
+                for (_, offset) in keys {
+                    let Some((observer, entries)) = schedule.observer().zip(schedule.read_entry(slot, *offset)?) else {
+                        continue;
+                    };
+                    let entry =
+                        entries.iter().next().and_then(|it| ScheduledEntry::decode(&it, slot.name().partition()));
+                    if entry.is_none_or(|entry| observer.on_rejected(entry.topic, entry.id).is_err()) {
+                        observer.on_records_lost(slot);
+                    }
+                }
                 &schedule.counts.rejected
             }
             FailureAction::Defer => {

@@ -8,7 +8,7 @@ use crate::types::{Offset, Timestamp};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnreadSlots {
     slots: Vec<UnreadSlot>,
-    /// The slots that were read, but were once truncated at this offset.
+    /// The slots that were read, but were once truncated at this offset. It is 0 for one with a corrupt entry.
     truncations: Vec<(i32, Offset)>,
 }
 

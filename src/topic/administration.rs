@@ -294,19 +294,21 @@ impl Topics {
     }
 
     /// Completes the deletions that the previous process left unfinished, and adds the results to `report`.
+    /// Returns the names of their topics.
     pub(crate) fn finish_pending_deletions(
         &self,
         delete_state: impl Fn(&str) -> Result<()>,
         report: &mut RecoveryReport,
-    ) {
+    ) -> Vec<String> {
         let mut admin = self.admin.lock();
-        let names: Vec<_> = admin.deletions.keys().cloned().collect();
-        for name in names {
-            match self.finish_deletion(&mut admin, &name, &delete_state) {
+        let names: Vec<_> = admin.deletions.keys().map(ToString::to_string).collect();
+        for name in &names {
+            match self.finish_deletion(&mut admin, name, &delete_state) {
                 Ok(removed) => report.removed.extend(removed),
                 Err(error) => report.failed.push(error),
             }
         }
+        names
     }
 
     /// Takes the lock that serializes topic changes and cuts. Fails with `Closed` after shutdown.

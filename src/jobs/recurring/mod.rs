@@ -19,7 +19,7 @@ pub(crate) use self::entry::Payload;
 use self::progress::Progress;
 pub use self::recurrence::{MissedRuns, Recurrence};
 pub(super) use self::wait::DeclarationWaits;
-use super::headers::{RECURRING_HEADER, job_header, number};
+use super::headers::{RECURRING_HEADER, check_application_headers, job_header, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
 use super::tracker::{Tracker, Wakeups, ignore_permanent_error, is_missing};
@@ -75,7 +75,9 @@ impl Tracker {
         let recurrence = recurrence.expand_shorthands()?;
         let (calendar, now) = (recurrence.calendar()?, self.context.clock.now());
         let header = occurrence_header(name, Timestamp::MAX, u16::MAX.into());
-        check_record_fits_topic(self.topic()?.config(), &payload.to_record((RECURRING_HEADER, &header)), now)?;
+        let job = payload.to_record((RECURRING_HEADER, &header));
+        check_application_headers(job.get_headers().skip(1))?;
+        check_record_fits_topic(self.topic()?.config(), &job, now)?;
         if calendar.matches_only_gaps(now) {
             let reason = format!("the recurring job {name:?} matches only local times that daylight saving time skips");
             return Err(Error::illegal_argument(reason));

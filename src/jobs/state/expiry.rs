@@ -79,6 +79,12 @@ impl QueueState {
         self.change_record().scheduled_since = self.record.scheduled_since.max(self.wall_time().saturating_add(1));
     }
 
+    /// Forgets the jobs in the schedule, of which some are lost. Their due times are too late for [`forget_before`](Self::forget_before).
+    pub(in crate::jobs) fn forget_unsent_jobs(&mut self) {
+        let unsent: Vec<_> = self.moved_after(None).filter(|(_, at)| at.is_none()).map(|(id, _)| id).collect();
+        self.forget_with_origins(&PositionSet::default(), &unsent);
+    }
+
     /// Forgets the jobs in these records of a partition, and returns those that have moved there. The queue's record must be durable
     /// before they are deleted or skipped.
     pub(in crate::jobs) fn forget_records(&mut self, partition: JobLocation, ranges: &[Range<Offset>]) -> Vec<JobId> {

@@ -214,7 +214,7 @@ impl QueueState {
         self.moved(id).is_some()
     }
 
-    fn moved_after(&self, after: Option<JobId>) -> impl Iterator<Item = (JobId, Option<JobLocation>)> + '_ {
+    pub(super) fn moved_after(&self, after: Option<JobId>) -> impl Iterator<Item = (JobId, Option<JobLocation>)> + '_ {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.index.iter().flat_map(move |index| index.moved.range(range)).map(|(id, location)| (*id, *location))
     }

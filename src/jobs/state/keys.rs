@@ -128,13 +128,15 @@ impl QueueState {
         self.check_index_is_complete().map(|()| Claim::Granted { replaces })
     }
 
-    /// Returns the death of a holder that still waits for its dead letter. It must precede a `replace` push, or recovery would take
-    /// that job for replaced.
-    pub(in crate::jobs) fn death_of_holder<'a>(&self, key: JobKey, progress: &'a RecordProgress) -> Option<Change<'a>> {
-        let (KeyMode::Replace, RecordProgress::Archiving { attempts, reason }) = (key.mode, progress) else {
-            return None;
-        };
-        let id = self.holder(key.hash)?;
+    /// Returns the death of a holder that still waits for its dead letter. It must be stored before another job gets the key, or
+    /// recovery could take the holder for replaced.
+    pub(in crate::jobs) fn death_of_holder<'a>(
+        &self,
+        hash: KeyHash,
+        progress: &'a RecordProgress,
+    ) -> Option<Change<'a>> {
+        let RecordProgress::Archiving { attempts, reason } = progress else { return None };
+        let id = self.holder(hash)?;
         self.die(self.location_of(id)?, id, *attempts, reason.as_deref().unwrap_or_default())
     }
 

@@ -59,10 +59,13 @@ impl Tracker {
     }
 
     /// Implements [`QueueObserver::before_accept`](crate::share::QueueObserver::before_accept).
-    pub(in crate::jobs) fn before_accept(&self, first: JobLocation, last: Offset) -> Result<()> {
+    pub(in crate::jobs) fn before_accept(&self, first: JobLocation, last: Offset) -> Result<Option<PendingWrite>> {
         let mut locked = self.lock();
         let changes: Vec<_> = locked.watched(first, last).flat_map(|(_, job)| locked.success_of(job, None)).collect();
-        if changes.is_empty() { Ok(()) } else { locked.commit(changes) }
+        if changes.is_empty() && !locked.watched(first, last).any(|(_, job)| locked.has_earlier_success(job)) {
+            return Ok(None);
+        }
+        locked.commit(changes).and_then(|()| self.context.store.pending_write().map(Some))
     }
 
     /// Implements [`QueueObserver::record_death`](crate::share::QueueObserver::record_death).

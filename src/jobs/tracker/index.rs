@@ -31,13 +31,17 @@ impl Tracker {
             let mut locked = self.lock();
             let declaration = locked.declare_index();
             locked.commit([declaration])?;
+            locked.backlog().declaration_end = Some(self.context.store.partition()?.log_end()?);
         }
-        match self.context.store.pending_write().and_then(|write| write.wait()) {
-            Err(error) if !is_declared || error.is_retriable() => return Err(error),
-            _ => {}
-        }
+        let synced = self.context.store.pending_write().and_then(|write| write.wait());
         let mut locked = self.lock();
-        if locked.has_index() { Ok(()) } else { locked.rebuild(true, None) }
+        let is_durable = locked.backlog().declaration_end <= Some(self.context.store.durable_end());
+        match synced {
+            Err(error) if error.is_retriable() || is_needed && !is_durable => Err(error),
+            Err(_) if !is_durable => Ok(()), // no job depends on the index yet
+            _ if locked.has_index() => Ok(()),
+            _ => locked.rebuild(true, None),
+        }
     }
 
     /// Implements [`QueueObserver::on_delivery_state_reset`](crate::share::QueueObserver::on_delivery_state_reset).
@@ -145,9 +149,11 @@ impl Locked<'_> {
                     is_reached: reached.is_some(),
                 };
                 if self.scan_record(&mut scan, found) && !self.has_index() {
-                    self.backlog()
-                        .retained
-                        .insert(found.job.id, tracker.context.shares.retain_records(partition, offset..offset + 1));
+                    let retained = tracker.context.shares.retain_records(partition, offset..offset + 1);
+                    match self.backlog().declaration_end {
+                        Some(_) => tracker.context.uncommitted_sends.lock().push(retained), // the wheel may have asked already
+                        None => _ = self.backlog().retained.insert(found.job.id, retained),
+                    }
                 }
             })?;
         }

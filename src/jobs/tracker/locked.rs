@@ -25,6 +25,8 @@ pub(super) struct Backlog {
     /// The withdrawals that have failed, or whose records are not visible yet.
     pub(super) withdrawals: BTreeSet<(JobId, JobLocation)>,
     pub(super) needs_rebuild: bool,
+    /// The end of the store after the declaration of the index, unless an earlier process has made that.
+    pub(super) declaration_end: Option<Offset>,
     /// Keeps the records that the schedule may send again, until it has reached them.
     pub(super) retained: BTreeMap<JobId, Arc<RetainedRecords>>,
     /// For each topic id and partition, the offset below which the aborted jobs are forgotten.

@@ -5,11 +5,13 @@ use std::ops::Range;
 use super::Tracker;
 use super::relocation::location_in;
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::id::JobId;
 use crate::jobs::lost::reused_offsets;
 use crate::jobs::state::{PUSH_TIMES_PER_BLOCK, QueueState, store_push_times};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, aborted_records, scan_records};
+use crate::schedule::ScheduledId;
 use crate::share::JobLocation;
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
@@ -30,6 +32,8 @@ impl Tracker {
         for (_, partition) in self.partitions()? {
             let end = partition.log_end()?;
             partition.sync_to(end)?;
+            // A job that waits for its dead letter has ended, and must not be forgotten.
+            self.share_of(&partition)?.map_or(Ok(()), |share| share.finish_dead_letters(end))?;
             self.before_skip(&partition, end)?;
             count += self.context.shares.skip_records(self.name(), &partition, end)?;
         }
@@ -161,6 +165,24 @@ impl Tracker {
             .store
             .check_loaded()
             .map_or_else(|_| self.context.record_deletion(self.name(), None), |()| self.store_record())
+    }
+
+    /// Handles the deletion of the topic of a priority, which takes its scheduled jobs with it.
+    pub(in crate::jobs) fn on_priority_lost(&self) -> Result<()> {
+        let indexed = self.ensure_index_if(false);
+        self.lock().forget_unsent_jobs();
+        self.on_jobs_lost().and(indexed)
+    }
+
+    /// Durably ends a scheduled job that the queue's topic rejects.
+    pub(in crate::jobs) fn on_rejected(&self, scheduled: ScheduledId) -> Result<()> {
+        self.ensure_index_if(false)?;
+        let id = JobId::scheduled(self.tag(), scheduled);
+        if self.lock().is_scheduled(id) {
+            self.end_jobs(&[id], QueueState::purge)?;
+            self.lock().release_ended_scheduled_keys();
+        }
+        Ok(())
     }
 
     pub(super) fn store_record(&self) -> Result<()> {

@@ -3,13 +3,13 @@
 use super::{Locked, Tracker, Wakeups, is_missing};
 use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::headers::{JobKey, KEY_HEADER, KeyHash, KeyMode};
+use crate::jobs::headers::{JobKey, KEY_HEADER, KeyHash, KeyMode, check_application_headers};
 use crate::jobs::id::JobId;
 use crate::jobs::push_ack::{PendingPush, Pushed};
 use crate::jobs::state::Claim;
 use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{ScheduleAck, check_record_fits_topic, encode_for_topic};
-use crate::share::{JOB_HEADER_PREFIX, JobLocation, Priority, RecordProgress};
+use crate::share::{JobLocation, Priority, RecordProgress};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
@@ -239,15 +239,6 @@ impl Tracker {
     }
 }
 
-fn check_application_headers<'a>(mut headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>) -> Result<()> {
-    match headers.find(|(name, _)| name.starts_with(JOB_HEADER_PREFIX)) {
-        None => Ok(()),
-        Some((name, _)) => Err(Error::illegal_argument(format!(
-            "a header of a job cannot be called {name:?}: the prefix {JOB_HEADER_PREFIX} is reserved"
-        ))),
-    }
-}
-
 fn check_key_len(key: &[u8]) -> Result<()> {
     if (1..=MAX_JOB_KEY_BYTES).contains(&key.len()) {
         return Ok(());
@@ -259,18 +250,20 @@ fn check_key_len(key: &[u8]) -> Result<()> {
 }
 
 impl Locked<'_> {
-    pub(super) fn progress_of_holder(&mut self, hash: KeyHash) -> Result<RecordProgress> {
+    /// Returns the progress of a key's holder for a claim, and appends its death if it has just died.
+    pub(super) fn prepare_claim(&mut self, hash: KeyHash) -> Result<RecordProgress> {
         let progress = self.holder(hash).map_or(Ok(RecordProgress::Finished), |id| self.progress_of(id));
         self.settle();
-        progress
+        let progress = progress?;
+        if let Some(death) = self.death_of_holder(hash, &progress) {
+            self.commit([death])?;
+        }
+        Ok(progress)
     }
 
     /// Decides whether a job with this key can be stored. If so, the caller must keep the lock until it has assigned the key.
     fn claim_key(&mut self, key: JobKey) -> Result<Claim> {
-        let (progress, limit) = (self.progress_of_holder(key.hash)?, self.tracker.limits().max_unique_keys);
-        if let Some(death) = self.death_of_holder(key, &progress) {
-            self.commit([death])?;
-        }
+        let (progress, limit) = (self.prepare_claim(key.hash)?, self.tracker.limits().max_unique_keys);
         if !self.has_room_for_key(key.hash, limit) {
             let _ = self.delete_ended_windows();
         }

@@ -102,7 +102,7 @@ impl Tracker {
         let mut replaced = None;
         if let Some(key) = key {
             let held_with = locked.holder(key.hash).map_or(Ok(None), |holder| locked.key_of(holder))?;
-            let progress = locked.progress_of_holder(key.hash)?;
+            let progress = locked.prepare_claim(key.hash)?;
             let Claim::Granted { replaces } = locked.claim_again(id, key, &progress, held_with)? else {
                 return Ok(RedriveDecision::Conflict);
             };

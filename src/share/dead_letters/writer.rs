@@ -14,10 +14,10 @@ use crate::log::Records;
 use crate::record::{BatchBuilder, Record};
 use crate::share::in_flight::InFlightRecords;
 use crate::share::partition::reader::BufferedRecordReader;
-use crate::share::partition::{SharePartition, micros};
+use crate::share::partition::{SharePartition, SharePartitionState, micros};
 use crate::share::queue::{DeadJob, DeathRecord};
 use crate::share::settings::rules::GroupRules;
-use crate::sync::Arc;
+use crate::sync::{Arc, MutexGuard};
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 use crate::wait::contain_panic;
@@ -113,6 +113,26 @@ impl SharePartition {
                     state.dead_letter_failure = Some((error, self.now() + micros(DEAD_LETTER_RETRY_DELAY)));
                     return Ok(());
                 }
+            }
+        }
+    }
+
+    /// Locks the state once no record below `end` waits for its dead letter, or once that letter cannot be written.
+    pub(in crate::share) fn lock_state_after_dead_letters(
+        &self,
+        end: Offset,
+    ) -> Result<MutexGuard<'_, SharePartitionState>> {
+        loop {
+            let can_write = self.write_dead_letters().is_ok() && self.group.rules().is_some();
+            let mut state = self.lock_state_if_open()?;
+            let is_pending = state.in_flight.next_offsets_to_archive(1).is_some_and(|(first, ..)| first < end);
+            match state.dead_letter_thread {
+                _ if !is_pending || !can_write || state.is_closing || state.dead_letter_failure.is_some() => {
+                    return Ok(state);
+                }
+                Some(writer) if writer == thread::current().id() => return Ok(state),
+                Some(_) => self.dead_letter_writer_idle.wait(&mut state),
+                None => {}
             }
         }
     }

@@ -58,6 +58,7 @@ impl InFlightRecords {
                 delivery_count: run.delivery_count,
                 is_poison_suspect: false,
                 has_handler: false,
+                is_overdue: false,
                 is_lent: true,
                 pending_change: PendingChange::Nothing,
             };

@@ -115,10 +115,17 @@ impl InFlightRecords {
         self.split_acquired_around(range);
         for (first, acquired) in delivery_runs_mut(&mut self.acquired, range) {
             self.lock_expiries.remove(&(acquired.lock_expiry, first));
-            acquired.lock_expiry = until;
+            (acquired.lock_expiry, acquired.is_overdue) = (until, false);
             self.lock_expiries.insert((until, first));
         }
         true
+    }
+
+    /// Renews the expired lock of a handler's record, and notes that the handler has exceeded its time limit.
+    pub(in crate::share) fn keep_overdue_lock(&mut self, range: DeliveryRange, until: Micros) {
+        if self.renew_lock(range, until) {
+            delivery_runs_mut(&mut self.acquired, range).for_each(|(_, acquired)| acquired.is_overdue = true);
+        }
     }
 
     /// Extends every acquisition lock by `by` microseconds.

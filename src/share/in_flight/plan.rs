@@ -177,6 +177,7 @@ impl InFlightRecords {
             delivery_count,
             is_poison_suspect: false,
             has_handler: false,
+            is_overdue: false,
             is_lent: false,
             pending_change: changing,
         };
@@ -323,6 +324,7 @@ impl InFlightRecords {
                 delivery_count: plan.delivery_count.saturating_add(1),
                 is_poison_suspect: plan.is_poison_suspect,
                 has_handler: lock.has_handler,
+                is_overdue: false,
                 is_lent: lock.is_lent,
                 pending_change: PendingChange::Updating,
             };
@@ -378,6 +380,7 @@ impl InFlightRecords {
             delivery_count,
             is_poison_suspect: false,
             has_handler: false,
+            is_overdue: false,
             is_lent: false,
             pending_change: PendingChange::Nothing,
         };

@@ -33,6 +33,8 @@ pub(in crate::share) struct AcquiredOffsetRun {
     pub(super) is_poison_suspect: bool,
     /// Whether a job handler in this process is processing the record.
     pub(super) has_handler: bool,
+    /// Whether its time limit has passed, and the lock is kept only until the handler returns.
+    pub(in crate::share) is_overdue: bool,
     /// Whether its worker can [claim it](super::lent) from the next broker.
     pub(in crate::share) is_lent: bool,
     pub(super) pending_change: PendingChange,

@@ -31,7 +31,8 @@ pub(crate) enum AckAction {
 
 impl SharePartition {
     /// Queues the state changes for these acknowledgements, either for all of them or for none. They take effect once
-    /// the caller has passed the returned value to `write_state_changes`.
+    /// the caller has passed the returned value to `write_state_changes`. If `may_sync` is set, the windows and outcomes of
+    /// accepted jobs are durable first.
     ///
     /// # Errors
     ///
@@ -40,8 +41,9 @@ impl SharePartition {
     pub(crate) fn end_deliveries(
         &self,
         actions: Vec<(DeliveryRange, AckAction)>,
+        may_sync: bool,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
-        self.announce_acceptances(&actions)?;
+        self.announce_acceptances(&actions)?.filter(|_| may_sync).map_or(Ok(()), |write| write.wait())?;
         let mut state = self.lock_state_if_open()?;
         let start = state.in_flight.start();
         let actions = actions.into_iter().filter(|(range, _)| start <= range.last);
@@ -206,7 +208,7 @@ impl SharePartition {
     }
 
     /// Releases the records that `member` has acquired, or for `None` all that are not lent, and returns their number.
-    /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
+    /// With `counts_as_attempt`, the deliveries count towards the delivery limit. A handler's timeout always does.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
         let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // complete the acquisitions that are still pending
         let (round, len) = {
@@ -219,10 +221,13 @@ impl SharePartition {
             let rules = self.group.rules();
             let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
             for range in held {
-                if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                let mut action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
+                if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
                     state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
+                    if held.is_overdue || held.lock_expiry <= now {
+                        action = AckAction::Fail(TIMEOUT_REASON.to_owned());
+                    }
                 }
-                let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
                 self.mark_delivery_ended(&mut state, range, action, rules.as_deref(), now);
             }
             (Arc::clone(&state.next_write), len)
@@ -256,7 +261,7 @@ impl SharePartition {
                         })
                     {
                         let elapsed = now.saturating_sub(held.acquired_at).max(1);
-                        state.in_flight.renew_lock(range, now.saturating_add(elapsed));
+                        state.in_flight.keep_overdue_lock(range, now.saturating_add(elapsed));
                         continue;
                     }
                     state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);

@@ -9,6 +9,7 @@ use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery,
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
+use crate::topic::PendingWrite;
 use crate::types::Offset;
 
 /// Whether the handler of a delivery should continue.
@@ -135,9 +136,14 @@ impl SharePartition {
         wakeups.wake_members(&self.group);
     }
 
+    /// Writes the dead letters of the records below `end`, as far as that is possible.
+    pub(crate) fn finish_dead_letters(&self, end: Offset) -> Result<()> {
+        self.lock_state_after_dead_letters(end).map(drop)
+    }
+
     /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).
     pub(in crate::share) fn skip_to(&self, end: Offset) -> Result<u64> {
-        let mut state = self.lock_state_if_open()?;
+        let mut state = self.lock_state_after_dead_letters(end)?;
         let (log_end, round) = (state.in_flight.end().max(end), Arc::clone(&state.next_write));
         let backlog = state.in_flight.backlog(log_end);
         self.advance_start(&mut state, end);
@@ -224,17 +230,19 @@ impl SharePartition {
         }
     }
 
-    /// Lets the jobs layer store the successes among the acknowledgements of a share consumer. The caller must not hold a lock.
-    pub(super) fn announce_acceptances(&self, actions: &[(DeliveryRange, AckAction)]) -> Result<()> {
+    /// Lets the jobs layer store the successes among the acknowledgements of a share consumer, and returns its last write.
+    /// The caller must not hold a lock.
+    pub(super) fn announce_acceptances(&self, actions: &[(DeliveryRange, AckAction)]) -> Result<Option<PendingWrite>> {
         let queue = self.queue.as_ref().filter(|queue| queue.controls.reports_finished());
         let Some((queue, observer)) = queue.and_then(|queue| Some((queue, queue.controls.observer()?))) else {
-            return Ok(());
+            return Ok(None);
         };
         let mut accepted = actions.iter().filter(|(range, action)| {
             matches!(action, AckAction::Accept) && self.standing_of(*range) != DeliveryStanding::Lost
         });
-        accepted
-            .try_for_each(|(range, _)| observer.before_accept(&queue.controls, queue.location(range.first), range.last))
+        accepted.try_fold(None, |write, (range, _)| {
+            Ok(observer.before_accept(&queue.controls, queue.location(range.first), range.last)?.or(write))
+        })
     }
 
     /// Drops the records below `to`, and returns how many were unfinished. Their handlers keep their keys until they return.

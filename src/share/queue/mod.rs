@@ -23,7 +23,7 @@ use super::SharePartition;
 use crate::error::Result;
 use crate::record::Record;
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, PendingWrite};
 pub(crate) use crate::types::JOB_HEADER_PREFIX;
 use crate::types::Offset;
 
@@ -87,8 +87,8 @@ pub(crate) trait QueueObserver: Send + Sync {
     /// Consumes the queue's [events](QueueControls::take_events).
     fn on_events(&self, queue: &QueueControls);
 
-    /// Appends what the success of these jobs must store before a share consumer accepts them.
-    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<()>;
+    /// Appends what the success of these jobs must store before a share consumer accepts them, and returns that write.
+    fn before_accept(&self, queue: &QueueControls, first: JobLocation, last: Offset) -> Result<Option<PendingWrite>>;
 
     /// Withdraws the cancelled jobs again, after a share-partition of the queue was created or reset.
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;

@@ -74,7 +74,7 @@ impl SharePartition {
                 _ => actions.push((part, AckAction::Accept)), // or a gap: compaction removed the record before it was sent
             }
         }
-        self.end_deliveries(actions)?.map(|round| self.write_state_changes(&round)).transpose()
+        self.end_deliveries(actions, true)?.map(|round| self.write_state_changes(&round)).transpose()
     }
 
     /// Maps acknowledgements to the ranges that `lock_owner` has acquired. Offsets below the start offset are finished, and

@@ -255,7 +255,7 @@ fn acquire_from_partition(
         let Some(acquired) = share.acquire(*request, wakeups)? else { break };
         let before = batches.total_bytes();
         if let Err(error) = batches.add(&acquired) {
-            let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)])?;
+            let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)], false)?;
             round.map(|round| share.write_state_changes_deferring(&round, wakeups)).transpose()?;
             // `OffsetOutOfRange` means that the records were deleted right after they were acquired. Do not report
             // that, because a share consumer has no position that it could reset.

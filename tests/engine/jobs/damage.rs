@@ -1,8 +1,8 @@
 //! Job state with a full store, a backup, and a corrupt `__thalweg_jobs`.
 
 use thalweg::queue::{JobStatus, Priority, QueueConfig};
-use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
-use thalweg::{Durability, ErrorKind};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::{CleanupPolicy, Durability, ErrorKind};
 
 use super::world::{HOUR, MINUTE, Restart, SECOND, World, broker_config};
 use crate::support::overwrite;
@@ -128,4 +128,82 @@ fn retry_does_not_rely_on_a_window_whose_sync_has_failed() {
     w.advance(MINUTE);
     assert_eq!(w.run_all(), ["job"]);
     assert_eq!(w.q.job("again").unique_for("key", HOUR).push().wait().unwrap().id, id);
+}
+
+#[test]
+fn job_whose_schedule_entry_is_corrupt_is_not_done() {
+    for downtime in [SECOND, 3 * HOUR] {
+        let w = World::new();
+        let due_at = (w.now() / 3_600_000 + 2) * 3_600_000 + 1_800_000;
+        let [lost, intact] = ["lost job", "intact"].map(|job| w.q.job(job).at(due_at).push().wait().unwrap().id);
+        let segment = w.data().join(format!("__schedule-{}/00000000000000000000.log", due_at / 3_600_000 % 256));
+        let (disk, dir) = w.stop(Restart::Close);
+        let value = std::fs::read(&segment).unwrap().windows(8).position(|bytes| bytes == b"lost job").unwrap();
+        overwrite(&segment, value as _, b"damage");
+        disk.clock().advance(downtime);
+
+        let mut w = World::open(disk, dir);
+        for step in 0..30 {
+            assert_eq!(w.status(lost), JobStatus::Unknown, "after {downtime:?} and {step} steps");
+            w.advance(10 * MINUTE);
+            w.run_all();
+            w = if step == 25 { w.restart(Restart::Close) } else { w };
+        }
+        assert_eq!(w.status(intact).name(), "done");
+    }
+}
+
+#[test]
+fn scheduled_job_whose_priority_topic_is_deleted_is_not_done() {
+    let w = World::new();
+    let push = |w: &World, priority| {
+        w.q.job("job").unique(format!("{priority:?}")).priority(priority).delay(HOUR).push().wait().unwrap()
+    };
+    let [lost, other] = [Priority::High, Priority::Low].map(|priority| push(&w, priority).id);
+    let start = w.disk.operations();
+    w.broker.delete_topic("__priority-high.q").unwrap();
+    let mut worlds = Vec::from_iter((start..=w.disk.operations()).map(|at| w.after_cut(at, Survival::Nothing, SECOND)));
+    worlds.push(w);
+    for w in worlds {
+        let expected = if w.broker.topic("__priority-high.q").is_ok() { "done" } else { "unknown" };
+        assert_eq!(push(&w, Priority::High).is_duplicate, expected == "done");
+        w.advance(2 * HOUR);
+        assert_eq!(w.run_all().len(), 2);
+        assert_eq!([lost, other].map(|id| w.status(id).name()), [expected, "done"]);
+    }
+}
+
+#[test]
+fn failed_deletion_of_a_priority_topic_leaves_finished_jobs_done() {
+    let w = World::new();
+    let id = w.push("job");
+    w.run_all();
+    w.broker.delete_topic("__priority-high.q").unwrap_err();
+    assert_eq!(w.status(id).name(), "done");
+}
+
+#[test]
+fn scheduled_job_that_its_topic_rejects_frees_its_key_and_affects_no_other_job() {
+    let w = World::new();
+    let push = || w.q.job("job").unique("key").delay(MINUTE);
+    let (finished, rejected) = (w.push("finished"), push().push().wait().unwrap().id);
+    w.run_all();
+    let config = w.broker.topic("q").unwrap().config().clone();
+    w.broker.alter_topic("q", config.cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    w.advance(2 * MINUTE);
+    assert!(!push().key("record key").push().wait().unwrap().is_duplicate);
+    for w in [&w, &w.after_cut(w.disk.operations(), Survival::Nothing, SECOND)] {
+        assert_eq!([finished, rejected].map(|id| w.status(id).name()), ["done", "unknown"]);
+    }
+}
+
+#[test]
+fn no_key_is_granted_while_the_next_open_might_not_look_for_keys() {
+    let w = World::with_broker(broker_config().journal_max_bytes(0), Default::default());
+    w.q.pause().and(w.q.resume()).unwrap(); // creates the store
+    w.disk.fail(Fault::of(OperationKind::Sync));
+    for _ in 0..2 {
+        w.q.job("job").replace("key").push().wait().unwrap_err();
+    }
+    assert_eq!(w.status(w.push("plain")), JobStatus::Waiting);
 }

@@ -239,3 +239,15 @@ fn deletion_of_a_queue_spares_share_groups_and_what_they_read() {
     w.broker.delete_queue("q").unwrap();
     assert_eq!(alerts.poll(Duration::ZERO).unwrap().len(), 1);
 }
+
+#[test]
+fn purge_leaves_a_job_that_waits_for_its_dead_letter() {
+    let w = World::new();
+    let dead = w.q.job("dead").delay(SECOND).push().wait().unwrap().id;
+    w.advance(SECOND);
+    w.take().reject("no").wait().unwrap();
+    w.push("waiting");
+    assert_eq!(w.q.purge().unwrap(), 1);
+    let w = w.restart(Restart::PowerCut);
+    assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}

@@ -84,3 +84,29 @@ async fn plain_pushes_can_be_awaited_on_a_test_broker() {
     broker.advance(Duration::from_secs(61));
     assert_eq!(queue.run_due(|_| ()).unwrap(), 1);
 }
+
+#[cfg(feature = "cron")]
+#[test]
+fn serializer_cannot_give_a_recurring_job_a_reserved_header() {
+    use thalweg::serialization::{AddedHeaders, Serializer, SerializerError};
+
+    struct SetsId;
+
+    impl Serializer<String> for SetsId {
+        fn serialize(
+            &self,
+            _: &str,
+            to: &mut AddedHeaders,
+            id: &String,
+            _: &mut Vec<u8>,
+        ) -> Result<(), SerializerError> {
+            to.add("__job.id", Some(id.as_bytes()));
+            Ok(())
+        }
+    }
+
+    let broker = TestBroker::open().unwrap();
+    let queue = typed::Queue::<String>::new(broker.queue("q").unwrap(), SetsId, StringDeserializer);
+    let error = queue.cron("digest", "0 7 * * *", "UTC", &"id".to_owned()).unwrap_err();
+    assert!(error.to_string().contains("is reserved"), "{error}");
+}

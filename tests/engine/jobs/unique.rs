@@ -130,15 +130,14 @@ fn window_holds_the_key_after_the_job_is_done_and_deleted() {
 
 #[test]
 fn window_starts_when_a_share_consumer_accepts_the_job() {
-    let w = World::new();
+    let w = World::with_broker(super::world::broker_config().journal_max_bytes(0), Default::default());
     let id = w.q.job("job").unique_for("key", HOUR).push().wait().unwrap().id;
     w.q.push_all(["a", "b"]).unwrap().wait().unwrap();
     let mut consumer = w.broker.share_consumer(ShareConsumerConfig::new().group_id("q")).unwrap();
     consumer.subscribe(&["q"]).unwrap();
     assert_eq!(consumer.poll(Duration::ZERO).unwrap().len(), 3);
     consumer.commit_sync().unwrap();
-    drop(consumer);
-    assert_eq!(unique(&w.restart(Restart::Close), "key").id, id);
+    assert_eq!(unique(&w.restart(Restart::PowerCut), "key").id, id);
 }
 
 /// Scenario 11.
@@ -415,4 +414,24 @@ fn job_that_was_rejected_before_a_replacing_push_stays_dead_after_a_kill() {
     let w = w.restart(Restart::Kill);
     assert_eq!(w.run_all(), ["new"]);
     assert_eq!((w.status(old).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn job_that_has_lost_its_key_while_it_waits_for_its_dead_letter_is_not_replaced_after_a_restart() {
+    for is_redriven in [false, true] {
+        let w = World::new();
+        unique(&w, "key");
+        w.take().reject("no").wait().unwrap();
+        w.advance(SECOND);
+        let dying = unique(&w, "key").id;
+        w.take().reject("no").wait().unwrap();
+        match is_redriven {
+            true => assert_eq!(w.broker.redrive("q", |letter| letter.offset == 0, None).unwrap().sent, 1),
+            false => assert!(!unique(&w, "key").is_duplicate),
+        }
+        w.q.job("newest").replace("key").delay(HOUR).push().wait().unwrap();
+        let w = w.restart(Restart::Kill);
+        w.advance(SECOND);
+        assert_eq!(w.status(dying).name(), "dead", "redriven: {is_redriven}");
+    }
 }

@@ -11,7 +11,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
-use super::world::{HOUR, MINUTE, SECOND, World};
+use super::world::{HOUR, MINUTE, Restart, SECOND, World};
 use crate::support::{WakeCounter, panic_on_purpose};
 
 /// Panics at the first event or span call whose text contains the trigger.
@@ -160,4 +160,20 @@ fn failure_during_a_close_is_logged() {
     let (job, mut closing) = (w.take(), Box::pin(w.q.close_async(HOUR)));
     assert!(WakeCounter::new().poll(&mut closing).is_pending());
     with_panic_at("no such address", || job.fail("no such address").wait().unwrap());
+}
+
+#[test]
+fn timeout_counts_although_a_close_follows() {
+    for (attempts, runs_timers, expected) in [(1, true, "dead"), (1, false, "dead"), (2, false, "retrying")] {
+        let w = World::with(QueueConfig::new().job_timeout(MINUTE).max_attempts(attempts).retry_backoff(HOUR));
+        let id = w.push("hangs");
+        let _ = w.q.run_due(|_| {
+            w.disk.clock().advance(MINUTE + SECOND / 2);
+            runs_timers.then(|| w.advance(Duration::ZERO));
+            assert_eq!(w.q.close(Duration::ZERO).map(drop).map_err(|error| error.to_string()), Ok(()));
+            Err::<(), _>("stopped")
+        });
+        let w = w.restart(Restart::Close);
+        assert_eq!(w.status(id).name(), expected, "{attempts} attempts, timers: {runs_timers}");
+    }
 }

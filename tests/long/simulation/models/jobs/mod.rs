@@ -116,6 +116,8 @@ pub(crate) struct Jobs {
     redriven_versions: Vec<(usize, usize, Moment)>,
     is_redriving: bool,
     is_purging: bool,
+    /// The jobs that were dead when the last purge began.
+    dead_before_purge: Vec<usize>,
     /// When the job timeout was raised beyond any handler's time.
     timeout_raised: Option<Moment>,
     /// The end of the last reset to the start of the queue, which makes finished jobs run again.
@@ -171,6 +173,7 @@ impl Jobs {
             redriven_versions: Vec::new(),
             is_redriving: false,
             is_purging: false,
+            dead_before_purge: Vec::new(),
             timeout_raised: None,
             rewound: Moment::default(),
             process_start: Moment::default(),
@@ -274,12 +277,17 @@ impl Jobs {
 
     pub(crate) fn begin_purge(&mut self) {
         self.is_purging = true;
+        let is_dead = |job: &Job| !job.may_be_purged && job.status_before(Moment::NEVER) == Some("dead");
+        self.dead_before_purge = (0..self.jobs.len()).filter(|number| is_dead(&self.jobs[*number])).collect();
         self.purge();
     }
 
     /// `start` is that of the call, if it has succeeded.
     pub(crate) fn end_purge(&mut self, start: Option<Moment>, now: Moment) {
         self.is_purging = false;
+        if start.is_some() && !self.is_faulty {
+            self.dead_before_purge.iter().for_each(|number| self.jobs[*number].may_be_purged = false);
+        }
         for job in self.jobs.iter_mut().filter(|job| job.stored.is_some() && job.stored < start) {
             job.purged.get_or_insert(now);
         }
