@@ -424,7 +424,8 @@ impl Connection {
     }
 
     /// Waits for the results of all sends and acknowledgements, and disconnects. Jobs that are still running are released
-    /// without using an attempt. Afterwards, the connection's producers and queues fail with [`Closed`](ErrorKind::Closed).
+    /// without using an attempt, unless they have timed out. Afterwards, the connection's producers and queues fail with
+    /// [`Closed`](ErrorKind::Closed).
     ///
     /// Dropping a connection instead leaves its producers and queues working.
     ///

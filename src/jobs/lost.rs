@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::id::{JobId, QueueTag};
 use super::state::QueueState;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
 use crate::sync::{Arc, Mutex};
@@ -159,13 +159,21 @@ impl LostJobs {
     }
 
     /// Durably records that any job in a `slot` of the schedule may be lost. An entry can be the copy of any earlier one.
+    /// Fails only if a retry can succeed.
     pub(super) fn add_scheduled(&self, layout: &DirectoryLayout, slot: &Partition) -> Result<()> {
         let (name, end) = (slot.name(), slot.log_end()?);
         if end <= self.slot_ends.lock().get(&name.partition()).copied().unwrap_or(0) {
             return Ok(());
         }
+        let record = || record_dropped_jobs(&*layout.disk, &layout.dir, name, end, layout.clock.now());
+        let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
+        match layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full) {
+            Err(error) if error.is_retriable() || is_full(&error) => return Err(error),
+            Err(error) => tracing::error!("{error}; after a restart, a lost scheduled job may be reported as done"),
+            Ok(()) => {}
+        }
         self.slot_ends.lock().insert(name.partition(), end);
-        record_dropped_jobs(&*layout.disk, &layout.dir, name, end, layout.clock.now())
+        Ok(())
     }
 
     /// Returns the time before which a job of `queue`, or its outcome, may have been lost. It is 0 if none was.

@@ -414,12 +414,11 @@ impl ScheduleObserver for Jobs {
         self.tracker_of_topic(topic)?.map_or(Ok(()), |tracker| tracker.on_rejected(id))
     }
 
-    fn on_records_lost(&self, slot: &Partition) {
-        if let Err(error) = self.context.lost.add_scheduled(self.context.topics.layout(), slot) {
-            tracing::error!("{error}; after a restart, a lost scheduled job may be reported as done");
-        }
+    fn on_records_lost(&self, slot: &Partition) -> Result<()> {
+        self.context.lost.add_scheduled(self.context.topics.layout(), slot)?;
         for tracker in self.all_trackers() {
             let _ = tracker.on_jobs_lost();
         }
+        Ok(())
     }
 }

@@ -27,8 +27,8 @@ pub(crate) trait ScheduleObserver: Send + Sync {
     /// Reports that a record is dropped because its topic rejects it. After an error, it is reported as lost.
     fn on_rejected(&self, topic: &str, id: ScheduledId) -> Result<()>;
 
-    /// Reports that records of `slot` are dropped, for example because they are corrupt.
-    fn on_records_lost(&self, slot: &Partition);
+    /// Reports that records of `slot` are dropped, for example because they are corrupt. After an error, the wheel stays at them.
+    fn on_records_lost(&self, slot: &Partition) -> Result<()>;
 }
 
 /// What happens to a due record.

@@ -507,9 +507,9 @@ impl Schedule {
             Err(error) => error,
         };
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
+        self.observer().map_or(Ok(()), |observer| observer.on_records_lost(slot))?;
         self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
         tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
-        self.observer().inspect(|observer| observer.on_records_lost(slot));
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
 

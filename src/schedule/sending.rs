@@ -288,7 +288,7 @@ impl DueEntriesSender {
                     let entry =
                         entries.iter().next().and_then(|it| ScheduledEntry::decode(&it, slot.name().partition()));
                     if entry.is_none_or(|entry| observer.on_rejected(entry.topic, entry.id).is_err()) {
-                        observer.on_records_lost(slot);
+                        observer.on_records_lost(slot)?;
                     }
                 }
                 &schedule.counts.rejected

@@ -265,7 +265,8 @@ impl Tracker {
         let count = if let MissedRuns::UpTo(count) = recurrence.missed_runs { count.into() } else { 1 };
         let mut occurrences = calendar.latest_occurrences(first, now, count);
         let latest = occurrences.last().copied().unwrap_or(first);
-        let is_missed = first < latest || first < self.context.opened_at || ON_TIME_MS < now.saturating_sub(first);
+        let was_closed = (first.saturating_add(1)..=now).contains(&self.context.opened_at); // a later open had a wrong clock
+        let is_missed = first < latest || was_closed || ON_TIME_MS < now.saturating_sub(first);
         let is_skipped = is_missed && recurrence.missed_runs == MissedRuns::Skip;
         occurrences.retain(|due| !is_skipped && entry.record.progress.is_pending(*due, now));
         let may_overlap = recurrence.allows_overlap || entry.record.is_catching_up;

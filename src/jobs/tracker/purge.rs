@@ -33,7 +33,8 @@ impl Tracker {
             let end = partition.log_end()?;
             partition.sync_to(end)?;
             // A job that waits for its dead letter has ended, and must not be forgotten.
-            self.share_of(&partition)?.map_or(Ok(()), |share| share.finish_dead_letters(end))?;
+            let share = self.share_of(&partition)?;
+            let _purge = share.as_ref().map(|share| share.begin_purge(end)).transpose()?;
             self.before_skip(&partition, end)?;
             count += self.context.shares.skip_records(self.name(), &partition, end)?;
         }

@@ -47,6 +47,10 @@ impl InFlightRecords {
         Some((acquired, self.key_ordering.key_hash_at_offset(offset)))
     }
 
+    pub(in crate::share) fn has_handler_timed_out(&self, offset: Offset, now: Micros) -> bool {
+        self.acquired.find(offset).is_some_and(|(_, run)| run.has_handler && (run.is_overdue || run.lock_expiry <= now))
+    }
+
     /// Returns whether all records in `range` are still acquired by its delivery and have no pending change.
     pub(in crate::share) fn is_acquired(&self, range: DeliveryRange) -> bool {
         let is_held = |acquired: &AcquiredOffsetRun| {

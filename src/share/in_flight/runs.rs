@@ -34,7 +34,7 @@ pub(in crate::share) struct AcquiredOffsetRun {
     /// Whether a job handler in this process is processing the record.
     pub(super) has_handler: bool,
     /// Whether its time limit has passed, and the lock is kept only until the handler returns.
-    pub(in crate::share) is_overdue: bool,
+    pub(super) is_overdue: bool,
     /// Whether its worker can [claim it](super::lent) from the next broker.
     pub(in crate::share) is_lent: bool,
     pub(super) pending_change: PendingChange,

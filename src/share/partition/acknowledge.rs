@@ -22,7 +22,7 @@ pub(crate) enum AckAction {
     /// Redeliver after this delay. The delivery does not count towards the delivery limit.
     Postpone(Duration),
     /// Redeliver immediately, without moving the record behind other waiting records. The delivery does not count
-    /// towards the delivery limit.
+    /// towards the delivery limit, unless its handler has timed out.
     ReleaseUncounted,
     Reject(String),
     /// Redeliver a single record immediately. Only for the culprit does the delivery count towards the limit.
@@ -134,6 +134,9 @@ impl SharePartition {
             state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
         let action = match action {
             AckAction::WorkerCrashed(blame) => AckAction::WorkerCrashed(state.in_flight.settle_blame(range, blame)),
+            AckAction::ReleaseUncounted if state.in_flight.has_handler_timed_out(range.first, now) => {
+                AckAction::Fail(TIMEOUT_REASON.to_owned())
+            }
             action => action,
         };
         let may_be_retried =
@@ -208,7 +211,7 @@ impl SharePartition {
     }
 
     /// Releases the records that `member` has acquired, or for `None` all that are not lent, and returns their number.
-    /// With `counts_as_attempt`, the deliveries count towards the delivery limit. A handler's timeout always does.
+    /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
         let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // complete the acquisitions that are still pending
         let (round, len) = {
@@ -221,13 +224,10 @@ impl SharePartition {
             let rules = self.group.rules();
             let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
             for range in held {
-                let mut action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
-                if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
                     state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
-                    if held.is_overdue || held.lock_expiry <= now {
-                        action = AckAction::Fail(TIMEOUT_REASON.to_owned());
-                    }
                 }
+                let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
                 self.mark_delivery_ended(&mut state, range, action, rules.as_deref(), now);
             }
             (Arc::clone(&state.next_write), len)

@@ -284,6 +284,7 @@ impl SharePartition {
         state.is_admission_stale = false;
         if self.is_paused_for_poison_isolation()
             || 0 < state.unreviewed_resets
+            || 0 < state.purges
             || self.queue.as_ref().is_some_and(|queue| queue.controls.is_paused())
         {
             return self.check_job_state_is_loaded().map(|()| None);

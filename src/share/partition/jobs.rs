@@ -22,6 +22,15 @@ pub(crate) enum DeliveryStanding {
     Lost,
 }
 
+pub(crate) struct PurgeGuard<'a>(&'a SharePartition);
+
+impl Drop for PurgeGuard<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().purges -= 1;
+        self.0.group.notify_available();
+    }
+}
+
 impl SharePartitionState {
     /// Starts to archive the records that were withdrawn while their failure or release was being written. Returns the write
     /// of these changes, if there are any.
@@ -136,9 +145,11 @@ impl SharePartition {
         wakeups.wake_members(&self.group);
     }
 
-    /// Writes the dead letters of the records below `end`, as far as that is possible.
-    pub(crate) fn finish_dead_letters(&self, end: Offset) -> Result<()> {
-        self.lock_state_after_dead_letters(end).map(drop)
+    /// Stops deliveries until the guard is dropped, and writes the dead letters of the records below `end` if that is possible.
+    pub(crate) fn begin_purge(&self, end: Offset) -> Result<PurgeGuard<'_>> {
+        self.state.lock().purges += 1;
+        let guard = PurgeGuard(self);
+        self.lock_state_after_dead_letters(end).map(drop).map(|()| guard)
     }
 
     /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).

@@ -82,6 +82,8 @@ pub(super) struct SharePartitionState {
     is_admission_stale: bool,
     /// The resets after which the jobs layer has not withdrawn the cancelled jobs again. Nothing is delivered meanwhile.
     unreviewed_resets: u32,
+    /// The purges in progress. Nothing is delivered meanwhile, or failing jobs could keep them waiting for dead letters.
+    purges: u32,
     /// When the current pause of share groups ends. Groups are paused so that a suspected poison record can be
     /// delivered in isolation. This field is set if such a record in this partition has started the pause, or is
     /// waiting for another group's pause to end.

@@ -132,7 +132,7 @@ fn retry_does_not_rely_on_a_window_whose_sync_has_failed() {
 
 #[test]
 fn job_whose_schedule_entry_is_corrupt_is_not_done() {
-    for downtime in [SECOND, 3 * HOUR] {
+    for (downtime, is_full) in [(SECOND, false), (SECOND, true), (3 * HOUR, false)] {
         let w = World::new();
         let due_at = (w.now() / 3_600_000 + 2) * 3_600_000 + 1_800_000;
         let [lost, intact] = ["lost job", "intact"].map(|job| w.q.job(job).at(due_at).push().wait().unwrap().id);
@@ -145,7 +145,9 @@ fn job_whose_schedule_entry_is_corrupt_is_not_done() {
         let mut w = World::open(disk, dir);
         for step in 0..30 {
             assert_eq!(w.status(lost), JobStatus::Unknown, "after {downtime:?} and {step} steps");
+            w.disk.set_capacity((is_full && step < 15).then(|| w.disk.used_bytes() / 2));
             w.advance(10 * MINUTE);
+            w.disk.set_capacity(None);
             w.run_all();
             w = if step == 25 { w.restart(Restart::Close) } else { w };
         }

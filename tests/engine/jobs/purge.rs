@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig, StopCause};
-use thalweg::simulation::Survival;
+use thalweg::scheduler::thread;
+use thalweg::simulation::{SimulatedDisk, Survival};
 use thalweg::{
     Durability, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
@@ -165,7 +166,7 @@ fn deleted_queue_leaves_nothing_even_if_the_call_must_be_repeated() {
     w.broker.delete_queue("q").unwrap();
     let end = w.disk.operations();
     for at in (start..=end).rev().step_by(crate::search_size::search_size(16, 2)) {
-        let (disk, dir) = (thalweg::simulation::SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let cut = thalweg::simulation::Cut { at, survival: Survival::Nothing, seed: 0 };
         w.disk.cut(&cut).write(w.data(), dir.path().join("data")).unwrap();
         let broker = disk.open_broker(dir.path().join("data"), super::world::broker_config()).unwrap();
@@ -250,4 +251,28 @@ fn purge_leaves_a_job_that_waits_for_its_dead_letter() {
     assert_eq!(w.q.purge().unwrap(), 1);
     let w = w.restart(Restart::PowerCut);
     assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn purge_does_not_wait_for_workers_to_reject_the_backlog() {
+    crate::support::in_virtual_time(|| {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let broker = disk.open_broker_with_threads(dir.path(), super::world::broker_config()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        queue.push_all(["job"; 1000]).unwrap().wait().unwrap();
+        disk.set_sync_time(Duration::from_millis(5));
+        let reject = |_: &thalweg::queue::Delivery| {
+            thread::sleep(Duration::from_millis(1));
+            End::Reject("no".to_owned())
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| queue.work(1, reject).unwrap());
+            thread::sleep(Duration::from_millis(100));
+            let purged = queue.purge().unwrap();
+            queue.close(SECOND).unwrap();
+            assert!(800 < purged, "{purged}");
+            assert_eq!(purged as usize + broker.dead_letters("q").unwrap().len(), 1000);
+        });
+        broker.close().unwrap();
+    });
 }

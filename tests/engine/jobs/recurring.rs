@@ -414,3 +414,17 @@ fn occurrence_that_a_wrong_clock_has_skipped_runs_at_the_right_time() {
         assert_eq!(run_due_times(&w), [due]);
     }
 }
+
+#[test]
+fn wrong_clock_at_the_open_makes_no_later_occurrence_a_missed_one() {
+    let w = World::new();
+    w.q.recurring("report", Recurrence::every(HOUR).missed_runs(MissedRuns::Skip), "job").unwrap();
+    let (due, (disk, dir)) = (next_run(&w), w.stop(Restart::Close));
+    disk.clock().set_wall_clock(40 * 86_400_000);
+    let w = World::open(disk, dir);
+    w.advance(Duration::ZERO);
+    w.disk.clock().set_wall_clock(-40 * 86_400_000);
+    w.advance(SECOND);
+    w.advance(Duration::from_millis((due - w.now()) as u64));
+    assert_eq!(run_due_times(&w), [due]);
+}

@@ -230,3 +230,21 @@ fn first_push_waits_for_the_owner_as_long_as_any_other_call() {
     });
     assert_eq!(outcome.failure, None);
 }
+
+#[test]
+fn timeout_counts_although_the_connection_closes() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().join("data");
+    let outcome = Simulation::new(0).run(move || {
+        let (owner, second) = (Owner::open(data.clone(), SimulatedDisk::new()), Duration::from_secs(1));
+        let local = owner.broker.queue_with("jobs", QueueConfig::new().job_timeout(second).max_attempts(1)).unwrap();
+        let (id, (queue, connection)) = (local.job("hangs").push().wait().unwrap().id, connect(&data));
+        let worker = thread::spawn(move || queue.work(1, |_| thread::sleep(10 * second)));
+        thread::sleep(3 * second);
+        connection.close().unwrap();
+        assert_eq!(local.finished(id).wait_timeout(second).unwrap().name(), "dead");
+        let _ = worker.join().unwrap();
+        owner.broker.close().unwrap();
+    });
+    assert_eq!(outcome.failure, None);
+}
