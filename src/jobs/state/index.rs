@@ -193,7 +193,8 @@ impl QueueState {
 
     /// Fails if a scheduled job may also be in an unread partition. The schedule forgets its last sends in a crash.
     pub(super) fn check_not_sent(&self, id: JobId) -> Result<()> {
-        let unread = self.unread().filter(|_| self.is_scheduled(id) && id.timestamp() <= self.wall_time());
+        let is_due = || id.timestamp() <= self.wall_time().max(self.record.clock.now()); // the clock may have been set back
+        let unread = self.unread().filter(|_| self.is_scheduled(id) && is_due());
         unread.and_then(|unread| unread.partition.clone()).map_or(Ok(()), Err)
     }
 
@@ -304,6 +305,27 @@ mod tests {
             }
             state.finish_scan(scan);
             assert_eq!(state.replacements().count(), usize::from(is_read));
+        }
+    }
+
+    #[test]
+    fn push_is_no_duplicate_of_a_due_job_that_an_unread_partition_may_have_finished() {
+        for (wall, is_due) in [(49, false), (50, true)] {
+            let queue = QueueTag::of(uuid::Uuid::nil());
+            let (mut state, partition) = (QueueState::new(queue), Some(Error::storage("unreadable")));
+            state.set_time(ClockReading { wall, uptime: wall, boot: 0 });
+            let key = JobKey {
+                hash: KeyHash::new(uuid::Uuid::nil(), b"k"),
+                mode: KeyMode::Unique { window_ms: 0 },
+                sequence: 0,
+            };
+            let mut scan = IndexScan::new(UnreadSources { partition, ..UnreadSources::default() });
+            state.scan_scheduled(
+                &mut scan,
+                Job { id: JobId::scheduled(queue, ScheduledId::new(50, 0, 0)), key: Some(key) },
+            );
+            state.finish_scan(scan);
+            assert_eq!(state.claim(key, &RecordProgress::Waiting).is_err(), is_due);
         }
     }
 

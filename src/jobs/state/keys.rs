@@ -122,7 +122,7 @@ impl QueueState {
             }
             (KeyMode::Replace, ..) => holder,
             (_, _, Some(by)) => return Ok(Claim::Held { by, is_window: true }),
-            (_, Some(by), None) => return Ok(Claim::Held { by, is_window: false }),
+            (_, Some(by), None) => return self.check_not_sent(by).map(|()| Claim::Held { by, is_window: false }),
             (_, None, None) => None,
         };
         self.check_index_is_complete().map(|()| Claim::Granted { replaces })
