@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,31 +12,35 @@ use thalweg::{
     ProducerRecord, ReadOnlyBroker, Result, Severity, TopicPartition, verify,
 };
 
+use crate::archive::Archive;
 use crate::write::compare::{is_codec_left_out, listed, read_partition};
 use crate::write::{self, open};
 
 /// One was closed in order; a process that wrote to the other was killed.
 const DIRECTORIES: [&str; 2] = ["closed", "killed"];
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-ddf2e0a").join(name)
+fn archive(name: &str) -> Archive<'_> {
+    Archive { commit: "ddf2e0a", name }
 }
 
-fn copy(name: &str) -> tempfile::TempDir {
+/// Returns a directory with the lists that `listed` reads.
+fn lists(name: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    write::copy(&fixture(name).join("data"), dir.path());
+    for list in ["ends.tsv", "read_committed.tsv", "read_uncommitted.tsv"] {
+        fs::write(dir.path().join(list), archive(name).read(list)).unwrap();
+    }
     dir
 }
 
 /// The lines of a list, split at tabs.
 fn rows(name: &str, list: &str) -> Vec<Vec<String>> {
-    let text = fs::read_to_string(fixture(name).join(list)).unwrap();
+    let text = archive(name).read(list);
     text.lines().map(|line| line.split('\t').map(str::to_owned).collect()).collect()
 }
 
 /// Every record, log start and log end, at both isolation levels.
 fn assert_records(name: &str, partition: impl Fn(&TopicPartition) -> Result<Arc<Partition>>) {
-    for (topic_partition, listed) in listed(&fixture(name)) {
+    for (topic_partition, listed) in listed(lists(name).path()) {
         let partition = partition(&topic_partition).unwrap();
         let ends = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
         assert_eq!(ends, (listed.log_start, listed.high_watermark), "{name}: {topic_partition}");
@@ -81,18 +85,18 @@ fn committed(broker: &Broker) -> Vec<Vec<String>> {
 #[test]
 fn the_fixture_has_what_it_is_for() {
     for name in DIRECTORIES {
-        let listed = listed(&fixture(name));
+        let (listed, dir) = (listed(lists(name).path()), archive(name).data());
         let of = |topic: &str| &listed[&TopicPartition::new(topic, 0)];
         let gaps = |topic: &str| of(topic).uncommitted.windows(2).filter(|pair| pair[0].0 + 1 < pair[1].0).count();
         assert!(gaps("keys") > 3 && of("keys").uncommitted.iter().any(|(_, row)| row.contains("\t\\N\t")), "compacted");
         assert!(listed.values().map(|listed| listed.uncommitted.len() + listed.committed.len()).sum::<usize>() > 500);
         assert!(of("mixed").committed.len() < of("mixed").uncommitted.len(), "transactions");
-        let segments = fs::read_dir(fixture(name).join("data/segments-0")).unwrap();
+        let segments = fs::read_dir(dir.path().join("segments-0")).unwrap();
         let segments =
             segments.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|end| end == "log"));
         assert!(segments.count() > 3);
         assert_eq!(of("segments").log_start, 13);
-        let is_clean = fixture(name).join("data/.kafka_cleanshutdown").exists();
+        let is_clean = dir.path().join(".kafka_cleanshutdown").exists();
         assert_eq!((is_clean, rows(name, "cuts.tsv").is_empty()), (name == "closed", name == "closed"));
     }
 }
@@ -101,7 +105,7 @@ fn the_fixture_has_what_it_is_for() {
 #[test]
 fn all_of_it_is_there() {
     for name in DIRECTORIES {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = open(dir.path());
         let report = broker.recovery();
         assert_eq!((report.created, report.clean), (false, name == "closed"), "{name}: {report}");
@@ -131,7 +135,7 @@ fn all_of_it_is_there() {
 #[test]
 fn readers_in_another_process_see_the_same() {
     for name in DIRECTORIES {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = ReadOnlyBroker::open(dir.path()).unwrap();
         assert_records(name, |partition| broker.partition(partition));
     }
@@ -140,7 +144,7 @@ fn readers_in_another_process_see_the_same() {
 #[test]
 fn groups_go_on_where_they_were() {
     for name in DIRECTORIES {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = open(dir.path());
         for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
             for is_static in [false, true] {
@@ -166,7 +170,7 @@ fn groups_go_on_where_they_were() {
 #[test]
 fn producers_are_remembered() {
     for name in DIRECTORIES {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = open(dir.path());
         for topic in ["codec-none", "codec-gzip", "codec-snappy", "codec-lz4", "codec-zstd", "segments", "keys"] {
             let partition = broker.partition(&TopicPartition::new(topic, 0)).unwrap();
@@ -188,7 +192,7 @@ fn producers_are_remembered() {
 #[test]
 fn what_was_begun_is_finished() {
     for name in ["compacting", "deleting"] {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = open(dir.path());
         assert!(broker.recovery().is_whole(), "{name}: {}", broker.recovery());
         assert_records(name, |partition| broker.partition(partition));
@@ -204,12 +208,12 @@ fn what_was_begun_is_finished() {
 #[test]
 fn work_goes_on_in_it() {
     for name in DIRECTORIES {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = open(dir.path());
         let before = last_values(&broker);
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         let mut ends = BTreeMap::new();
-        for (partition, listed) in listed(&fixture(name)) {
+        for (partition, listed) in listed(lists(name).path()) {
             for number in 0..5 {
                 let value = format!("new {number}");
                 let record = ProducerRecord::new(partition.topic(), &value).partition(partition.partition()).key("new");
@@ -257,7 +261,7 @@ fn last_values(broker: &Broker) -> BTreeMap<String, String> {
 fn what_was_written_is_written_today() {
     let out = tempfile::tempdir().unwrap();
     write::write(out.path(), &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1-transactions"));
-    let (then, now) = (listed(&fixture("closed")), listed(out.path()));
+    let (then, now) = (listed(lists("closed").path()), listed(out.path()));
     for (partition, then) in then {
         match partition.topic() {
             "settings" | "keys" => {} // it has the time of the day; what compaction takes when is its own business
@@ -265,8 +269,5 @@ fn what_was_written_is_written_today() {
             _ => assert_eq!(now[&partition], then, "{partition}"),
         }
     }
-    assert_eq!(
-        fs::read_to_string(out.path().join("groups.tsv")).unwrap(),
-        fs::read_to_string(fixture("closed").join("groups.tsv")).unwrap()
-    );
+    assert_eq!(fs::read_to_string(out.path().join("groups.tsv")).unwrap(), archive("closed").read("groups.tsv"));
 }

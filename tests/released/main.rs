@@ -10,6 +10,7 @@
 mod api;
 #[macro_use]
 mod api_macros;
+mod archive;
 mod commit_3c85d3d;
 mod commit_58814e4d;
 mod data;

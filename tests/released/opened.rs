@@ -1,13 +1,13 @@
 //! A directory of a release, opened on a simulated clock so that no result depends on today's date.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use thalweg::consumer::ConsumedRecord;
 use thalweg::queue::{Delivery, Queue};
 use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{Broker, BrokerConfig, IsolationLevel, Timestamp, TopicPartition};
+
+use crate::archive::Archive;
 
 /// A copy of a fixture, opened five minutes after it was written. Time passes only in `advance`.
 pub(crate) struct Opened {
@@ -19,9 +19,9 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// Opens `dir`, which is a copy of the data of `fixture`.
-    pub(crate) fn new(name: &'static str, fixture: &Path, dir: tempfile::TempDir) -> Self {
-        let written_at: Timestamp = fs::read_to_string(fixture.join("time.txt")).unwrap().trim().parse().unwrap();
+    pub(crate) fn new(archive: Archive<'static>) -> Self {
+        let (name, dir) = (archive.name, archive.data());
+        let written_at: Timestamp = archive.read("time.txt").trim().parse().unwrap();
         let disk = SimulatedDisk::new();
         disk.clock().set_wall_clock(written_at + 5 * 60_000 - disk.clock().timestamp());
         let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();

@@ -28,8 +28,4 @@ thalweg = { path = "../thalweg", features = ["simulation", "zstd"] }
 END
 cargo run --manifest-path "$work/write/Cargo.toml" -- "$work/made" "$root/tests/fixtures/kafka-4.2.1-transactions"
 
-mkdir -p "$out"
-rm -rf "${out:?}"/*/
-cp -r "$work/made"/* "$out"
-# Bytes, not text: no line-end conversion.
-echo '* -text' >"$out/.gitattributes"
+"$here/pack.sh" "$work/made" "$out"

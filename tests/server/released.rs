@@ -1,27 +1,14 @@
 //! Compatibility of the server with directories written by commits 3c85d3d and 58814e4d. The `HOW.md` of each in
 //! `tests/fixtures` describes them.
 
-#[path = "../released/commit_58814e4d/fixture.rs"]
-mod commit_58814e4d;
-
-use std::fs;
-use std::path::Path;
+#[path = "../released/archive.rs"]
+mod archive;
 
 use thalweg::Broker;
 use thalweg::server::{ClientAuth, Server, ServerConfig};
 
+use self::archive::Archive;
 use crate::wire::*;
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to.join(entry.file_name()));
-        } else {
-            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-        }
-    }
-}
 
 fn setting(wire: &mut WireClient, group: &str, key: &str) -> String {
     let configuration_keys = Some(vec![s(key)]);
@@ -33,9 +20,7 @@ fn setting(wire: &mut WireClient, group: &str, key: &str) -> String {
 #[test]
 fn share_group_settings_stored_by_earlier_release_still_apply() {
     for name in ["closed", "killed"] {
-        let dir = tempfile::tempdir().unwrap();
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d");
-        copy(&fixtures.join(name).join("data"), dir.path());
+        let dir = Archive { commit: "3c85d3d", name }.data();
         let broker = Broker::open(dir.path()).unwrap();
         let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
         let mut wire = WireClient::connect(server.local_addr());
@@ -54,8 +39,7 @@ fn share_group_settings_stored_by_earlier_release_still_apply() {
 
 #[test]
 fn topic_of_earlier_release_describes_only_changed_values_as_set() {
-    let dir = tempfile::tempdir().unwrap();
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d/closed/data"), dir.path());
+    let dir = Archive { commit: "3c85d3d", name: "closed" }.data();
     let broker = Broker::open(dir.path()).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
     let (mut wire, defaults) = (WireClient::connect(server.local_addr()), thalweg::TopicConfig::new().to_properties());
@@ -86,8 +70,8 @@ fn tls_and_topic_default_config_keys_of_earlier_release_are_still_accepted() {
 
 #[test]
 fn stored_queue_settings_and_explicit_topic_settings_are_still_described() {
-    for name in commit_58814e4d::NAMES {
-        let dir = commit_58814e4d::copy(name);
+    for name in ["closed", "killed", "power_cut"] {
+        let dir = Archive { commit: "58814e4d", name }.data();
         let broker = Broker::open(dir.path()).unwrap();
         let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
         let mut wire = WireClient::connect(server.local_addr());

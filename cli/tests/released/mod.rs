@@ -3,23 +3,26 @@
 //!
 //! A failure here means that a change breaks scripts. New commands, flags and fields are allowed.
 
+#[path = "../../../tests/released/archive.rs"]
+mod archive;
 mod commit_58814e4d;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
+use self::archive::Archive;
 use crate::Directory;
 
+const CLOSED: Archive = Archive { commit: "3c85d3d", name: "closed" };
+
 impl Directory {
-    /// A copy of the closed directory that the release wrote.
-    fn released() -> Self {
+    /// Returns a copy of a data directory that a release wrote.
+    fn released(archive: Archive) -> Self {
         let dir = Directory::new();
-        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/thalweg-3c85d3d/closed/data");
-        copy(&fixture, &dir.path().join("data"));
+        archive.unpack_to("data", &dir.path().join("data"));
         dir
     }
 
@@ -46,17 +49,6 @@ impl Directory {
         let output = self.expect(code, &format!("{line} --json"));
         let is_found = output.lines().any(|line| contains(&serde_json::from_str(line).unwrap(), expected));
         assert!(is_found, "{line}: no line has {expected} in\n{output}");
-    }
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to.join(entry.file_name()));
-        } else {
-            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-        }
     }
 }
 
@@ -119,7 +111,7 @@ fn command_lines_keep_their_exit_codes() {
 
 #[test]
 fn json_fields_are_unchanged() {
-    let dir = Directory::released();
+    let dir = Directory::released(CLOSED);
     let (number, text) = ("<number>", "<text>");
     let cases = [
         ("topics", json!({"topic": "events", "partitions": 2, "internal": false, "offsets": 4, "bytes": number})),
@@ -170,7 +162,7 @@ fn json_fields_are_unchanged() {
 
 #[test]
 fn corruption_exits_with_3() {
-    let dir = Directory::released();
+    let dir = Directory::released(CLOSED);
     let log = dir.path().join("data/events-0/00000000000000000000.log");
     let mut bytes = fs::read(&log).unwrap();
     bytes[70] ^= 1;

@@ -1,7 +1,5 @@
 //! Directories that commit 3c85d3d wrote, opened by this version. `tests/fixtures/thalweg-3c85d3d/HOW.md` describes them.
 
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thalweg::admin::{Severity, verify};
@@ -11,23 +9,18 @@ use thalweg::queue::{QueueConfig, ShareConsumerConfig};
 use thalweg::simulation::Background;
 use thalweg::{Broker, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicPartition};
 
+use crate::archive::Archive;
 use crate::opened::{Opened, complete, take_all, values};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d").join(name)
-}
-
-fn copy(name: &str) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    crate::write::copy(&fixture(name).join("data"), dir.path());
-    dir
+fn archive(name: &str) -> Archive<'_> {
+    Archive { commit: "3c85d3d", name }
 }
 
 fn both() -> impl Iterator<Item = Opened> {
-    ["closed", "killed"].into_iter().map(|name| Opened::new(name, &fixture(name), copy(name)))
+    ["closed", "killed"].into_iter().map(|name| Opened::new(archive(name)))
 }
 
 #[track_caller]
@@ -39,7 +32,7 @@ fn assert_key_and_header(record: &ConsumedRecord) {
 #[test]
 fn directories_open_whole_on_a_real_disk_and_clock() {
     for name in ["closed", "killed"] {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = Broker::open(dir.path()).unwrap();
         let report = broker.recovery();
         assert!(report.is_whole() && report.clean == (name == "closed"), "{name}: {report}");
@@ -56,7 +49,7 @@ fn directories_open_whole_on_a_real_disk_and_clock() {
 #[test]
 fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
     for name in ["closed", "killed"] {
-        let dir = copy(name);
+        let dir = archive(name).data();
         let broker = ReadOnlyBroker::open(dir.path()).unwrap();
         let jobs = broker.unfinished("states", &TopicPartition::new("states", 0), 100).unwrap();
         assert_eq!(values(&jobs), ["retrying", "postponed", "in flight", "waiting 1", "waiting 2"], "{name}");
@@ -179,7 +172,7 @@ fn share_group_resumes_and_redrives_a_letter_without_a_copy() {
 #[test]
 fn scheduled_records_arrive_on_time_unless_cancelled() {
     for opened in both() {
-        let ids = fs::read_to_string(fixture(opened.name).join("scheduled.tsv")).unwrap();
+        let ids = archive(opened.name).read("scheduled.tsv");
         let id: ScheduledId = ids.lines().find_map(|line| line.strip_prefix("in 3 hours\t")).unwrap().parse().unwrap();
         assert!(opened.broker.cancel_scheduled(id).unwrap());
         let queue = opened.broker.queue("later").unwrap();

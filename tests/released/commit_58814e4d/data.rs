@@ -5,17 +5,28 @@ use std::path::Path;
 use std::time::Duration;
 
 use thalweg::admin::{Severity, verify};
-use thalweg::queue::{JobBrowser, JobState, JobStatus, Priority};
+use thalweg::queue::{JobBrowser, JobId, JobState, JobStatus, Priority};
 use thalweg::{Broker, FetchOptions, IsolationLevel, ReadOnlyBroker, Timestamp, TopicPartition};
 
-use super::fixture::{self, NAMES, job_id};
+use crate::archive::Archive;
 use crate::opened::{Opened, complete, take_all, values};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const FAR_FUTURE: Timestamp = 7_258_118_400_000;
 
+/// The same data after a clean close, a kill and a power cut.
+const NAMES: [&str; 3] = ["closed", "killed", "power_cut"];
+
+fn archive(name: &str) -> Archive<'_> {
+    Archive { commit: "58814e4d", name }
+}
+
+fn job_id(name: &str, job: &str) -> JobId {
+    archive(name).job_id(job)
+}
+
 fn all() -> impl Iterator<Item = Opened> {
-    NAMES.into_iter().map(|name| Opened::new(name, &fixture::path(name), fixture::copy(name)))
+    NAMES.into_iter().map(|name| Opened::new(archive(name)))
 }
 
 /// Checks the statuses in the queue `states` that do not depend on the time.
@@ -57,7 +68,7 @@ fn is_in_a_segment(data: &Path, text: &str) -> bool {
 #[test]
 fn directories_open_whole_on_a_real_disk_and_clock() {
     for name in NAMES {
-        let dir = fixture::copy(name);
+        let dir = archive(name).data();
         assert_eq!(dir.path().join(".kafka_cleanshutdown").is_dir(), name != "closed");
         for text in ["journaled 0", "journaled 1", "last result", "cancelled last"] {
             assert_eq!(is_in_a_segment(dir.path(), text), name != "power_cut", "{name}: {text}");
@@ -75,7 +86,7 @@ fn directories_open_whole_on_a_real_disk_and_clock() {
 
 #[test]
 fn read_only_broker_does_not_omit_what_only_the_journal_has() {
-    let dir = fixture::copy("power_cut");
+    let dir = archive("power_cut").data();
     let broker = ReadOnlyBroker::open(dir.path()).unwrap();
     let end = broker.partition(&TopicPartition::new("events", 0)).and_then(|partition| partition.high_watermark());
     assert!(matches!(end, Ok(5) | Err(_)), "{end:?}");
@@ -88,7 +99,7 @@ fn read_only_broker_does_not_omit_what_only_the_journal_has() {
 #[test]
 fn read_only_broker_shows_records_offsets_and_jobs() {
     for name in ["closed", "killed"] {
-        let dir = fixture::copy(name);
+        let dir = archive(name).data();
         let broker = ReadOnlyBroker::open(dir.path()).unwrap();
         let partition = broker.partition(&TopicPartition::new("events", 0)).unwrap();
         assert_eq!((partition.log_start().unwrap(), partition.high_watermark().unwrap()), (1, 5), "{name}");

@@ -5,5 +5,4 @@
 
 mod api;
 mod data;
-mod fixture;
 mod settings;

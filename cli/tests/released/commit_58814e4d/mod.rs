@@ -1,8 +1,5 @@
 //! The commands, flags, exit codes and `--json` fields that commit 58814e4d added.
 
-#[path = "../../../../tests/released/commit_58814e4d/fixture.rs"]
-mod fixture;
-
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -12,17 +9,13 @@ use serde_json::json;
 use thalweg::queue::QueueConfig;
 use thalweg::{Broker, ConsumerConfig};
 
-use super::{check_flags, contains};
+use super::{Archive, check_flags, contains};
 use crate::Directory;
 
 const NUMBER: &str = "<number>";
 const TEXT: &str = "<text>";
-
-fn released(name: &str) -> Directory {
-    let dir = Directory::new();
-    fixture::copy_to(name, &dir.path().join("data"));
-    dir
-}
+const CLOSED: Archive = Archive { commit: "58814e4d", name: "closed" };
+const KILLED: Archive = Archive { name: "killed", ..CLOSED };
 
 #[test]
 fn help_lists_every_flag_with_its_default() {
@@ -31,7 +24,7 @@ fn help_lists_every_flag_with_its_default() {
 
 #[test]
 fn command_lines_keep_their_exit_codes() {
-    let dir = released("closed");
+    let dir = Directory::released(CLOSED);
     fs::write(dir.path().join("records"), r#"{"key": "k", "value_base64": "dg==", "headers": []}"#).unwrap();
     dir.expect_exit_codes(include_str!("exit_codes.tsv"));
 }
@@ -39,8 +32,8 @@ fn command_lines_keep_their_exit_codes() {
 /// The first commands read the directory before its journal is replayed.
 #[test]
 fn json_fields_of_jobs_are_unchanged() {
-    let dir = released("killed");
-    let id = |job| fixture::job_id("killed", job).to_string();
+    let dir = Directory::released(KILLED);
+    let id = |job| KILLED.job_id(job).to_string();
     let check = |line: &str, expected| dir.expect_json(0, line, &expected);
     check("queue peek states", json!({"value": "retrying", "attempts": 1, "last_failure": "timed out"}));
     check("queue peek states", json!({"value": "waiting", "attempts": 0, "last_failure": null}));
@@ -67,7 +60,7 @@ fn json_fields_of_jobs_are_unchanged() {
 
 #[test]
 fn json_fields_of_administration_are_unchanged() {
-    let dir = released("closed");
+    let dir = Directory::released(CLOSED);
     let check = |line: &str, expected| dir.expect_json(0, line, &expected);
     check("topics create a --partitions 2", json!({"topic": "a", "created": true, "partitions": 2}));
     check("topics create a --if-not-exists", json!({"topic": "a", "created": false}));
@@ -133,7 +126,7 @@ fn json_fields_of_a_running_application_are_unchanged() {
 
 #[test]
 fn repair_drops_damaged_batches_and_reports_them() {
-    let dir = released("closed");
+    let dir = Directory::released(CLOSED);
     let log = dir.path().join("data/events-1/00000000000000000000.log");
     let mut bytes = fs::read(&log).unwrap();
     bytes[70] ^= 1;
@@ -147,7 +140,7 @@ fn repair_drops_damaged_batches_and_reports_them() {
 
 #[test]
 fn ui_announces_its_url() {
-    let dir = released("closed");
+    let dir = Directory::released(CLOSED);
     let mut ui = Command::new(env!("CARGO_BIN_EXE_thalweg"))
         .args(["ui", "--listen", "127.0.0.1:0", "--read-only", "--json"])
         .env("THALWEG_DIR", dir.path().join("data"))
