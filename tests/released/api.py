@@ -3,7 +3,7 @@
 
 In a checkout of the release:
 
-    RUSTC_BOOTSTRAP=thalweg cargo rustdoc --lib --features async,avro,cron,kafka,metrics,serde,server,simulation,zstd \\
+    RUSTC_BOOTSTRAP=thalweg cargo rustdoc --lib --features async,avro,cron,kafka,metrics,s3,serde,server,simulation,zstd \\
         -- -Z unstable-options --output-format json --document-hidden-items
     api.py target/doc/thalweg.json OUT_DIR [EARLIER_JSON] && cargo fmt
 

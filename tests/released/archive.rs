@@ -50,10 +50,14 @@ impl Archive<'_> {
         io::read_to_string(entry.unwrap_or_else(|| panic!("{self:?} has no {file}"))).unwrap()
     }
 
-    /// Returns the id that the release gave to the job with this payload.
-    pub(crate) fn job_id(self, job: &str) -> thalweg::queue::JobId {
+    /// Returns the id that the release gave to the job or scheduled record with this payload.
+    pub(crate) fn id(self, payload: &str) -> String {
         let ids = self.read("jobs.tsv");
-        ids.lines().find_map(|line| line.strip_prefix(job)?.strip_prefix('\t')).expect(job).parse().unwrap()
+        ids.lines().find_map(|line| line.strip_prefix(payload)?.strip_prefix('\t')).expect(payload).to_owned()
+    }
+
+    pub(crate) fn job_id(self, job: &str) -> thalweg::queue::JobId {
+        self.id(job).parse().unwrap()
     }
 
     fn open(self) -> tar::Archive<GzDecoder<File>> {

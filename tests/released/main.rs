@@ -1,5 +1,5 @@
 //! What was released stays: programs that were written for the first released version, commit ddf2e0a, compile and find the
-//! settings and defaults that they know, and directories that it wrote open whole. `commit_3c85d3d` and `commit_58814e4d`
+//! settings and defaults that they know, and directories that it wrote open whole. The modules `commit_*`
 //! do the same for the later releases.
 //!
 //! A failure here means that a change breaks somebody. Add what is new beside what is there, and leave these files as they
@@ -13,6 +13,7 @@ mod api_macros;
 mod archive;
 mod commit_3c85d3d;
 mod commit_58814e4d;
+mod commit_e2b94075;
 mod data;
 mod opened;
 mod settings;

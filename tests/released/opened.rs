@@ -14,18 +14,23 @@ pub(crate) struct Opened {
     pub(crate) broker: Broker,
     disk: SimulatedDisk,
     pub(crate) dir: tempfile::TempDir,
+    pub(crate) archive: Archive<'static>,
     pub(crate) name: &'static str,
     pub(crate) written_at: Timestamp,
 }
 
 impl Opened {
     pub(crate) fn new(archive: Archive<'static>) -> Self {
-        let (name, dir) = (archive.name, archive.data());
+        Opened::with(archive, archive.data(), BrokerConfig::new())
+    }
+
+    /// Opens `dir`, whose contents come from `archive`.
+    pub(crate) fn with(archive: Archive<'static>, dir: tempfile::TempDir, config: BrokerConfig) -> Self {
         let written_at: Timestamp = archive.read("time.txt").trim().parse().unwrap();
         let disk = SimulatedDisk::new();
         disk.clock().set_wall_clock(written_at + 5 * 60_000 - disk.clock().timestamp());
-        let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
-        Opened { broker, disk, dir, name, written_at }
+        let broker = disk.open_broker(dir.path(), config).unwrap();
+        Opened { broker, disk, dir, archive, name: archive.name, written_at }
     }
 
     /// Lets time pass, and runs the background work that is due.

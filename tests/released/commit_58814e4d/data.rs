@@ -25,12 +25,13 @@ fn job_id(name: &str, job: &str) -> JobId {
     archive(name).job_id(job)
 }
 
+/// Includes the directories of commit e2b94075, which wrote the same contents with its own code.
 fn all() -> impl Iterator<Item = Opened> {
-    NAMES.into_iter().map(|name| Opened::new(archive(name)))
+    NAMES.into_iter().map(|name| Opened::new(archive(name))).chain(crate::commit_e2b94075::data::all())
 }
 
 /// Checks the statuses in the queue `states` that do not depend on the time.
-fn assert_lasting_statuses(name: &str, status: impl Fn(&str) -> JobStatus) {
+fn assert_lasting_statuses(archive: Archive, status: impl Fn(&str) -> JobStatus) {
     let done = |result: Option<&[u8]>| JobStatus::Done { result: result.map(<[u8]>::to_vec) };
     for (job, expected) in [
         ("done", done(None)),
@@ -43,11 +44,11 @@ fn assert_lasting_statuses(name: &str, status: impl Fn(&str) -> JobStatus) {
         ("cancelled in the schedule", JobStatus::Cancelled),
         ("far future", JobStatus::Scheduled { due_at: FAR_FUTURE }),
     ] {
-        assert_eq!(status(job), expected, "{name}: {job}");
+        assert_eq!(status(job), expected, "{archive:?}: {job}");
     }
     let dead = status("dead");
     let is_dead = matches!(&dead, JobStatus::Dead { attempts: 1, last_failure, .. } if last_failure == "malformed");
-    assert!(is_dead, "{name}: {dead:?}");
+    assert!(is_dead, "{archive:?}: {dead:?}");
 }
 
 fn waiting(browser: &JobBrowser, queue: &str) -> Vec<String> {
@@ -108,7 +109,7 @@ fn read_only_broker_shows_records_offsets_and_jobs() {
         assert_eq!(broker.group("readers").unwrap().offsets[0].committed.as_ref().unwrap().offset(), 4, "{name}");
 
         let browser = broker.browse_jobs().unwrap();
-        assert_lasting_statuses(name, |job| browser.job("states", job_id(name, job)).unwrap().status);
+        assert_lasting_statuses(archive(name), |job| browser.job("states", job_id(name, job)).unwrap().status);
         assert_eq!(broker.dead_letters("states").unwrap()[0].job_id(), Some(job_id(name, "dead")));
         assert_eq!(waiting(&browser, "priorities"), ["high", "low", "normal"], "{name}");
         assert_eq!(waiting(&browser, "unique"), ["holder", "redriven", "replacement"], "{name}");
@@ -124,10 +125,15 @@ fn records_offsets_and_transactions_are_kept() {
     for opened in all() {
         let records = |topic, partition| opened.records(topic, partition, IsolationLevel::ReadCommitted);
         let expected = ["synced 1", "synced 2", "journaled 0", "journaled 2"];
-        assert_eq!(values(&records("events", 0)), expected, "{}", opened.name);
-        assert_eq!(values(&records("events", 1)), ["journaled 1"], "{}", opened.name);
-        assert_eq!(values(&records("ledger", 0)), ["committed", "plain"], "{}", opened.name);
-        assert_eq!([opened.committed("readers"), opened.committed("ledger")], [Some(4), Some(2)], "{}", opened.name);
+        assert_eq!(values(&records("events", 0)), expected, "{:?}", opened.archive);
+        assert_eq!(values(&records("events", 1)), ["journaled 1"], "{:?}", opened.archive);
+        assert_eq!(values(&records("ledger", 0)), ["committed", "plain"], "{:?}", opened.archive);
+        assert_eq!(
+            [opened.committed("readers"), opened.committed("ledger")],
+            [Some(4), Some(2)],
+            "{:?}",
+            opened.archive
+        );
         let mut explicit = opened.broker.topic("events").unwrap().config().explicit_properties();
         explicit.sort();
         assert_eq!(explicit, [("max.message.bytes", "1048588".to_owned()), ("retention.ms", "-1".to_owned())]);
@@ -137,32 +143,32 @@ fn records_offsets_and_transactions_are_kept() {
 #[test]
 fn jobs_keep_their_ids_statuses_and_results() {
     for opened in all() {
-        let (name, queue) = (opened.name, opened.broker.queue("states").unwrap());
-        let status = |job: &str| queue.status(job_id(name, job)).unwrap();
-        assert_lasting_statuses(name, status);
-        let JobStatus::Scheduled { due_at } = status("scheduled") else { panic!("{name}") };
+        let (archive, queue) = (opened.archive, opened.broker.queue("states").unwrap());
+        let status = |job: &str| queue.status(archive.job_id(job)).unwrap();
+        assert_lasting_statuses(archive, status);
+        let JobStatus::Scheduled { due_at } = status("scheduled") else { panic!("{archive:?}") };
         assert_eq!(due_at / 1000, opened.written_at / 1000 + 2 * 3600);
-        let JobStatus::Retrying { attempts: 1, last_failure, .. } = status("retrying") else { panic!("{name}") };
+        let JobStatus::Retrying { attempts: 1, last_failure, .. } = status("retrying") else { panic!("{archive:?}") };
         assert_eq!(last_failure.as_deref(), Some("timed out"));
         let job = queue.unfinished_jobs(9).unwrap().pop().unwrap();
-        assert_eq!((job.id, job.key.as_deref()), (job_id(name, "waiting"), Some(&b"key"[..])));
+        assert_eq!((job.id, job.key.as_deref()), (archive.job_id("waiting"), Some(&b"key"[..])));
         assert_eq!(job.headers, [("trace".to_owned(), Some(b"7".to_vec()))]);
 
         // A close releases the running job, and a crash counts as an attempt.
-        let running = if name == "closed" { "running/1" } else { "running/2" };
-        assert_eq!(complete(&queue), [running, "waiting/1"], "{name}");
+        let running = if archive.name == "closed" { "running/1" } else { "running/2" };
+        assert_eq!(complete(&queue), [running, "waiting/1"], "{archive:?}");
         opened.advance(2 * HOUR);
-        assert_eq!(complete(&queue), ["retrying/2", "scheduled/1"], "{name}");
+        assert_eq!(complete(&queue), ["retrying/2", "scheduled/1"], "{archive:?}");
         assert_eq!(status("scheduled"), JobStatus::Done { result: None });
         assert_eq!(opened.broker.redrive("states", |_| true, None).unwrap().sent, 1);
-        assert_eq!(take_all(&queue)[0].id(), job_id(name, "dead"));
+        assert_eq!(take_all(&queue)[0].id(), archive.job_id("dead"));
     }
 }
 
 #[test]
 fn unique_keys_are_still_held() {
     for opened in all() {
-        let (name, queue) = (opened.name, opened.broker.queue("unique").unwrap());
+        let (archive, queue) = (opened.archive, opened.broker.queue("unique").unwrap());
         let holder = |key: &str| {
             let pushed = queue.job(format!("new {key}")).unique(key).push().wait().unwrap();
             pushed.is_duplicate.then_some(pushed.id)
@@ -174,33 +180,33 @@ fn unique_keys_are_still_held() {
             ("later", "scheduled holder"),
             ("debounce", "replacement"),
         ] {
-            assert_eq!(holder(key), Some(job_id(name, job)), "{name}: {key}");
+            assert_eq!(holder(key), Some(archive.job_id(job)), "{archive:?}: {key}");
         }
-        assert_eq!(holder("freed"), None, "{name}");
-        assert_eq!(queue.status(job_id(name, "replaced")).unwrap(), JobStatus::Cancelled);
-        assert_eq!(complete(&queue), ["holder/1", "new freed/1", "redriven/1", "replacement/1"], "{name}");
+        assert_eq!(holder("freed"), None, "{archive:?}");
+        assert_eq!(queue.status(archive.job_id("replaced")).unwrap(), JobStatus::Cancelled);
+        assert_eq!(complete(&queue), ["holder/1", "new freed/1", "redriven/1", "replacement/1"], "{archive:?}");
         opened.advance(3 * HOUR);
-        assert_eq!(holder("window"), None, "{name}");
-        assert_eq!(complete(&queue), ["new window/1", "scheduled holder/1"], "{name}");
+        assert_eq!(holder("window"), None, "{archive:?}");
+        assert_eq!(complete(&queue), ["new window/1", "scheduled holder/1"], "{archive:?}");
     }
 }
 
 #[test]
 fn priorities_limits_and_pauses_still_apply() {
     for opened in all() {
-        let (name, queue) = (opened.name, opened.broker.queue("priorities").unwrap());
+        let (archive, queue) = (opened.archive, opened.broker.queue("priorities").unwrap());
         let first = queue.take(Duration::from_millis(10)).unwrap().unwrap();
-        assert_eq!((first.id(), first.priority()), (job_id(name, "high"), Priority::High));
+        assert_eq!((first.id(), first.priority()), (archive.job_id("high"), Priority::High));
         let second = complete(&queue);
-        assert_eq!(second.len(), 1, "{name}: two jobs with one key may run");
+        assert_eq!(second.len(), 1, "{archive:?}: two jobs with one key may run");
         first.accept().wait().unwrap();
         opened.advance(Duration::ZERO);
-        assert_eq!([second, complete(&queue)].concat(), ["normal/1", "low/1"], "{name}");
+        assert_eq!([second, complete(&queue)].concat(), ["normal/1", "low/1"], "{archive:?}");
 
         let paused = opened.broker.queue("paused").unwrap();
-        assert!(paused.is_paused().unwrap() && complete(&paused).is_empty(), "{name}");
+        assert!(paused.is_paused().unwrap() && complete(&paused).is_empty(), "{archive:?}");
         paused.resume().unwrap();
-        assert_eq!(complete(&paused), ["held/1"], "{name}");
+        assert_eq!(complete(&paused), ["held/1"], "{archive:?}");
     }
 }
 
@@ -213,20 +219,20 @@ fn recurring_entries_continue_where_they_were() {
     const TUESDAY_MORNING: Timestamp = 1_767_679_200_000;
 
     for opened in all() {
-        let (name, queue) = (opened.name, opened.broker.queue("recurring").unwrap());
+        let (archive, queue) = (opened.archive, opened.broker.queue("recurring").unwrap());
         let mut entries = queue.recurring_jobs().unwrap();
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         let [digest, hourly, paused] = <[_; 3]>::try_from(entries).unwrap();
         assert_eq!(digest.recurrence, Recurrence::cron("0 7 * * MON-FRI").time_zone("Europe/Berlin"));
-        assert_eq!((digest.next_run, digest.last_job), (Some(TUESDAY_MORNING), None), "{name}");
+        assert_eq!((digest.next_run, digest.last_job), (Some(TUESDAY_MORNING), None), "{archive:?}");
         let expected =
             Recurrence::every(HOUR).missed_runs(MissedRuns::UpTo(2)).allow_overlap().priority(Priority::High);
-        assert_eq!((hourly.recurrence, hourly.last_job), (expected, Some(job_id(name, "tick"))), "{name}");
-        assert_eq!((&*paused.name, paused.is_paused, paused.next_run), ("paused", true, None), "{name}");
+        assert_eq!((hourly.recurrence, hourly.last_job), (expected, Some(archive.job_id("tick"))), "{archive:?}");
+        assert_eq!((&*paused.name, paused.is_paused, paused.next_run), ("paused", true, None), "{archive:?}");
 
         opened.advance(Duration::ZERO);
-        assert_eq!(complete(&queue), ["tick/1"], "{name}");
+        assert_eq!(complete(&queue), ["tick/1"], "{archive:?}");
         opened.advance(18 * HOUR);
-        assert_eq!(complete(&queue), ["digest/1", "tick/1", "tick/1"], "{name}");
+        assert_eq!(complete(&queue), ["digest/1", "tick/1", "tick/1"], "{archive:?}");
     }
 }

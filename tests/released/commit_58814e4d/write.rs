@@ -1,6 +1,6 @@
 //! Writes the directories that `data.rs` opens: `write OUT_DIR`. `write.sh` builds this program against commit 58814e4d.
 //!
-//! `tests/fixtures/thalweg-58814e4d/HOW.md` describes the result.
+//! `tests/fixtures/thalweg-58814e4d/HOW.md` describes the result. The program of commit e2b94075 uses `Writer` too.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -12,12 +12,12 @@ use thalweg::queue::{Delivery, JobBuilder, JobId, MissedRuns, Priority, Queue, Q
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// 2026-01-05 11:00 UTC, a Monday. The fixtures are finished an hour later.
-const START: i64 = 1_767_610_800_000;
+pub(crate) const START: i64 = 1_767_610_800_000;
 
 /// 2200-01-01 00:00 UTC.
 const FAR_FUTURE: i64 = 7_258_118_400_000;
@@ -25,11 +25,11 @@ const FAR_FUTURE: i64 = 7_258_118_400_000;
 /// Deliveries and producers that are still alive when the broker stops.
 type Alive = Box<dyn Any>;
 
-struct Writer {
-    disk: SimulatedDisk,
-    broker: Broker,
+pub(crate) struct Writer {
+    pub(crate) disk: SimulatedDisk,
+    pub(crate) broker: Broker,
     /// The lines of `jobs.tsv`.
-    ids: RefCell<String>,
+    pub(crate) ids: RefCell<String>,
 }
 
 fn main() {
@@ -72,14 +72,14 @@ fn list(root: &Path, dir: &str) -> String {
     format!("{dir}\n{}", entries.iter().map(line).collect::<String>())
 }
 
-fn take(queue: &Queue, expected: &str) -> Delivery {
+pub(crate) fn take(queue: &Queue, expected: &str) -> Delivery {
     let job = queue.take(Duration::from_millis(10)).unwrap().expect(expected);
     assert_eq!(job.text(), expected);
     job
 }
 
 impl Writer {
-    fn fill(&self) -> Vec<Alive> {
+    pub(crate) fn fill(&self) -> Vec<Alive> {
         self.recurring();
         let states = self.states();
         self.unique();
@@ -111,11 +111,16 @@ impl Writer {
         Background::of(&self.broker).run_due();
     }
 
-    fn send(&self, record: ProducerRecord<'_>) {
+    pub(crate) fn send(&self, record: ProducerRecord<'_>) {
         self.broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
     }
 
-    fn push<'a>(&self, queue: &'a Queue, job: &str, options: impl FnOnce(JobBuilder<'a>) -> JobBuilder<'a>) -> JobId {
+    pub(crate) fn push<'a>(
+        &self,
+        queue: &'a Queue,
+        job: &str,
+        options: impl FnOnce(JobBuilder<'a>) -> JobBuilder<'a>,
+    ) -> JobId {
         let id = options(queue.job(job)).push().wait().unwrap().id;
         *self.ids.borrow_mut() += &format!("{job}\t{id}\n");
         id
