@@ -1,11 +1,12 @@
-//! The command as commit 3c85d3d released it: commands, flags, defaults, exit codes and `--json` fields. `commit_58814e4d` has the
-//! additions of the next release.
+//! The command as commit 3c85d3d released it: commands, flags, defaults, exit codes and `--json` fields. The modules `commit_*` have
+//! the additions of the later releases.
 //!
 //! A failure here means that a change breaks scripts. New commands, flags and fields are allowed.
 
 #[path = "../../../tests/released/archive.rs"]
 mod archive;
 mod commit_58814e4d;
+mod commit_e2b94075;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
