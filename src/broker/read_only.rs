@@ -6,7 +6,7 @@ use super::admin::groups::OffsetReset;
 use super::admin::share_groups::add_overdue_records_to_backlog;
 use super::append_watch::OwnerWatch;
 use super::directory::data_directory::check_is_data_directory;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::SystemClock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
@@ -80,12 +80,14 @@ impl ReadOnlyBroker {
     ///
     /// The errors of [`open`](ReadOnlyBroker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
+        let disk = Arc::new(RealDisk::with_read_mode(config.get_read_mode()));
+        ReadOnlyBroker::open_on(disk, directory.as_ref(), &config)
+    }
+
+    pub(crate) fn open_on(disk: Arc<dyn Disk>, path: &Path, config: &BrokerConfig) -> Result<Self> {
         config.check()?;
-        let path = directory.as_ref();
         let path = std::path::absolute(path)
             .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
-        let (disk, clock): (Arc<dyn Disk>, Arc<dyn Clock>) =
-            (Arc::new(RealDisk::with_read_mode(config.get_read_mode())), Arc::new(SystemClock));
         check_is_data_directory(&path, &*disk)?;
         let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
@@ -103,7 +105,7 @@ impl ReadOnlyBroker {
             open_files,
             usage: Arc::default(),
             disk_space_reserve: Arc::default(),
-            clock,
+            clock: Arc::new(SystemClock),
             flusher: Arc::new(Flusher::new(1, disabled_journal)),
             deletion_observer: Arc::default(),
             fetch_limits: Arc::new(FetchLimits {

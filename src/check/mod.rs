@@ -35,3 +35,5 @@ pub use repair::directory::{LostRecords, RepairOptions, RepairReport, RepairStep
 pub use verify::directory::verify;
 pub use verify::live::verify_live;
 pub use verify::report::Verification;
+#[cfg(feature = "_scheduler")]
+pub(crate) use {repair::directory::repair_with_disk, verify::directory::verify_with_disk};

@@ -45,11 +45,11 @@ mod world;
 
 use std::path::Path;
 
+#[cfg(feature = "_scheduler")]
+pub use crate::sys::{Attempt, Observer, kill_socket, lose_connections};
 pub use crate::sys::{
     Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived, SyncPoint,
 };
-#[cfg(feature = "_scheduler")]
-pub use crate::sys::{kill_socket, lose_connections};
 pub use background::Background;
 pub use mock_consumer::MockConsumer;
 pub use test_broker::TestBroker;
@@ -86,6 +86,27 @@ impl SimulatedDisk {
         let broker = self.open_broker_with_threads(directory, config)?;
         broker.attach(Box::new(crate::ipc_broker::IpcListener::start(&broker, directory)));
         Ok(broker)
+    }
+
+    /// Like [`ReadOnlyBroker::open_with`](crate::ReadOnlyBroker::open_with), on this disk.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn open_read_only(&self, directory: &Path, config: &BrokerConfig) -> Result<crate::ReadOnlyBroker> {
+        crate::ReadOnlyBroker::open_on(Arc::new(self.clone()), directory, config)
+    }
+
+    /// Like [`verify`](crate::verify()), on this disk.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn verify(&self, directory: &Path) -> Result<crate::Verification> {
+        crate::check::verify_with_disk(directory, Arc::new(self.clone()))
+    }
+
+    /// Like [`repair`](crate::repair()), on this disk.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn repair(&self, directory: &Path, options: &crate::RepairOptions) -> Result<crate::RepairReport> {
+        crate::check::repair_with_disk(directory, Arc::new(self.clone()), options)
     }
 
     fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {

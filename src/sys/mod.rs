@@ -103,4 +103,7 @@ pub(crate) use file_system::{Listener, Poller, Stream};
 #[cfg(feature = "_scheduler")]
 pub(crate) use simulated::socket::{Listener, Poller, Stream};
 #[cfg(feature = "_scheduler")]
-pub use simulated::socket::{kill_socket, lose_connections};
+pub use simulated::{
+    Attempt, Observer,
+    socket::{kill_socket, lose_connections},
+};

@@ -201,7 +201,7 @@ pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<Re
     repair_with_disk(directory.as_ref(), Arc::new(RealDisk::default()), options)
 }
 
-fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
+pub(crate) fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
     let directory = LockedDirectory::lock(path, disk, options.dry_run)?;
     let report = repair_directory(&directory, options);
     directory.check_still_closed().and(report)

@@ -56,7 +56,11 @@ const IGNORED_ENTRIES: [&str; 6] = [
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), and [`Io`](crate::ErrorKind::Io) if the directory itself
 /// cannot be listed or locked.
 pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
-    let directory = LockedDirectory::lock(directory.as_ref(), Arc::new(RealDisk::default()), true)?;
+    verify_with_disk(directory.as_ref(), Arc::new(RealDisk::default()))
+}
+
+pub(crate) fn verify_with_disk(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
+    let directory = LockedDirectory::lock(path, disk, true)?;
     let (mut verification, partitions) =
         DirectoryCheck::new(&directory.disk, &directory.path, &directory.entries, false).run();
     preview_journal_replay(&directory, &mut verification);

@@ -10,8 +10,9 @@ use super::cut::{Cut, Survived};
 use super::fault::{Fault, OperationKind};
 use super::file::SimulatedFile;
 use super::hold::{Gate, Held};
+use super::observer::{Attempt, ObserverSlot};
 use super::state::{DiskState, RestOfSync};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 
 /// A disk that can compute what a power cut would leave. It works on real directories, which play the role of the page
@@ -25,6 +26,7 @@ pub struct SimulatedDisk {
     clock: SimulatedClock,
     pub(super) write_gate: Arc<Gate>,
     pub(super) sync_gate: Arc<Gate>,
+    pub(super) observer: ObserverSlot,
     replica_disk: Arc<Mutex<Option<SimulatedDisk>>>,
 }
 
@@ -37,9 +39,10 @@ impl Default for SimulatedDisk {
 impl SimulatedDisk {
     /// Creates a disk on which all existing files count as durable.
     pub fn new() -> Self {
-        let (writes, syncs) = (Arc::default(), Arc::default());
+        let (writes, syncs, state) = (Arc::default(), Arc::default(), DiskState::new());
         SimulatedDisk {
-            state: Arc::new(Mutex::new(DiskState::new())),
+            observer: state.observer.clone(),
+            state: Arc::new(Mutex::new(state)),
             clock: SimulatedClock::new(),
             write_gate: writes,
             sync_gate: syncs,
@@ -75,6 +78,13 @@ impl SimulatedDisk {
 
     pub(crate) fn replica_disk(&self) -> SimulatedDisk {
         self.replica_disk.lock().clone().unwrap_or_else(|| self.clone())
+    }
+
+    /// Sets or removes the observer of all operations.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn set_observer(&self, observer: Option<Arc<dyn super::Observer>>) {
+        self.observer.set(observer);
     }
 
     /// Returns the number of modifying and syncing operations so far.
@@ -278,6 +288,20 @@ impl SimulatedDisk {
     pub fn restart(&self) {
         self.state.lock().restart();
     }
+
+    /// Announces an operation and locks the disk. Fails if a fault hits the operation.
+    fn begin(&self, attempt: Attempt<'_>) -> io::Result<MutexGuard<'_, DiskState>> {
+        self.observer.announce(attempt);
+        let mut state = self.state.lock();
+        state.check_faults(attempt).map_err(|failed| failed.error)?;
+        Ok(state)
+    }
+
+    /// Begins to list `path` or to read its metadata, for which `dir` must be readable.
+    fn begin_listing(&self, path: &Path, dir: &Path) -> io::Result<()> {
+        let attempt = Attempt::new(OperationKind::List, path);
+        self.begin(attempt)?.check_readable(dir, attempt)
+    }
 }
 
 impl Disk for SimulatedDisk {
@@ -306,13 +330,14 @@ impl Disk for SimulatedDisk {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        let attempt = self.observer.announce(Attempt::new(OperationKind::CreateDir, dir));
         let mut state = self.state.lock();
         let mut missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
         if missing.is_empty() && dir.is_dir() {
             return state.register_entries_recursively(dir);
         }
         while let Some(dir) = missing.pop() {
-            state.check_faults(OperationKind::CreateDir).map_err(|failed| failed.error)?;
+            state.check_faults(attempt).map_err(|failed| failed.error)?;
             let entry_name = state.entry_name(dir)?;
             fs::create_dir(dir)?;
             state.create(entry_name, true, Operation::new("create directory", dir));
@@ -321,28 +346,25 @@ impl Disk for SimulatedDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
-        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
-        self.state.lock().check_readable(dir)?;
+        self.begin_listing(dir, dir)?;
         RealDisk::default().list(dir)
     }
 
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
-        self.state.lock().check_readable(dir)?;
+        self.begin_listing(dir, dir)?;
         RealDisk::default().names(dir)
     }
 
     fn entry(&self, path: &Path) -> io::Result<DiskEntry> {
-        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
-        self.state.lock().check_readable(path.parent().unwrap_or(path))?;
+        self.begin_listing(path, path.parent().unwrap_or(path))?;
         RealDisk::default().entry(path)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.state.lock();
         let kind = if mode == OpenMode::Create { OperationKind::Create } else { OperationKind::Open };
-        state.check_faults(kind).map_err(|failed| failed.error)?;
-        state.check_readable(path)?;
+        let attempt = Attempt::new(kind, path);
+        let mut state = self.begin(attempt)?;
+        state.check_readable(path, attempt)?;
         let known = state.look_up(path).map(|(_, inode)| inode);
         let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
         let file = RealDisk::default().open(path, real_mode)?;
@@ -363,8 +385,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.check_faults(OperationKind::Rename).map_err(|failed| failed.error)?;
+        let mut state = self.begin(Attempt::new(OperationKind::Rename, from))?;
         let (link, inode) = state.look_up(from).ok_or(io::ErrorKind::NotFound)?;
         state.look_up(to); // registers the file that the rename replaces
         let (from_name, to_name) = (state.entry_name(from)?, state.entry_name(to)?);
@@ -375,16 +396,17 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.observer.announce(Attempt::new(OperationKind::Remove, path));
         remove(&mut self.state.lock(), path, |path| fs::remove_file(path))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.observer.announce(Attempt::new(OperationKind::Remove, dir));
         remove_all(&mut self.state.lock(), dir)
     }
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.check_faults(OperationKind::HardLink).map_err(|failed| failed.error)?;
+        let mut state = self.begin(Attempt::new(OperationKind::HardLink, name))?;
         let (_, inode) = state.look_up(file).ok_or(io::ErrorKind::NotFound)?;
         let entry_name = state.entry_name(name)?;
         fs::hard_link(file, name)?;
@@ -393,10 +415,12 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
+        let attempt = Attempt { point: Some(point), ..Attempt::new(OperationKind::SyncDir, dir) };
+        self.observer.announce(attempt);
         let _rest = RestOfSync::begin(&self.state);
         let mut state = self.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
-        state.check_faults(OperationKind::SyncDir).map_err(|failed| failed.error)?;
+        state.check_faults(attempt).map_err(|failed| failed.error)?;
         let (_, inode) = state.look_up(dir).ok_or(io::ErrorKind::NotFound)?;
         if is_enabled {
             state.record(
@@ -409,7 +433,7 @@ impl Disk for SimulatedDisk {
 }
 
 fn remove(state: &mut DiskState, path: &Path, remove: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    state.check_faults(OperationKind::Remove).map_err(|failed| failed.error)?;
+    state.check_faults(Attempt::new(OperationKind::Remove, path)).map_err(|failed| failed.error)?;
     let (link, inode) = state.look_up(path).ok_or(io::ErrorKind::NotFound)?;
     let entry_name = state.entry_name(path)?;
     remove(path)?;

@@ -11,6 +11,7 @@ use super::content::SECTOR_BYTES;
 use super::disk::SimulatedDisk;
 use super::fault::OperationKind;
 use super::hold::Gate;
+use super::observer::{Attempt, ObserverSlot};
 use super::state::{DiskState, RestOfSync};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint};
@@ -32,6 +33,7 @@ pub(super) struct SimulatedFile {
     write_back_errors_seen: AtomicU64,
     write_gate: Arc<Gate>,
     sync_gate: Arc<Gate>,
+    observer: ObserverSlot,
 }
 
 const EIO: i32 = 5;
@@ -64,11 +66,17 @@ impl SimulatedFile {
             write_back_errors_seen: AtomicU64::new(write_back_errors_seen),
             write_gate: Arc::clone(&disk.write_gate),
             sync_gate: Arc::clone(&disk.sync_gate),
+            observer: disk.observer.clone(),
         }
     }
 
-    fn check_faults(&self, kind: OperationKind) -> io::Result<()> {
-        self.state.lock().check_faults(kind).map_err(|failed| failed.error)
+    fn announce(&self, kind: OperationKind, len: usize) -> Attempt<'_> {
+        self.observer.announce(Attempt { len, ..Attempt::new(kind, &self.path) })
+    }
+
+    fn begin_read(&self, len: usize) -> io::Result<()> {
+        let attempt = self.announce(OperationKind::Read, len);
+        self.state.lock().check_faults(attempt).map_err(|failed| failed.error)
     }
 
     fn write(&self, state: &mut DiskState, bytes: &[u8], pos: u64) -> io::Result<()> {
@@ -76,7 +84,7 @@ impl SimulatedFile {
             return Ok(());
         }
         let end = pos + bytes.len() as u64;
-        let (granted, outcome) = state.allocate(self.inode, end);
+        let (granted, outcome) = state.allocate(self.inode, end, Attempt::new(OperationKind::Write, &self.path));
         let fits = granted.saturating_sub(pos).min(bytes.len() as u64) as usize;
         let written = bytes.get(..fits).unwrap_or_default();
         if !written.is_empty() {
@@ -96,7 +104,7 @@ impl SimulatedFile {
                     != self.write_back_errors_seen.swap(node.write_back_error_count, Ordering::SeqCst) =>
             {
                 node.is_error_reported = true;
-                Err(crate::sys::error_from_errno(EIO))
+                Err(state.fail(Attempt::new(OperationKind::Sync, &self.path), EIO))
             }
             _ => Ok(()),
         }
@@ -119,7 +127,7 @@ impl SimulatedFile {
 
 impl DiskFile for SimulatedFile {
     fn len(&self) -> io::Result<u64> {
-        self.check_faults(OperationKind::Read)?;
+        self.begin_read(0)?;
         self.file.len()
     }
 
@@ -135,7 +143,7 @@ impl DiskFile for SimulatedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.check_faults(OperationKind::Read)?;
+        self.begin_read(buffer.len())?;
         let mut state = self.state.lock();
         let blocks = pos / BLOCK_BYTES as u64..(pos + buffer.len() as u64).div_ceil(BLOCK_BYTES as u64);
         if state.node(self.inode).is_some_and(|node| node.bad_blocks.iter().any(|bad| blocks.contains(bad))) {
@@ -157,8 +165,9 @@ impl DiskFile for SimulatedFile {
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
         self.write_gate.wait_until_open();
+        let attempt = self.announce(OperationKind::Write, bytes.len());
         let mut state = self.state.lock();
-        match state.check_faults(OperationKind::Write) {
+        match state.check_faults(attempt) {
             Ok(()) => self.write(&mut state, bytes, pos),
             Err(failed) => {
                 let is_blocks = [pos as usize, bytes.len()].iter().all(|number| number % BLOCK_BYTES == 0);
@@ -173,11 +182,13 @@ impl DiskFile for SimulatedFile {
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
         self.sync_gate.wait_until_open();
+        let attempt = Attempt { point: Some(point), ..Attempt::new(OperationKind::Sync, &self.path) };
+        self.observer.announce(attempt);
         let _rest = RestOfSync::begin(&self.state);
         let mut state = self.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
         let inode = self.inode;
-        if let Err(failed) = state.check_faults(OperationKind::Sync) {
+        if let Err(failed) = state.check_faults(attempt) {
             if failed.is_process_killed {
                 return Err(failed.error);
             }
@@ -203,8 +214,9 @@ impl DiskFile for SimulatedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let attempt = self.announce(OperationKind::SetLen, 0);
         let mut state = self.state.lock();
-        state.check_faults(OperationKind::SetLen).map_err(|failed| failed.error)?;
+        state.check_faults(attempt).map_err(|failed| failed.error)?;
         self.change_len(&mut state, "set length", len)?;
         state.truncate(self.inode, len);
         Ok(())
@@ -222,13 +234,14 @@ impl DiskFile for SimulatedFile {
         if len == 0 {
             return Ok(false);
         }
+        let attempt = self.announce(OperationKind::Reserve, 0);
         let mut state = self.state.lock();
-        let failed = state.check_faults(OperationKind::Reserve).err();
+        let failed = state.check_faults(attempt).err();
         if let Some(failed) = failed.as_ref().filter(|failed| failed.is_process_killed) {
             return Err(io::Error::from(failed.error.kind()));
         }
         let target_len = if failed.is_some() { len / 2 } else { len };
-        let (granted, outcome) = state.allocate(self.inode, target_len);
+        let (granted, outcome) = state.allocate(self.inode, target_len, attempt);
         if self.file.len()? < granted {
             self.change_len(&mut state, "reserve", granted)?;
         }
@@ -239,8 +252,9 @@ impl DiskFile for SimulatedFile {
     }
 
     fn drop_cache(&self) -> io::Result<bool> {
+        let attempt = self.announce(OperationKind::DropCache, 0);
         let mut state = self.state.lock();
-        state.check_faults(OperationKind::DropCache).map_err(|failed| failed.error)?;
+        state.check_faults(attempt).map_err(|failed| failed.error)?;
         let is_pinned = state.is_page_cache_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
         if state.ignores_drop_cache || is_pinned {
             return Ok(state.ignores_drop_cache); // when switched off, eviction still reports success

@@ -24,6 +24,7 @@ mod disk;
 mod fault;
 mod file;
 mod hold;
+mod observer;
 #[cfg(feature = "_scheduler")]
 pub(super) mod socket;
 mod state;
@@ -36,3 +37,5 @@ pub use cut::{Cut, Survival, Survived};
 pub use disk::SimulatedDisk;
 pub use fault::{Fault, OperationKind};
 pub use hold::Held;
+#[cfg(feature = "_scheduler")]
+pub use observer::{Attempt, Observer};

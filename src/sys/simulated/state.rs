@@ -11,7 +11,8 @@ use std::time::Duration;
 use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode, Operation};
 use super::cut::{Cut, Survived};
 use super::device::Device;
-use super::fault::{InjectedFailure, OperationKind, PendingFaults};
+use super::fault::{InjectedFailure, PendingFaults};
+use super::observer::{Attempt, ObserverSlot};
 use crate::collections::HashMap;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering, thread};
 use crate::sys::SyncPoint;
@@ -39,6 +40,7 @@ pub(super) struct DiskState {
     inodes: Vec<InodeState>,
     allocated_link_ids: usize,
     pub(super) faults: PendingFaults,
+    pub(super) observer: ObserverSlot,
     /// The files and directories that cannot be opened or listed.
     pub(super) unreadable: BTreeSet<Inode>,
     pub(super) disabled_sync_points: BTreeSet<SyncPoint>,
@@ -128,6 +130,7 @@ impl DiskState {
             allocated_link_ids: 0,
             unreadable: BTreeSet::new(),
             faults: PendingFaults::default(),
+            observer: ObserverSlot::default(),
             disabled_sync_points: BTreeSet::new(),
             sync_counts: BTreeMap::new(),
             write_back_count: 0,
@@ -151,20 +154,32 @@ impl DiskState {
     }
 
     /// Returns the injected failure for this operation, if there is one.
-    pub(super) fn check_faults(&mut self, kind: OperationKind) -> Result<(), InjectedFailure> {
+    pub(super) fn check_faults(&mut self, attempt: Attempt<'_>) -> Result<(), InjectedFailure> {
         if self.is_process_killed {
             return Err(InjectedFailure::killed());
         }
-        if self.faults.is_empty() { Ok(()) } else { self.faults.check_operation(kind) }
+        if self.faults.is_empty() {
+            return Ok(());
+        }
+        self.faults
+            .check_operation(attempt.kind)
+            .inspect_err(|failed| self.observer.report_failure(attempt, &failed.error))
     }
 
     /// Fails if `path` or a directory above it is unreadable.
-    pub(super) fn check_readable(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn check_readable(&mut self, path: &Path, attempt: Attempt<'_>) -> io::Result<()> {
         let is_unreadable = !self.unreadable.is_empty()
             && path
                 .ancestors()
                 .any(|path| self.look_up(path).is_some_and(|(_, inode)| self.unreadable.contains(&inode)));
-        if is_unreadable { Err(crate::sys::error_from_errno(EIO)) } else { Ok(()) }
+        if is_unreadable { Err(self.fail(attempt, EIO)) } else { Ok(()) }
+    }
+
+    /// Returns the error with which `attempt` fails.
+    pub(super) fn fail(&self, attempt: Attempt<'_>, errno: i32) -> io::Error {
+        let error = crate::sys::error_from_errno(errno);
+        self.observer.report_failure(attempt, &error);
+        error
     }
 
     /// Counts a sync request at `point`. Returns false if the test has disabled the syncs at that point.
@@ -333,14 +348,14 @@ impl DiskState {
 
     /// Allocates space for a file length of `len` bytes, as far as the capacity allows. Returns the length that fits,
     /// and `ENOSPC` if that is less than `len`.
-    pub(super) fn allocate(&mut self, inode: Inode, len: u64) -> (u64, io::Result<()>) {
+    pub(super) fn allocate(&mut self, inode: Inode, len: u64, attempt: Attempt<'_>) -> (u64, io::Result<()>) {
         let left = self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes));
         let Some(node) = self.inodes.get_mut(inode) else { return (len, Ok(())) };
         let more = len.saturating_sub(node.allocated_bytes);
         let granted = more.min(left);
         node.allocated_bytes += granted;
         self.used_bytes += granted;
-        let outcome = if granted < more { Err(crate::sys::error_from_errno(ENOSPC)) } else { Ok(()) };
+        let outcome = if granted < more { Err(self.fail(attempt, ENOSPC)) } else { Ok(()) };
         (len - (more - granted), outcome)
     }
 
