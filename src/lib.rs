@@ -94,6 +94,7 @@ mod open;
 pub mod admin;
 mod assignor;
 mod broker;
+mod cap;
 mod check;
 mod client_types;
 mod clock;

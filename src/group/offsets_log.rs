@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
+use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::collections::HashSet;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
@@ -26,7 +27,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub(super) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 /// The size at which a list of records is split into another batch: half of the default maximum batch size.
-const BATCH_SPLIT_THRESHOLD_BYTES: usize = 512 << 10;
+const BATCH_SPLIT_THRESHOLD_BYTES: Cap<usize> = Cap::new(512 << 10, 256);
 
 /// The initial buffer capacity for a key or a value, which is enough for most offset commits.
 const TYPICAL_OFFSET_COMMIT_BYTES: usize = 128;
@@ -151,7 +152,7 @@ impl OffsetsLog {
     /// The caller must not hold a lock. Altering a topic waits for running topic deletions, and those need the
     /// coordinator's lock, so holding it would deadlock.
     pub(super) fn raise_size_limits_to_fit_record(&self, len: usize) -> Result<()> {
-        if len <= BATCH_SPLIT_THRESHOLD_BYTES {
+        if len <= BATCH_SPLIT_THRESHOLD_BYTES.get() {
             return Ok(());
         }
         let Some(topic) = self.topic.get_if_exists()? else { return Ok(()) };
@@ -190,7 +191,7 @@ impl OffsetsLog {
             let mut bytes = 0;
             let fits = |record: &&CoordinatorRecord| {
                 bytes += record.max_encoded_len();
-                bytes <= BATCH_SPLIT_THRESHOLD_BYTES
+                bytes <= BATCH_SPLIT_THRESHOLD_BYTES.get()
             };
             let (batch, rest) = left.split_at(left.iter().take_while(fits).count().max(1));
             match self.append_batch(producer, partition, batch, synced_by_caller) {

@@ -6,6 +6,7 @@ use std::net::Shutdown;
 
 use super::call::Call;
 use super::wire::{Decoder, Wire, wire_struct};
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::primitive::Malformed;
 use crate::sys::Stream;
@@ -16,7 +17,7 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 pub(super) const FRAME_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The capacity that a buffer keeps after a larger frame has passed.
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: Cap<usize> = Cap::new(64 << 10, 32);
 
 /// The start of a request.
 #[derive(Clone, Copy, Debug)]
@@ -95,8 +96,8 @@ impl FrameReader {
             (self.start, self.end) = (0, self.end - self.start);
         }
         let frame_end = self.announced_len().map_or(0, |len| LENGTH_BYTES + len);
-        let wanted = BUFFER_BYTES.max(frame_end.min(2 * self.end));
-        if self.end == self.buffer.len() || frame_end.max(BUFFER_BYTES) < self.buffer.len() {
+        let wanted = BUFFER_BYTES.get().max(frame_end.min(2 * self.end));
+        if self.end == self.buffer.len() || frame_end.max(BUFFER_BYTES.get()) < self.buffer.len() {
             self.buffer.reserve_exact(wanted.saturating_sub(self.buffer.len()));
             self.buffer.resize(wanted.max(self.end + 1), 0);
             self.buffer.shrink_to_fit();
@@ -176,7 +177,7 @@ impl FrameWriter {
             }
         }
         self.bytes.clear(); // also moves the start to the front, so that the next frames are contiguous
-        self.bytes.shrink_to(BUFFER_BYTES);
+        self.bytes.shrink_to(BUFFER_BYTES.get());
     }
 }
 

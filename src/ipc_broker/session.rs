@@ -21,6 +21,7 @@ use super::group_commit::GroupCommit;
 use super::listener::spawn_call;
 use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext};
 use crate::broker::Broker;
+use crate::cap::Cap;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
@@ -30,16 +31,16 @@ use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{FileId, PeerRights, Poller, Stream};
 
 /// The size of unsent responses at which a session stops handling requests.
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
+const OUTPUT_BYTES_MAX: Cap<usize> = Cap::new(1 << 20, 64);
 
 /// The largest number of requests of a session that wait, for example for a job.
-const WAITING_REQUESTS_MAX: usize = 30_000;
+const WAITING_REQUESTS_MAX: Cap<usize> = Cap::new(30_000, 12);
 
 /// The largest total size of those requests once they are decoded, in addition to the size limit of one request.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// The largest number of calls of a session that run on threads of their own.
-const BLOCKING_CALLS_MAX: usize = 4;
+const BLOCKING_CALLS_MAX: Cap<usize> = Cap::new(4, 1);
 
 /// How long an ending session waits for the ends of jobs. The thread that would sync them may be the one that closes the broker.
 const ENDS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -198,7 +199,7 @@ impl<'env> Session<'env> {
     }
 
     fn can_handle_requests(&self) -> bool {
-        self.output.len() < OUTPUT_BYTES_MAX
+        self.output.len() < OUTPUT_BYTES_MAX.get()
     }
 
     /// Writes the output, and waits up to `max_wait` for something to do. Returns false once the client has disconnected.
@@ -206,11 +207,11 @@ impl<'env> Session<'env> {
         let (unsent, timeout) = (self.output.len(), self.context.terms.timeout);
         self.output.write_to(self.stream);
         // A session that does not read cannot see heartbeats.
-        if OUTPUT_BYTES_MAX <= unsent && self.output.len() < unsent {
+        if OUTPUT_BYTES_MAX.get() <= unsent && self.output.len() < unsent {
             self.last_activity = SystemClock.instant();
         }
         let reads = self.can_handle_requests();
-        if reads && (self.input.has_frame() || OUTPUT_BYTES_MAX <= unsent) {
+        if reads && (self.input.has_frame() || OUTPUT_BYTES_MAX.get() <= unsent) {
             return Ok(true);
         }
         let remaining = timeout.saturating_sub(SystemClock.instant().duration_since(self.last_activity));
@@ -292,7 +293,9 @@ impl<'env> Session<'env> {
                 Poll::Ready(result) => self.respond((id, result)),
                 Poll::Pending => self.ends.push(end.map(move |result| (id, result)).boxed_local()),
             },
-            Handling::Blocking(call) if self.blocking_calls < BLOCKING_CALLS_MAX => self.start_blocking_call(id, call),
+            Handling::Blocking(call) if self.blocking_calls < BLOCKING_CALLS_MAX.get() => {
+                self.start_blocking_call(id, call)
+            }
             Handling::Blocking(call) => {
                 if self.admit_waiting_request(id, size) {
                     self.queued_calls.push_back((id, call, size));
@@ -323,7 +326,7 @@ impl<'env> Session<'env> {
 
     /// Counts a request that must wait. If that would exceed a limit, it responds with an error and returns false.
     fn admit_waiting_request(&mut self, id: u64, size: usize) -> bool {
-        let is_admitted = self.tasks.len() + self.queued_calls.len() < WAITING_REQUESTS_MAX
+        let is_admitted = self.tasks.len() + self.queued_calls.len() < WAITING_REQUESTS_MAX.get()
             && self.waiting_bytes + size <= WAITING_BYTES_MAX + self.context.terms.request_bytes_max
             && !self.task_handles.contains_key(&id);
         if is_admitted {
@@ -370,14 +373,14 @@ impl<'env> Session<'env> {
     fn collect_responses(&mut self, waker: &Waker) {
         self.collect_blocking_results();
         self.collect_ends(waker);
-        while self.blocking_calls < BLOCKING_CALLS_MAX
+        while self.blocking_calls < BLOCKING_CALLS_MAX.get()
             && self.can_handle_requests()
             && let Some((id, call, size)) = self.queued_calls.pop_front()
         {
             self.waiting_bytes -= size;
             self.start_blocking_call(id, call);
         }
-        while self.output.len() < OUTPUT_BYTES_MAX
+        while self.output.len() < OUTPUT_BYTES_MAX.get()
             && let Poll::Ready(Some(response)) = self.tasks.poll_next_unpin(&mut Context::from_waker(waker))
         {
             self.waiting_bytes -= self.task_handles.remove(&response.0).map_or(0, |(_, size)| size);

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use super::id::{JobId, QueueTag};
 use super::state::QueueState;
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
@@ -22,12 +23,12 @@ use crate::topic::{
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The number of offsets after each loss whose push times are stored. It limits their size to about 32 KiB per partition.
-const REUSED_OFFSETS_MAX: Offset = 16_384;
+const REUSED_OFFSETS_MAX: Cap<Offset> = Cap::new(16_384, 16);
 
 /// Returns the offsets in a partition of `queue` at which a job needs its record or its push time to count as done.
 pub(super) fn reused_offsets(restores: &RestoreHistory, queue: &str, partition: JobLocation) -> Vec<Range<Offset>> {
     let ends = restores.ends_before_losses(queue, &partition.priority.topic_of(queue), partition.partition);
-    ends.into_iter().map(|end| end..end.saturating_add(REUSED_OFFSETS_MAX)).collect()
+    ends.into_iter().map(|end| end..end.saturating_add(REUSED_OFFSETS_MAX.get())).collect()
 }
 
 /// Returns whether the job `id` may be a lost one, given that the record at its first offset cannot be read.

@@ -21,13 +21,14 @@ use super::log::Log;
 use super::producer::txn_index::write_txn_index_copy;
 use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_path};
 use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint};
 use crate::types::FilePos;
 
 /// Bytes per write when a segment is copied.
-const COPY_CHUNK_BYTES: FilePos = 1 << 20;
+const COPY_CHUNK_BYTES: Cap<FilePos> = Cap::new(1 << 20, 512);
 
 /// The number and size of the segments that a backup linked or copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -182,7 +183,7 @@ fn copy_batches(disk: &dyn Disk, pacer: &IoPacer, batches: &FileBytes, to: &Path
     let (file, len) = (disk.open(to, OpenMode::Create)?, batches.published_len());
     let mut position = 0;
     while position < len {
-        let end = len.min(position.saturating_add(COPY_CHUNK_BYTES));
+        let end = len.min(position.saturating_add(COPY_CHUNK_BYTES.get()));
         file.write_at(&batches.get(position..end)?, u64::from(position))?;
         pacer.write_back(&*file, position.into()..end.into(), len.into())?;
         position = end;

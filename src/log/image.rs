@@ -11,6 +11,7 @@ use super::leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 use super::log::Log;
 use super::producer::snapshot::snapshot_name;
 use super::producer::txn_index::{txn_index_entries_before, write_txn_index_copy};
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{ExpectedOffsets, Segment, SegmentFile, declared_batch_size, scan_bytes, segment_path};
 use crate::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use crate::sys::{Disk, FileBytes, OpenMode};
 use crate::types::{FilePos, Offset};
 
 /// The size of a read of batches, unless one batch is larger.
-const READ_BYTES: FilePos = 1 << 20;
+const READ_BYTES: Cap<FilePos> = Cap::new(1 << 20, 512);
 
 /// What a cleanly closed log has besides its segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +145,7 @@ impl SegmentSource<'_> {
         offset: Offset,
     ) -> Result<(Offset, FilePos)> {
         let left = self.segment.len.saturating_sub(file_pos);
-        self.read(buffer, file_pos..file_pos + left.min(READ_BYTES))?;
+        self.read(buffer, file_pos..file_pos + left.min(READ_BYTES.get()))?;
         if let Some(size) = declared_batch_size(buffer).filter(|size| buffer.len() < *size && *size <= left as usize) {
             self.read(buffer, file_pos..file_pos + size as FilePos)?;
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{ReplicaFailure, replica_error};
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::ipc::{Decoder, Wire, encode, wire_enum, wire_struct};
 use crate::log::{Checkpoint, LogMetadata};
@@ -29,7 +30,7 @@ pub(super) const INLINE_BYTES_MAX: usize = 4 << 20;
 const METADATA_BYTES_MAX: usize = 256 << 20;
 
 /// The most increments between two manifests.
-pub(super) const INCREMENTS_MAX: usize = 600;
+pub(super) const INCREMENTS_MAX: Cap<usize> = Cap::new(600, 12);
 
 pub(super) type Epoch = u32;
 

@@ -14,6 +14,7 @@ use super::id::ScheduledId;
 use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::{end_of_hour, hour_of, wheel_slot_of_hour};
+use crate::cap::Cap;
 use crate::collections::{HashMap, HashSet};
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
@@ -24,7 +25,7 @@ use crate::types::{Offset, Timestamp};
 
 /// The maximum number of not yet due records that are held in memory for one partition of the schedule topic. Records
 /// with later due times are found by reading the partition again.
-const MAX_UPCOMING_ENTRIES_PER_SLOT: usize = 1 << 18;
+const MAX_UPCOMING_ENTRIES_PER_SLOT: Cap<usize> = Cap::new(1 << 18, 2);
 
 /// The number and age of the scheduled records for one topic that are due but not yet visible in that topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -254,7 +255,7 @@ impl WheelSlotOverdueCounts {
             return;
         }
         self.topic_id_by_upcoming_entry.insert(id, topic);
-        if MAX_UPCOMING_ENTRIES_PER_SLOT < self.topic_id_by_upcoming_entry.len()
+        if MAX_UPCOMING_ENTRIES_PER_SLOT.get() < self.topic_id_by_upcoming_entry.len()
             && let Some((last, _)) = self.topic_id_by_upcoming_entry.last_key_value()
         {
             self.upcoming_tracked_until = last.at() - 1;

@@ -7,6 +7,7 @@ use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::Hour;
 use super::waiting::UnsentEntries;
+use crate::cap::Cap;
 use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::collections::HashSet;
 use crate::config::TopicConfig;
@@ -108,14 +109,14 @@ impl FailureAction {
 }
 
 /// The maximum number of bytes that are buffered before they are appended. A single record may exceed it.
-const BUFFERED_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_BYTES_MAX: Cap<usize> = Cap::new(4 << 20, 256);
 
 /// The maximum size in bytes of a batch with several records.
-const BATCH_BYTES_MAX: usize = 512 << 10;
+const BATCH_BYTES_MAX: Cap<usize> = Cap::new(512 << 10, 256);
 
 /// A queue partition below this size in bytes counts as nearly empty. Due scheduled jobs are appended to it even if
 /// that exceeds `store.max.bytes`.
-const NEARLY_EMPTY_QUEUE_MAX_BYTES: u64 = 64 << 10;
+const NEARLY_EMPTY_QUEUE_MAX_BYTES: Cap<u64> = Cap::new(64 << 10, 512);
 
 impl DueEntriesSender {
     pub(super) fn new(
@@ -208,8 +209,11 @@ impl DueEntriesSender {
                 }
                 Some(SendDecision::Send) | None => {}
             }
-            let len_max =
-                if self.sends_one_record_per_batch { 0 } else { max_batch_bytes(topic.config()).min(BATCH_BYTES_MAX) };
+            let len_max = if self.sends_one_record_per_batch {
+                0
+            } else {
+                max_batch_bytes(topic.config()).min(BATCH_BYTES_MAX.get())
+            };
             let index = target_batches.iter().position(|target_batch| Arc::ptr_eq(&target_batch.partition, &partition));
             let index = index.unwrap_or_else(|| {
                 target_batches.push(TargetPartitionBatch::new(&partition));
@@ -222,7 +226,7 @@ impl DueEntriesSender {
                 target_batch.push(usize::MAX, key, &scheduled, &entry);
             }
             bytes += entry.size();
-            if BUFFERED_BYTES_MAX <= bytes {
+            if BUFFERED_BYTES_MAX.get() <= bytes {
                 bytes = 0;
                 for target_batch in std::mem::take(&mut target_batches) {
                     self.append(context, target_batch)?;
@@ -374,7 +378,7 @@ impl TargetPartitionBatch {
         // A nearly empty queue accepts due jobs even if that exceeds `store.max.bytes`. Otherwise a store that is full
         // of scheduled jobs would be stuck, because their space is freed only after they are appended to their queue.
         let is_drained_queue =
-            log.config().get_retention_share_hold() && partition.size()? < NEARLY_EMPTY_QUEUE_MAX_BYTES;
+            log.config().get_retention_share_hold() && partition.size()? < NEARLY_EMPTY_QUEUE_MAX_BYTES.get();
         if !is_drained_queue {
             schedule.reserve_disk_space(batch.len() as u64)?;
         }

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::id::ScheduledId;
 use super::progress::DueTimeAndOffset;
+use crate::cap::Cap;
 use crate::types::{Offset, Timestamp};
 
 /// The maximum number of one hour's unsent scheduled records that are indexed in memory. Each takes 16 bytes.
-pub(super) const MAX_ENTRIES_IN_MEMORY: usize = 4 << 20;
+pub(super) const MAX_ENTRIES_IN_MEMORY: Cap<usize> = Cap::new(4 << 20, 4);
 
 /// An in-memory index of the current hour's unsent scheduled records. If there are too many, those with the latest due
 /// times are evicted, and are found again later by rereading the hour's partition.

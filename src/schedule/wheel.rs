@@ -19,6 +19,7 @@ use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
+use crate::cap::Cap;
 use crate::error::{ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::Arc;
@@ -29,14 +30,14 @@ use crate::types::{Offset, Timestamp};
 pub(super) const PROGRESS_GROUP_ID: &str = "__schedule";
 
 /// The maximum number of records that are sent between two commits.
-const RECORDS_PER_COMMIT: usize = 1000;
+const RECORDS_PER_COMMIT: Cap<usize> = Cap::new(1000, 3);
 
 /// The number of fetches, of up to 1 MiB each, after which the wheel yields the timer thread to other tasks.
-const MAX_FETCHES_BEFORE_YIELD: usize = 8;
+const MAX_FETCHES_BEFORE_YIELD: Cap<usize> = Cap::new(8, 1);
 
 /// The maximum number of scheduled records per batch when they are copied within the schedule topic. It is small,
 /// because each record is later read individually, which reads its whole batch.
-const MAX_MOVED_ENTRIES_PER_BATCH: usize = 32;
+const MAX_MOVED_ENTRIES_PER_BATCH: Cap<usize> = Cap::new(32, 2);
 
 #[derive(Debug)]
 pub(super) struct TimingWheel {
@@ -108,14 +109,14 @@ impl TimingWheel {
             slot_read_offset: None,
             slot_read_target_offset: 0,
             cancellation_search_offset: 0,
-            unsent: UnsentEntries::new(MAX_ENTRIES_IN_MEMORY),
+            unsent: UnsentEntries::new(MAX_ENTRIES_IN_MEMORY.get()),
             sending: None,
             has_entries_for_later_revolution: false,
             hour_rollover: None,
             unsynced_move_targets: Vec::new(),
             visits: None,
             send_count: 0,
-            max_entries_in_memory: MAX_ENTRIES_IN_MEMORY,
+            max_entries_in_memory: MAX_ENTRIES_IN_MEMORY.get(),
             has_logged_error: false,
             has_progress_failed: false,
         }
@@ -181,7 +182,7 @@ impl TimingWheel {
             if !self.read_slot(schedule, slot)? {
                 return Ok(IMMEDIATELY);
             }
-            if RECORDS_PER_COMMIT <= self.records_sent_since_commit {
+            if RECORDS_PER_COMMIT.get() <= self.records_sent_since_commit {
                 self.commit(schedule)?;
             }
             if let Some(taken) = self.start_sending_due_entries(schedule) {
@@ -364,7 +365,7 @@ impl TimingWheel {
                 hour_rollover.slot_end_offset = self.slot_read_target_offset;
             }
         }
-        for _ in 0..MAX_FETCHES_BEFORE_YIELD {
+        for _ in 0..MAX_FETCHES_BEFORE_YIELD.get() {
             let Some(offset) = self.next_offset_to_read() else { return Ok(true) };
             let (target, is_full) = (self.slot_read_target_offset, self.unsent.is_full());
             let entries = schedule.read(slot, offset.max(slot.log_start()?), &FetchOptions::new())?;
@@ -409,7 +410,7 @@ impl TimingWheel {
     /// there are any.
     fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Option<WheelProgress> {
         let now = schedule.position.read().last_clock_check;
-        let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT - self.records_sent_since_commit);
+        let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT.get() - self.records_sent_since_commit);
         if taken.keys.is_empty() {
             return None;
         }
@@ -490,7 +491,7 @@ impl TimingWheel {
         // Entries skip the hours that the wheel only passes through.
         let stop = self.progress.heading_for.filter(|stop| *stop < hour_of(now) + Hour::from(SCHEDULE_PARTITIONS));
         let first_hour = stop.unwrap_or(Hour::MIN).max(hour_rollover.next_hour);
-        while moved < RECORDS_PER_COMMIT {
+        while moved < RECORDS_PER_COMMIT.get() {
             let target = |entry: &Record<'_>| {
                 let hour = hour_of(entry.timestamp());
                 let key = (entry.timestamp(), entry.offset());
@@ -505,7 +506,7 @@ impl TimingWheel {
                     if next <= from { hour_rollover.slot_end_offset } else { next.min(hour_rollover.slot_end_offset) };
                 break;
             };
-            let batch_records = MAX_MOVED_ENTRIES_PER_BATCH.min(RECORDS_PER_COMMIT - moved);
+            let batch_records = MAX_MOVED_ENTRIES_PER_BATCH.get().min(RECORDS_PER_COMMIT.get() - moved);
             let count = rest().take(batch_records).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {

@@ -68,6 +68,23 @@ pub fn elapsed() -> Duration {
     with_state(|state| state.elapsed())
 }
 
+/// Returns the part of [`elapsed`] during which at least one thread was kept off its processor.
+pub fn stalled() -> Duration {
+    with_state(|state| state.stalled())
+}
+
+/// Lowers about `eighths` of eight of the engine's internal limits, windows and buffers. The seed chooses which. Call it before a
+/// broker is opened.
+pub fn lower_caps(eighths: usize) {
+    with_state(|state| state.lower_caps(eighths));
+}
+
+/// Returns whether the calling thread's simulation, if it has one, lowers the caps that are defined in this line of their files.
+#[inline]
+pub(crate) fn is_cap_lowered(line: u32) -> bool {
+    is_active() && with_state(|state| state.is_cap_lowered(line))
+}
+
 /// Reads the virtual monotonic clock.
 pub fn now() -> Instant {
     with_state(state::State::read_monotonic_clock)

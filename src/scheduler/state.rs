@@ -52,6 +52,10 @@ pub(super) struct State {
     origin: Instant,
     elapsed: Duration,
     wall_clock_start: Duration,
+    /// The time during which at least one thread was stalled.
+    stalled: Duration,
+    /// How many of eight caps have their small value.
+    lowered_caps_eighths: usize,
     busy_operations: u64,
     digest: u64,
     reached: BTreeMap<&'static str, u64>,
@@ -68,6 +72,8 @@ impl State {
             origin: Instant::now(),
             elapsed: Duration::ZERO,
             wall_clock_start: WALL_CLOCK_START,
+            stalled: Duration::ZERO,
+            lowered_caps_eighths: 0,
             busy_operations: 0,
             digest: 0,
             reached: BTreeMap::new(),
@@ -139,10 +145,12 @@ impl State {
             let next = self.waiting.iter().filter_map(|waiting| waiting.deadline).min();
             let next = next.ok_or("deadlock: all threads wait without a deadline")?;
             if self.elapsed < next {
-                self.elapsed = next;
-                if self.waiting.iter().all(|waiting| waiting.event != Event::Processor) {
+                if self.waiting.iter().any(|waiting| waiting.event == Event::Processor) {
+                    self.stalled += next - self.elapsed;
+                } else {
                     self.busy_operations = 0;
                 }
+                self.elapsed = next;
             }
         }
         if self.settings.time_limit < self.elapsed {
@@ -175,6 +183,18 @@ impl State {
 
     pub(super) fn elapsed(&self) -> Duration {
         self.elapsed
+    }
+
+    pub(super) fn stalled(&self) -> Duration {
+        self.stalled
+    }
+
+    pub(super) fn lower_caps(&mut self, eighths: usize) {
+        self.lowered_caps_eighths = eighths;
+    }
+
+    pub(super) fn is_cap_lowered(&self, line: u32) -> bool {
+        SeededRandom::new(self.settings.seed, 2 + u64::from(line)).below(8) < self.lowered_caps_eighths
     }
 
     pub(super) fn read_monotonic_clock(&mut self) -> Instant {

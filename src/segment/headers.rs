@@ -3,6 +3,7 @@
 use std::io;
 
 use super::end::SegmentEnd;
+use crate::cap::Cap;
 use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::FileBytes;
 use crate::types::{FilePos, Offset};
@@ -35,10 +36,10 @@ struct HeaderBuffer<'a> {
 
 /// Size in bytes of the first read when batch headers are scanned with `pread`. It equals the default
 /// `index.interval.bytes`.
-const READ_WINDOW_BYTES_MIN: FilePos = 4096;
+const READ_WINDOW_BYTES_MIN: Cap<FilePos> = Cap::new(4096, 128);
 
 /// Maximum size of a read during a long sequential scan.
-const READ_WINDOW_BYTES_MAX: FilePos = 64 * 1024;
+const READ_WINDOW_BYTES_MAX: Cap<FilePos> = Cap::new(64 * 1024, 512);
 
 /// Corruption in a `.log` file, with its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,8 +149,11 @@ impl HeaderBuffer<'_> {
             // If the requested header starts within or right after the buffered bytes, the caller is scanning small
             // batches sequentially. Double the read size in that case.
             let is_sequential = self.start_position <= file_pos && file_pos <= window_end && self.last_read_len > 0;
-            self.last_read_len =
-                if is_sequential { (self.last_read_len * 2).min(READ_WINDOW_BYTES_MAX) } else { READ_WINDOW_BYTES_MIN };
+            self.last_read_len = if is_sequential {
+                (self.last_read_len * 2).min(READ_WINDOW_BYTES_MAX.get())
+            } else {
+                READ_WINDOW_BYTES_MIN.get()
+            };
             self.file
                 .read(&mut self.bytes, file_pos..end.min(file_pos.saturating_add(self.last_read_len)))
                 .inspect_err(|_| {

@@ -16,6 +16,7 @@ use super::reader::has_expected_base_offset;
 use super::segment::SegmentContext;
 use super::time_check::BatchSpan;
 use super::time_index::{self, TimeIndex};
+use crate::cap::Cap;
 use crate::sys::{Disk, FileBytes, OpenMode};
 use crate::types::{FilePos, Offset, ReadMode};
 
@@ -38,7 +39,7 @@ struct EntryCounts {
 }
 
 /// Bytes of batches between two writes of the index files.
-const WRITE_INTERVAL_BYTES: FilePos = 16 << 20;
+const WRITE_INTERVAL_BYTES: Cap<FilePos> = Cap::new(16 << 20, 1024);
 
 /// Number of entries read from the end of an index file. With the default `index.interval.bytes` they cover
 /// [`WRITE_INTERVAL_BYTES`].
@@ -50,7 +51,7 @@ impl Default for IndexFiles {
         IndexFiles {
             in_files: EntryCounts::default(),
             in_memory: EntryCounts::default(),
-            next_write_segment_len: WRITE_INTERVAL_BYTES,
+            next_write_segment_len: WRITE_INTERVAL_BYTES.get(),
         }
     }
 }
@@ -76,7 +77,7 @@ impl IndexFiles {
             };
             self.in_memory = now;
         }
-        self.next_write_segment_len = len.saturating_add(WRITE_INTERVAL_BYTES);
+        self.next_write_segment_len = len.saturating_add(WRITE_INTERVAL_BYTES.get());
     }
 }
 

@@ -15,6 +15,7 @@ use super::offset_index::{IndexEntry, OffsetIndex};
 use super::segment::SegmentContext;
 use super::time_check;
 use super::time_index::TimeIndex;
+use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::{FileBytes, OpenMode};
@@ -41,11 +42,11 @@ pub(crate) struct SegmentReader {
 }
 
 /// Memory maps of at least this many bytes are unmapped on a background thread, because unmapping them is slow.
-const BACKGROUND_UNMAP_BYTES_MIN: FilePos = 16 << 20;
+const BACKGROUND_UNMAP_BYTES_MIN: Cap<FilePos> = Cap::new(16 << 20, 1024);
 
 impl Drop for SegmentReader {
     fn drop(&mut self) {
-        if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_BYTES_MIN {
+        if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_BYTES_MIN.get() {
             // Hand a clone of the map to the background thread. This reader drops its own reference right afterwards,
             // so the background thread normally drops the last one and does the slow unmapping.
             self.context.open_files.drop_queue.defer_drop(Arc::clone(&self.bytes));

@@ -4,12 +4,13 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 
 use super::reader::{bad_offsets_error, has_expected_base_offset};
+use crate::cap::Cap;
 use crate::record::{Batch, HEADER_LEN, Malformed};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
-const READ_CHUNK_BYTES: usize = 256 * 1024;
+const READ_CHUNK_BYTES: Cap<usize> = Cap::new(256 * 1024, 512);
 
 /// Maximum size in bytes of a batch that is appended by copying it into a writable memory map. For larger batches, a
 /// `pwrite` call is cheaper.
@@ -123,7 +124,7 @@ pub(crate) fn scan_until(
     let mut chunk = ChunkBuffer::default();
     while result.valid_end < end {
         let left = end - result.valid_end;
-        chunk.fill(file, result.valid_end, left.min(READ_CHUNK_BYTES as FilePos))?;
+        chunk.fill(file, result.valid_end, left.min(READ_CHUNK_BYTES.get() as FilePos))?;
         let mut bytes = chunk.bytes.as_slice();
         if bytes.is_empty() {
             result.damage = Some(Damage::Torn); // the file has shrunk
@@ -238,7 +239,7 @@ fn search_for_valid_batch(
     let (mut chunk, mut candidate) = (ChunkBuffer::default(), ChunkBuffer::default());
     let (mut position, mut bytes_left) = (from + 1, bytes_max);
     while position < end {
-        chunk.fill(file, position, (end - position).min(READ_CHUNK_BYTES as FilePos))?;
+        chunk.fill(file, position, (end - position).min(READ_CHUNK_BYTES.get() as FilePos))?;
         for (ahead, header) in chunk.bytes.windows(HEADER_LEN).enumerate() {
             let start = position + ahead as FilePos;
             let Some(size) = batch_size_if_header_plausible(header, base, expected).filter(|size| *size <= end - start)
@@ -316,7 +317,7 @@ pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos)
     let mut chunk = ChunkBuffer::default();
     let mut position = end;
     while from < position {
-        let start = position.saturating_sub(READ_CHUNK_BYTES as FilePos).max(from);
+        let start = position.saturating_sub(READ_CHUNK_BYTES.get() as FilePos).max(from);
         chunk.fill(file, start, position - start)?;
         if let Some(last) = chunk.bytes.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as FilePos + 1);
@@ -383,7 +384,7 @@ mod tests {
 
     #[test]
     fn valid_file_scans_to_the_end() {
-        let large = vec![7; 3 * READ_CHUNK_BYTES]; // larger than one chunk
+        let large = vec![7; 3 * READ_CHUNK_BYTES.get()]; // larger than one chunk
         let bytes = [batch(1, b"gap before"), batch(2, &large), batch(3, b"c")].concat();
         let found = scan_bytes(&bytes);
         assert_eq!((found.valid_end, found.next_offset, found.batch_count), (bytes.len() as FilePos, 4, 3));
@@ -404,14 +405,14 @@ mod tests {
 
     #[test]
     fn scan_reports_large_truncated_batch_as_torn() {
-        let bytes = batch(0, &vec![7; 3 * READ_CHUNK_BYTES]);
-        assert_eq!(scan_bytes(&bytes[..2 * READ_CHUNK_BYTES]).damage, Some(Damage::Torn));
+        let bytes = batch(0, &vec![7; 3 * READ_CHUNK_BYTES.get()]);
+        assert_eq!(scan_bytes(&bytes[..2 * READ_CHUNK_BYTES.get()]).damage, Some(Damage::Torn));
     }
 
     #[test]
     fn trailing_zeros_are_distinguished_from_garbage() {
         let first = batch(0, b"first");
-        let zeros = [first.clone(), vec![0; 2 * READ_CHUNK_BYTES]].concat();
+        let zeros = [first.clone(), vec![0; 2 * READ_CHUNK_BYTES.get()]].concat();
         assert_eq!(scan_bytes(&zeros).damage, Some(Damage::Zeros));
         let mut garbage = zeros;
         *garbage.last_mut().unwrap() = 1;
@@ -459,15 +460,15 @@ mod tests {
     fn end_of_data_is_found_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
-        let len = 3 * READ_CHUNK_BYTES as FilePos;
+        let len = 3 * READ_CHUNK_BYTES.get() as FilePos;
         file.set_len(u64::from(len)).unwrap();
         assert_eq!(nonzero_data_end(&*file, 10, len).unwrap(), 10);
         for position in [
             10,
             11,
-            READ_CHUNK_BYTES as FilePos - 1,
-            READ_CHUNK_BYTES as FilePos,
-            READ_CHUNK_BYTES as FilePos + 10,
+            READ_CHUNK_BYTES.get() as FilePos - 1,
+            READ_CHUNK_BYTES.get() as FilePos,
+            READ_CHUNK_BYTES.get() as FilePos + 10,
             len - 1,
         ] {
             file.write_at(b"x", u64::from(position)).unwrap();
@@ -490,12 +491,12 @@ mod tests {
             60,
             61,
             62,
-            READ_CHUNK_BYTES - 70,
-            READ_CHUNK_BYTES - 61,
-            READ_CHUNK_BYTES - 1,
-            READ_CHUNK_BYTES,
-            READ_CHUNK_BYTES + 1,
-            3 * READ_CHUNK_BYTES,
+            READ_CHUNK_BYTES.get() - 70,
+            READ_CHUNK_BYTES.get() - 61,
+            READ_CHUNK_BYTES.get() - 1,
+            READ_CHUNK_BYTES.get(),
+            READ_CHUNK_BYTES.get() + 1,
+            3 * READ_CHUNK_BYTES.get(),
         ] {
             let garbage = vec![2; len]; // every byte looks like the magic byte
             assert!(holds(&[garbage.clone(), good.clone()].concat()), "{len}");

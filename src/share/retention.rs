@@ -14,6 +14,7 @@ use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
 use super::redrive_tracking_group_id;
+use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::Result;
@@ -24,15 +25,15 @@ use crate::types::Offset;
 use crate::wait::WakeDeferringMutex;
 
 /// While the disk is full, the share state log is checked for pruning each time this many bytes have been appended.
-const BYTES_BETWEEN_STATE_PRUNE_CHECKS: u64 = 64 << 10;
+const BYTES_BETWEEN_STATE_PRUNE_CHECKS: Cap<u64> = Cap::new(64 << 10, 512);
 
 /// The most bytes of obsolete records that may stay in `__share_group_state` when the disk is full, summed over its
 /// partitions. This is a small part of the disk space that the broker sets aside by default for a full disk.
-const MAX_SUPERSEDED_STATE_BYTES: u64 = 128 << 10;
+const MAX_SUPERSEDED_STATE_BYTES: Cap<u64> = Cap::new(128 << 10, 4096);
 
 /// When a producer frees disk space, it looks at no more than this many ranges of unfinished records in each
 /// share-partition. The share-partition is locked meanwhile, which blocks its workers.
-const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: usize = 10_000;
+const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: Cap<usize> = Cap::new(10_000, 2);
 
 /// The locks and bookkeeping for deleting finished records and obsolete share state.
 ///
@@ -130,7 +131,7 @@ impl ShareGroups {
                 // again at the next periodic retention check.
                 let _ = self.free_space(
                     SpaceReclaimUrgency::Full,
-                    MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM,
+                    MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM.get(),
                     &mut partitions_to_wake,
                 );
             }
@@ -171,7 +172,7 @@ impl ShareGroups {
     fn prune_state_if_enough_appended(&self) {
         let (topics, space) = (&self.context.topics, &self.retention);
         let is_due = || {
-            space.bytes_appended_at_last_prune.load(Ordering::Relaxed) + BYTES_BETWEEN_STATE_PRUNE_CHECKS
+            space.bytes_appended_at_last_prune.load(Ordering::Relaxed) + BYTES_BETWEEN_STATE_PRUNE_CHECKS.get()
                 <= topics.disk_usage().total_appended_bytes()
         };
         let mut partitions_to_wake = Vec::new();
@@ -261,10 +262,10 @@ impl ShareGroups {
         let superseded_max = match urgency {
             // Pruning deletes only whole segments. With a limit below two segments, it would write more snapshots
             // without freeing more space.
-            SpaceReclaimUrgency::Routine => 2 * topic.config().get_segment_bytes(),
+            SpaceReclaimUrgency::Routine => Cap::new(2 * topic.config().get_segment_bytes(), 2048).get(),
             SpaceReclaimUrgency::Full => {
                 let store_share = self.context.topics.disk_usage().limit_bytes().map_or(u64::MAX, |limit| limit / 32);
-                (MAX_SUPERSEDED_STATE_BYTES.min(store_share) / logs.len().max(1) as u64).max(4 << 10)
+                (MAX_SUPERSEDED_STATE_BYTES.get().min(store_share) / logs.len().max(1) as u64).max(4 << 10)
             }
         };
         let logs: Vec<_> = logs.into_iter().filter(|log| log.size().is_ok_and(|size| superseded_max < size)).collect();

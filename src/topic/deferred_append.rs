@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::PendingWrite;
+use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering};
@@ -14,7 +15,7 @@ use crate::sys::ForkGuard;
 use crate::wait::{Completion, Offload, OneShot, Timer, Waiter};
 
 /// A caller that finds this many appends queued for its topic waits for them, because they hold their records in memory.
-const QUEUED_MAX: usize = 1024;
+const QUEUED_MAX: Cap<usize> = Cap::new(1024, 2);
 
 /// The deferred appends of a broker.
 pub(crate) struct DeferredAppends {
@@ -58,7 +59,7 @@ impl DeferredAppends {
         topic: &str,
         append: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> DeferrableAppend<T> {
-        if self.unfinished(topic).is_some_and(|appends| QUEUED_MAX <= appends.unfinished_count()) {
+        if self.unfinished(topic).is_some_and(|appends| QUEUED_MAX.get() <= appends.unfinished_count()) {
             self.finish(topic);
         }
         let mut locked = self.by_topic.lock();

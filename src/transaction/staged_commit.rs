@@ -33,6 +33,7 @@ use super::entry::{ExclusiveOperation, TransactionEntry};
 use super::record::TransactionState::{CompleteCommit, PrepareCommit};
 use super::record_ends::RecordEnds;
 use super::state_log;
+use crate::cap::Cap;
 use crate::error::Result;
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::Arc;
@@ -41,7 +42,7 @@ use crate::types::{Durability, Offset};
 
 /// The most partitions that a state record lists as staged, and as committed. Both lists then fit into one batch, even with
 /// the longest topic names.
-const MAX_LISTED_PARTITIONS: usize = 1024;
+const MAX_LISTED_PARTITIONS: Cap<usize> = Cap::new(1024, 3);
 
 /// A commit whose staged record has been appended.
 pub(super) struct StagedCommit {
@@ -91,7 +92,7 @@ impl TransactionCoordinator {
         let producer_id = metadata.producer.id;
         metadata.committed_ends.remove_durably_marked(&self.topics, producer_id);
         if metadata.acknowledged_ranges.is_some()
-            || MAX_LISTED_PARTITIONS < metadata.partitions.len().max(metadata.committed_ends.len())
+            || MAX_LISTED_PARTITIONS.get() < metadata.partitions.len().max(metadata.committed_ends.len())
         {
             return Ok(None);
         }

@@ -5,7 +5,19 @@ use std::path::{Path, PathBuf};
 
 /// Modules by layer. A module may use lower layers, but not the other modules of its own layer.
 const LEVELS: &[&[&str]] = &[
-    &["client_types", "clock", "collections", "config", "error", "random", "scheduler", "search_size", "sync", "types"],
+    &[
+        "cap",
+        "client_types",
+        "clock",
+        "collections",
+        "config",
+        "error",
+        "random",
+        "scheduler",
+        "search_size",
+        "sync",
+        "types",
+    ],
     &["primitive", "record", "sys", "wait"],
     &["assignor", "segment", "serialization"],
     &["log"],
@@ -23,6 +35,7 @@ const LEVELS: &[&[&str]] = &[
 
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
 const BASE_LAYER: &[(&str, &[&str])] = &[
+    ("cap", &["scheduler"]),
     ("client_types", &["collections", "error", "sync", "types"]),
     ("clock", &["scheduler", "types"]),
     ("collections", &["random"]),

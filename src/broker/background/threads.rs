@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use super::throttle::Throttle;
 use crate::broker::monitoring::publisher::Publisher;
+use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::group::GroupCoordinator;
@@ -55,7 +56,7 @@ const FLUSH_THREAD: &str = "thalweg-flush";
 const LINGER_THREAD: &str = "thalweg-linger";
 
 /// The number of slow timer tasks that can run at a time. Each queue has up to three.
-const LINGER_THREADS_MAX: usize = 256;
+const LINGER_THREADS_MAX: Cap<usize> = Cap::new(256, 8);
 
 type Handles = Arc<Mutex<Vec<JoinHandle<()>>>>;
 
@@ -118,7 +119,7 @@ impl Threads {
             (threads.timers.clone(), Arc::clone(&threads.handles), Arc::clone(&clock));
         threads.spawn("thalweg-timer", move || timer.run(&*timer_clock))?;
         let pool = LingerPool { timer: linger_timer, clock, handles, may_grow_by: Mutex::new(0) };
-        threads.spawn(LINGER_THREAD, move || Arc::new(pool).run(LINGER_THREADS_MAX - 1))?;
+        threads.spawn(LINGER_THREAD, move || Arc::new(pool).run(LINGER_THREADS_MAX.get() - 1))?;
         let open_files = Arc::clone(&threads.open_files);
         if background == BackgroundMode::Threads {
             open_files.drop_queue.start();

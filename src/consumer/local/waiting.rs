@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 pub(super) use self::watch::PollWakeups;
+use crate::cap::Cap;
 #[cfg(feature = "simulation")]
 use crate::consumer::mock_script::MockScript;
 use crate::error::Result;
@@ -15,7 +16,7 @@ use crate::wait::{Offload, Offloaded, Waiter};
 
 /// How often an async poll leaves syncs to another thread. Its timeout does not apply meanwhile, so another consumer that keeps
 /// committing the same partitions could otherwise delay it forever.
-const DEFERRALS_PER_POLL_MAX: u32 = 16;
+const DEFERRALS_PER_POLL_MAX: Cap<u32> = Cap::new(16, 1);
 
 /// A consumer's waiter, and the events that its current poll is waiting for.
 #[derive(Default)]
@@ -100,7 +101,7 @@ impl PollWaitState {
     /// [were any](PollWaitState::has_deferred_steps).
     #[inline]
     pub(super) fn defer_steps_if_async<T>(&mut self, offload: &Offload, call: impl FnOnce(&Waiter) -> T) -> T {
-        if !self.is_async || DEFERRALS_PER_POLL_MAX <= self.deferral_count {
+        if !self.is_async || DEFERRALS_PER_POLL_MAX.get() <= self.deferral_count {
             return call(&self.waiter);
         }
         let (result, steps) = offload.defer_blocking_steps(|| call(&self.waiter));

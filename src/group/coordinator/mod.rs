@@ -43,6 +43,7 @@ use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
 use super::pending_commits::CommitsAwaitingDurability;
 use super::record::{CoordinatorRecord, GroupMetadata};
+use crate::cap::Cap;
 use crate::client_types::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client_types::PartitionAssignor;
@@ -482,7 +483,7 @@ impl GroupCoordinator {
         build_records: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
     ) -> Result<()> {
         let (mut outcome, mut last_writes) = (Ok(()), BTreeMap::new());
-        for names in names.chunks(MAX_GROUPS_PER_LOCK_ACQUISITION) {
+        for names in names.chunks(MAX_GROUPS_PER_LOCK_ACQUISITION.get()) {
             let mut state = self.state();
             let mut by_partition: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
             for name in names {
@@ -565,7 +566,7 @@ impl GroupCoordinator {
 
 /// When an operation applies to many groups, it releases the coordinator's lock after this many, so that other requests
 /// can run.
-const MAX_GROUPS_PER_LOCK_ACQUISITION: usize = 100;
+const MAX_GROUPS_PER_LOCK_ACQUISITION: Cap<usize> = Cap::new(100, 1);
 
 impl CoordinatorState {
     fn take_waiting_requests(

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::calendar::Calendar;
 use super::progress::Progress;
 use super::recurrence::{MissedRuns, Recurrence, Times};
+use crate::cap::Cap;
 use crate::client_types::ProducerRecord;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};
@@ -60,7 +61,7 @@ pub(super) struct EntryRecord {
 }
 
 /// The limit of [`EntryRecord::earlier_jobs`]. It is enough for the longest catch-up.
-const EARLIER_JOBS_MAX: usize = 10_000;
+const EARLIER_JOBS_MAX: Cap<usize> = Cap::new(10_000, 4);
 
 /// A recurring job of an open queue.
 #[derive(Debug)]
@@ -145,7 +146,7 @@ impl Entry {
 
     pub(super) fn add_job(&mut self, id: JobId) {
         let record = &mut self.record;
-        let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX;
+        let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX.get();
         record.earlier_jobs.extend(record.last_job.replace(id).filter(|_| is_needed));
         self.is_unwritten = true;
     }

@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 
 use super::calendar::Calendar;
+use crate::cap::Cap;
 use crate::types::Timestamp;
 
 /// A clock is trusted once it has run this long without a jump. Spans that are more than this far ahead of it are then dropped.
@@ -15,7 +16,7 @@ const DAY_MS: Timestamp = 86_400_000;
 const LEAD_MS: Timestamp = 3_600_000;
 
 /// Beyond this number, the two closest spans are merged.
-const SPANS_MAX: usize = 8;
+const SPANS_MAX: Cap<usize> = Cap::new(8, 3);
 
 /// A wider gap beside the current span is never closed, because the right time may be in it.
 const NARROW_GAP_MS: Timestamp = 60_000;
@@ -112,7 +113,8 @@ impl Progress {
             let closest = gaps
                 .filter(|&(gap, _, start, end)| {
                     gap <= 0
-                        || SPANS_MAX < self.passed.len() && (gap <= NARROW_GAP_MS || !(start..=end).contains(&current))
+                        || SPANS_MAX.get() < self.passed.len()
+                            && (gap <= NARROW_GAP_MS || !(start..=end).contains(&current))
                 })
                 .min();
             let Some((_, at, start, end)) = closest else { return };
@@ -137,7 +139,7 @@ mod tests {
             if progress.next_due() <= Some(hour * HOUR) {
                 progress.advance_past(&calendar, hour * HOUR);
             }
-            assert!(progress.passed().len() <= SPANS_MAX);
+            assert!(progress.passed().len() <= SPANS_MAX.get());
             is_pending
         };
         hours.into_iter().filter(is_pushed).collect()

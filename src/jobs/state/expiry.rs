@@ -9,14 +9,15 @@ use std::ops::Range;
 use super::endings::UNDECIDED_CHECK_MS;
 use super::outcomes::{Entry, SIZE_UNIT};
 use super::{Effect, PositionSet, QueueState};
+use crate::cap::Cap;
 use crate::jobs::id::{JobId, location_at, position_of};
 use crate::jobs::store::record::{ExpiryMark, OutcomeKind, StoredKey};
 use crate::share::JobLocation;
 use crate::types::{Offset, Timestamp};
 
 /// These limit the size of the queue's record. Beyond the first, jobs are remembered for longer, and beyond the second, forgotten early.
-const MARKED_RANGES_MAX: usize = 4096;
-const FORGOTTEN_RANGES_MAX: usize = 16_384;
+const MARKED_RANGES_MAX: Cap<usize> = Cap::new(4096, 16);
+const FORGOTTEN_RANGES_MAX: Cap<usize> = Cap::new(16_384, 4);
 
 /// Nothing expires while the index is being built, so the maintenance looks again after this many milliseconds.
 const INDEX_CHECK_MS: u64 = 1000;
@@ -107,7 +108,7 @@ impl QueueState {
     /// Returns whether any of `positions` was not forgotten yet.
     fn forget(&mut self, positions: &PositionSet) -> bool {
         let mut forgotten: PositionSet = self.record.forgotten.iter().chain(positions.iter()).collect();
-        forgotten.widen_to(FORGOTTEN_RANGES_MAX);
+        forgotten.widen_to(FORGOTTEN_RANGES_MAX.get());
         let has_grown = forgotten != self.record.forgotten;
         if has_grown {
             self.change_record().forgotten = forgotten;
@@ -165,8 +166,11 @@ impl QueueState {
         let (now, period_start) = (self.wall_time(), self.wall_time().saturating_sub(self.retention()));
         // A scheduled job that has been due for longer than a period stores its success instead.
         let due_before = self.oldest_moved().map_or(now, |id| id.timestamp().max(period_start).min(now));
-        let next =
-            ExpiryMark { noted_at: self.record.clock.now(), due_before, finished: finished.longest(MARKED_RANGES_MAX) };
+        let next = ExpiryMark {
+            noted_at: self.record.clock.now(),
+            due_before,
+            finished: finished.longest(MARKED_RANGES_MAX.get()),
+        };
         let Some(mark) = self.change_record().mark.replace(next) else { return };
         self.forget(&mark.finished);
         let record = &mut self.record;

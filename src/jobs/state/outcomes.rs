@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::cap::Cap;
 use crate::jobs::id::{JobId, QueueTag, Source};
 use crate::jobs::store::record::OutcomeKind;
 use crate::record::{read_varlong, write_varlong};
 use crate::types::{Offset, Timestamp};
 
-const BLOCK_ENTRIES_MAX: usize = 128;
+const BLOCK_ENTRIES_MAX: Cap<usize> = Cap::new(128, 3);
 
 /// This many changes are merged into the blocks together.
-const RECENT_MAX: usize = 128;
+const RECENT_MAX: Cap<usize> = Cap::new(128, 2);
 
 /// Sizes in the store are rounded to this many bytes, which is about a batch with an outcome but no result.
 pub(super) const SIZE_UNIT: usize = 128;
@@ -68,7 +69,7 @@ impl OutcomeTable {
 
     pub(super) fn set(&mut self, id: JobId, entry: Option<Entry>) {
         self.recent.insert(key_of(id), entry);
-        if RECENT_MAX <= self.recent.len() {
+        if RECENT_MAX.get() <= self.recent.len() {
             self.merge_recent();
         }
     }
@@ -97,7 +98,7 @@ impl OutcomeTable {
             entries.sort_by_key(|(key, _)| *key);
             entries.dedup_by_key(|(key, _)| *key);
             let entries: Vec<_> = entries.into_iter().filter_map(|(key, entry)| Some((key, entry?))).collect();
-            let len = entries.len().div_ceil(entries.len().div_ceil(BLOCK_ENTRIES_MAX).max(1)).max(1);
+            let len = entries.len().div_ceil(entries.len().div_ceil(BLOCK_ENTRIES_MAX.get()).max(1)).max(1);
             self.blocks.extend(entries.chunks(len).filter_map(|block| Some((block.last()?.0, encode(block)))));
         }
     }

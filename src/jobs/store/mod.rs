@@ -13,6 +13,7 @@ use self::record::{Change, StoredKey, StoredValue};
 use super::id::{JobId, QueueTag};
 use super::state::QueueState;
 use super::status::JobStatus;
+use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -54,7 +55,7 @@ impl StoredQueue {
 const WINDOW_BYTES: u64 = 120;
 
 /// Less than this is not worth a compaction.
-const DELETED_BYTES_MIN: u64 = 64 << 10;
+const DELETED_BYTES_MIN: Cap<u64> = Cap::new(64 << 10, 256);
 
 /// The result of reading the log.
 #[derive(Debug, Default)]
@@ -84,7 +85,7 @@ impl Replay for Loaded {
 }
 
 /// The maximum number of small changes in one batch.
-pub(super) const CHANGES_PER_BATCH: usize = 1000;
+pub(super) const CHANGES_PER_BATCH: Cap<usize> = Cap::new(1000, 2);
 
 /// The failure of [`JobStore::append`].
 pub(super) struct AppendFailure {
@@ -190,7 +191,7 @@ impl JobStore {
     /// Appends tombstones for any number of keys, like [`append`](JobStore::append) but not atomically.
     pub(super) fn delete(&self, queue: Uuid, keys: &[StoredKey<'_>], now: Timestamp) -> Result<()> {
         self.count_deleted(WINDOW_BYTES * keys.iter().filter(|key| matches!(key, StoredKey::Window(_))).count() as u64);
-        keys.chunks(CHANGES_PER_BATCH).try_for_each(|keys| {
+        keys.chunks(CHANGES_PER_BATCH.get()).try_for_each(|keys| {
             self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now)
                 .map(drop)
                 .map_err(|failure| failure.error)
@@ -205,7 +206,7 @@ impl JobStore {
     /// not hold a lock.
     pub(super) fn free_deleted_records(&self) -> Result<()> {
         let deleted = self.deleted_bytes.load(Ordering::Relaxed);
-        if deleted < DELETED_BYTES_MIN || deleted < self.partition()?.size()? / 4 {
+        if deleted < DELETED_BYTES_MIN.get() || deleted < self.partition()?.size()? / 4 {
             return Ok(());
         }
         let (partition, deleted) = (self.partition()?, self.deleted_bytes.swap(0, Ordering::Relaxed));

@@ -75,7 +75,7 @@ impl Tracker {
         decide: fn(&QueueState, JobId) -> Option<Change<'static>>,
     ) -> Result<u64> {
         let mut count = 0;
-        for ids in ids.chunks(CHANGES_PER_BATCH) {
+        for ids in ids.chunks(CHANGES_PER_BATCH.get()) {
             self.sync_records_of(ids.iter().copied())?;
             let mut locked = self.lock();
             let outcomes: Vec<_> = ids.iter().filter_map(|id| decide(&locked, *id)).collect();

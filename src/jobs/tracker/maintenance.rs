@@ -150,7 +150,7 @@ impl Tracker {
         let count = self.find_copies(if has_only_results { &[] } else { partitions }, &mut copies)?;
         self.lock().backlog().next_search = Some(self.context.clock.instant() + PAUSE_PER_RECORD * count);
         self.context.shares.sync_delivery_state(self.name())?; // or a crash could run these jobs again
-        for jobs in Vec::from_iter(copies).chunks(CHANGES_PER_BATCH) {
+        for jobs in Vec::from_iter(copies).chunks(CHANGES_PER_BATCH.get()) {
             let mut locked = self.lock();
             let obsolete = jobs.iter().filter(|(id, copies)| locked.may_delete(*id, *copies));
             let tombstones: Vec<_> = obsolete.map(|(id, _)| (StoredKey::Outcome(*id), None)).collect();

@@ -145,7 +145,7 @@ impl Tracker {
         let mut redriven = locked.forget_records(location_in(partition.name(), 0), ranges);
         redriven.retain(|id| locked.latest_outcome(*id) == Some(OutcomeKind::Dead));
         let delete = |ids: &[_]| locked.commit(ids.iter().map(|id| (StoredKey::Outcome(*id), None)));
-        let deleted = redriven.chunks(CHANGES_PER_BATCH).try_for_each(delete);
+        let deleted = redriven.chunks(CHANGES_PER_BATCH.get()).try_for_each(delete);
         drop(locked);
         match prepared.and(deleted).and_then(|()| self.store_record()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull || self.context.store.check_loaded().is_err() => {

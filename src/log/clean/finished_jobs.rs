@@ -11,6 +11,7 @@ use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
 use super::filter::CompactionRecordFilter;
 use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
+use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
@@ -22,11 +23,11 @@ use crate::types::{FilePos, Offset, Timestamp};
 
 /// If at most this many bytes of a segment remain after its finished jobs are removed, it is merged with an adjacent
 /// segment that is being rewritten. This keeps tiny segments from accumulating.
-const MERGEABLE_SEGMENT_BYTES_MAX: u64 = 64 << 10;
+const MERGEABLE_SEGMENT_BYTES_MAX: Cap<u64> = Cap::new(64 << 10, 256);
 
 /// The size in bytes up to which adjacent segments are merged when finished jobs are removed. It is small enough that,
 /// on a full disk, the merged segment can be written using the default disk space reserve.
-const MERGED_SEGMENT_TARGET_BYTES: u64 = 256 << 10;
+const MERGED_SEGMENT_TARGET_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
 
 /// The offsets of a queue's log whose records at least one share group has not finished processing, according to its
 /// durable state.
@@ -115,7 +116,7 @@ impl PlannedSegmentRewrite {
     fn merge_or_give_back(&mut self, next: PlannedSegmentRewrite) -> Option<PlannedSegmentRewrite> {
         let base =
             |rewrite: &PlannedSegmentRewrite| rewrite.segment_group.segments.first().map_or(0, |first| first.base());
-        let fits = self.estimate.retained_bytes + next.estimate.retained_bytes <= MERGED_SEGMENT_TARGET_BYTES
+        let fits = self.estimate.retained_bytes + next.estimate.retained_bytes <= MERGED_SEGMENT_TARGET_BYTES.get()
             && next.segment_group.next_segment_base_offset - base(self) <= Offset::from(i32::MAX);
         if self.segment_group.next_segment_base_offset != base(&next) || !fits {
             return Some(next);
@@ -250,7 +251,7 @@ impl FinishedJobRemoval<'_> {
                 continue;
             }
             let is_selected =
-                urgency.is_rewrite_worthwhile(estimate) || estimate.retained_bytes <= MERGEABLE_SEGMENT_BYTES_MAX;
+                urgency.is_rewrite_worthwhile(estimate) || estimate.retained_bytes <= MERGEABLE_SEGMENT_BYTES_MAX.get();
             if is_selected {
                 excess = excess.saturating_sub(estimate.freed_bytes);
             }

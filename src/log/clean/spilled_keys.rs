@@ -20,13 +20,14 @@ use zerocopy::IntoBytes;
 
 use super::cleaner::CleanerMemoryLimit;
 use super::offset_map::{KeyHasher, OffsetMap, OffsetMapSlot, SLOT_BYTES, encode_slot, key_hash_of_slot};
+use crate::cap::Cap;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
 use crate::types::Offset;
 
 /// Maximum number of hash buckets in the temporary key file. Raising this limit or `KEYS_PER_BLOCK_MAX` gains nothing.
-const BUCKETS_MAX: usize = 512;
-const KEYS_PER_BLOCK_MAX: usize = 1024;
+const BUCKETS_MAX: Cap<usize> = Cap::new(512, 4);
+const KEYS_PER_BLOCK_MAX: Cap<usize> = Cap::new(1024, 1);
 
 /// The writer of the temporary file of key hashes.
 pub(super) struct SpilledKeys {
@@ -66,7 +67,7 @@ impl SpilledKeys {
     /// Creates an empty temporary file at `path`, and unlinks it.
     pub(super) fn create(disk: &dyn Disk, path: &Path, memory: CleanerMemoryLimit) -> io::Result<Self> {
         let slots = memory.dedupe_buffer_bytes / 2 / SLOT_BYTES;
-        let buckets = slots.clamp(1, BUCKETS_MAX);
+        let buckets = slots.clamp(1, BUCKETS_MAX.get());
         let (bits_bytes, offset_map_bytes_max) =
             (memory.dedupe_buffer_bytes / 8 * 3, memory.dedupe_buffer_bytes / 8 * 3);
         // Allow only half as many keys as the offset maps of all buckets could hold together, because keys are spread
@@ -80,7 +81,7 @@ impl SpilledKeys {
             file,
             hasher: KeyHasher::new(),
             unwritten_by_bucket: vec![Vec::new(); buckets],
-            keys_per_block: (slots / buckets).clamp(1, KEYS_PER_BLOCK_MAX),
+            keys_per_block: (slots / buckets).clamp(1, KEYS_PER_BLOCK_MAX.get()),
             bucket_of_each_block: Vec::new(),
             record_count: 0,
             record_count_max,

@@ -17,6 +17,7 @@
 use std::io;
 
 use super::cleaner::{Cleaner, CleanerAbort};
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::log::Log;
 use crate::log::recovery::swap_files::{
@@ -30,7 +31,7 @@ use crate::sys::{OpenMode, SyncPoint, remove_file_paced};
 use crate::types::{Offset, Timestamp};
 
 /// The size above which a deleted file is closed in the background.
-const BACKGROUND_CLOSE_FILE_BYTES_MIN: u64 = 16 << 20;
+const BACKGROUND_CLOSE_FILE_BYTES_MIN: Cap<u64> = Cap::new(16 << 20, 512);
 
 /// Adjacent segments that are replaced together, and the base offset of the segment after them.
 #[derive(Debug)]
@@ -207,8 +208,9 @@ pub(in crate::log) fn complete_segment_swaps(log: &Log) -> Result<()> {
             // background.
             let content = disk.open(&path, OpenMode::Read);
             disk.remove_file(&path)?;
-            if let Some(content) =
-                content.ok().filter(|content| content.len().is_ok_and(|len| BACKGROUND_CLOSE_FILE_BYTES_MIN < len))
+            if let Some(content) = content
+                .ok()
+                .filter(|content| content.len().is_ok_and(|len| BACKGROUND_CLOSE_FILE_BYTES_MIN.get() < len))
             {
                 log.context.open_files.drop_queue.defer_drop(Arc::new(content));
             }

@@ -10,6 +10,7 @@
 
 use zerocopy::IntoBytes;
 
+use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, RecordIter, crc32c_append};
 use crate::sync::native::Mutex;
 use crate::sys::prefetch;
@@ -17,7 +18,7 @@ use crate::types::Offset;
 
 /// A batch is cached only if its records have at least this many bytes. Verifying a smaller batch in full is as fast as
 /// a cache lookup.
-pub(super) const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
+pub(super) const CACHED_BATCH_BYTES_MIN: Cap<usize> = Cap::new(8 << 10, 1024);
 
 /// Maximum number of chunks into which the records of a batch are split.
 const CHUNKS_PER_BATCH_MAX: usize = 64;
@@ -198,7 +199,7 @@ impl VerifiedChunk {
 #[inline(always)]
 pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
     let bytes = batch.records_bytes();
-    if bytes.len() < CACHED_BATCH_BYTES_MIN || batch.last_offset() < offset {
+    if bytes.len() < CACHED_BATCH_BYTES_MIN.get() || batch.last_offset() < offset {
         return None;
     }
     let delta = u32::try_from(offset - batch.base_offset()).ok()?;

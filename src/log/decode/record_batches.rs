@@ -93,7 +93,7 @@ impl<'a> RecordBatches<'a> {
         let next_offset = if fetched.is_empty() { fetched.next_offset() } else { fetched.offset() };
         let validator = BatchValidator::new(fetched, check_crcs);
         // If the first batch may be large, it takes the slow path, which can verify just a part of it.
-        let first = fetched.segment_slices().get(0).filter(|slice| slice.len() < CACHED_BATCH_BYTES_MIN);
+        let first = fetched.segment_slices().get(0).filter(|slice| slice.len() < CACHED_BATCH_BYTES_MIN.get());
         RecordBatches {
             fast_path_bytes: validator.fast_path_bytes(first.map_or(&[], SegmentSlice::bytes), next_offset),
             validator,

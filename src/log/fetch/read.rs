@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::slice::{InlineList, SegmentSlice, SliceSource};
+use crate::cap::Cap;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::decode::batch_check::BatchCursor;
@@ -229,7 +230,7 @@ impl Fetched {
 }
 
 /// Bytes per fetch in [`Log::for_each_batch`].
-const SCAN_FETCH_BYTES: usize = 1 << 20;
+const SCAN_FETCH_BYTES: Cap<usize> = Cap::new(1 << 20, 256);
 
 impl Log {
     /// Reads whole batches from `offset` on, within `budget`. An offset between the high watermark and the log end
@@ -469,7 +470,8 @@ impl Log {
 
     /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
     pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
-        let budget = FetchBudget { bytes_max: SCAN_FETCH_BYTES, at_least_one_batch: true, may_cross_segments: true };
+        let budget =
+            FetchBudget { bytes_max: SCAN_FETCH_BYTES.get(), at_least_one_batch: true, may_cross_segments: true };
         let mut offset = offsets.start;
         while offset < offsets.end {
             let fetched = self.fetch(offset, budget)?;

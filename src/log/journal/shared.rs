@@ -7,6 +7,7 @@ use std::{fmt, io};
 
 use super::directory::JournalDirectory;
 use super::writer::{JournalUsage, JournalWriter, LogOwner};
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::DiskUsage;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
@@ -14,23 +15,23 @@ use crate::sys::{BLOCK_BYTES, DiskSpaceReserve, OpenFiles};
 
 /// The journal is created once it would have saved this many fsyncs between two [ticks](SharedJournal::tick). Creating
 /// and removing it takes about half as many.
-const SAVED_SYNCS_TO_CREATE: usize = 16;
+const SAVED_SYNCS_TO_CREATE: Cap<usize> = Cap::new(16, 2);
 
 /// The journal is bypassed after this many consecutive commits of one and the same log.
-const SINGLE_LOG_COMMITS_TO_BYPASS: usize = 128;
+const SINGLE_LOG_COMMITS_TO_BYPASS: Cap<usize> = Cap::new(128, 8);
 
 /// Number of ticks without a commit after which the journal is removed, and for which it stays removed after a failure.
-const IDLE_TICKS: usize = 10;
+const IDLE_TICKS: Cap<usize> = Cap::new(10, 2);
 
-const FIRST_FILE_BYTES: usize = 256 << 10;
-const FILE_BYTES_MAX: usize = 8 << 20;
+const FIRST_FILE_BYTES: Cap<usize> = Cap::new(256 << 10, 4096);
+const FILE_BYTES_MAX: Cap<usize> = Cap::new(8 << 20, 4096);
 
 /// A smaller limit disables the journal.
 const LIMIT_BYTES_MIN: u64 = 32 << 10;
 
 /// A retirement costs one fsync per segment, so it waits for this many bytes per segment if the limit allows. A larger
 /// one would block the journal's own syncs for longer.
-const UNRETIRED_BYTES_PER_SEGMENT: usize = 512 << 10;
+const UNRETIRED_BYTES_PER_SEGMENT: Cap<usize> = Cap::new(512 << 10, 1024);
 
 /// The location, the limit and the shared resources of a data directory's journal.
 #[derive(Debug)]
@@ -138,7 +139,7 @@ impl<O: LogOwner> SharedJournal<O> {
     /// Returns whether a commit of the log of `owner` alone would probably use the journal.
     pub(crate) fn is_preferred_for(&self, owner: &Arc<O>) -> bool {
         let is_bypassed = self.demand.last_log.load(Ordering::Relaxed) == fingerprint(&**owner)
-            && SINGLE_LOG_COMMITS_TO_BYPASS <= self.demand.single_log_commits.load(Ordering::Relaxed);
+            && SINGLE_LOG_COMMITS_TO_BYPASS.get() <= self.demand.single_log_commits.load(Ordering::Relaxed);
         !is_bypassed && self.writer.load().is_some()
     }
 
@@ -149,11 +150,11 @@ impl<O: LogOwner> SharedJournal<O> {
     pub(crate) fn try_commit(&self, owners: &[&Arc<O>]) {
         if self.writer.load().is_none() {
             let more = owners.len().saturating_sub(1);
-            if self.demand.saved_syncs.fetch_add(more, Ordering::Relaxed) + more < SAVED_SYNCS_TO_CREATE {
+            if self.demand.saved_syncs.fetch_add(more, Ordering::Relaxed) + more < SAVED_SYNCS_TO_CREATE.get() {
                 return;
             }
             // A small commit is faster with direct syncs than with those that create the journal.
-            if more < SAVED_SYNCS_TO_CREATE && self.has_thread.load(Ordering::Relaxed) {
+            if more < SAVED_SYNCS_TO_CREATE.get() && self.has_thread.load(Ordering::Relaxed) {
                 if self.may_create() {
                     self.request_maintenance();
                 }
@@ -188,7 +189,7 @@ impl<O: LogOwner> SharedJournal<O> {
             return;
         }
         let Some(mut lifecycle) = self.lifecycle.try_lock() else { return };
-        let len = FIRST_FILE_BYTES.min(self.file_bytes_max());
+        let len = FIRST_FILE_BYTES.get().min(self.file_bytes_max());
         if lifecycle.is_closed || self.writer.load().is_some() || !self.context.disk_usage.has_space(len as u64) {
             return;
         }
@@ -202,7 +203,7 @@ impl<O: LogOwner> SharedJournal<O> {
             Err(error) => {
                 let path = self.context.directory.path().display();
                 tracing::debug!("cannot create the journal {path}, so partitions are synced one by one: {error}");
-                self.demand.backoff_ticks.store(IDLE_TICKS, Ordering::Relaxed);
+                self.demand.backoff_ticks.store(IDLE_TICKS.get(), Ordering::Relaxed);
                 let _ = self.remove(&mut lifecycle, &mut Vec::new()); // retried when the broker closes
             }
         }
@@ -217,7 +218,7 @@ impl<O: LogOwner> SharedJournal<O> {
     }
 
     fn file_bytes_max(&self) -> usize {
-        (self.limit_bytes / 8).min(FILE_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES
+        (self.limit_bytes / 8).min(FILE_BYTES_MAX.get()) / BLOCK_BYTES * BLOCK_BYTES
     }
 
     /// Returns the size of the file to add, if the free space may run out before the next retirement has finished.
@@ -229,7 +230,7 @@ impl<O: LogOwner> SharedJournal<O> {
     }
 
     fn is_retirement_due(&self, usage: JournalUsage) -> bool {
-        let threshold = usage.covered_segments.max(4).saturating_mul(UNRETIRED_BYTES_PER_SEGMENT);
+        let threshold = usage.covered_segments.max(4).saturating_mul(UNRETIRED_BYTES_PER_SEGMENT.get());
         let is_running_out = usage.free_bytes <= usage.total_bytes / 4 && self.next_file_bytes(usage).is_none();
         usage.has_full_file && (threshold.min(self.limit_bytes / 2) <= usage.unretired_bytes || is_running_out)
     }
@@ -284,15 +285,15 @@ impl<O: LogOwner> SharedJournal<O> {
         let saved_syncs = self.demand.saved_syncs.load(Ordering::Relaxed);
         if self.has_thread.load(Ordering::Relaxed)
             && self.writer.load().is_none()
-            && SAVED_SYNCS_TO_CREATE <= saved_syncs
+            && SAVED_SYNCS_TO_CREATE.get() <= saved_syncs
         {
             self.try_create();
         }
         let (mut lifecycle, mut synced) = (self.lifecycle.lock(), Vec::new());
         let Some(writer) = self.writer.load_full().filter(|_| !lifecycle.is_closed) else { return synced };
         let has_failed = writer.is_finished() || self.is_disk_full();
-        let is_stalled = if has_failed || IDLE_TICKS <= self.demand.ticks_since_commit.load(Ordering::Relaxed) {
-            self.demand.backoff_ticks.store(if has_failed { IDLE_TICKS } else { 0 }, Ordering::Relaxed);
+        let is_stalled = if has_failed || IDLE_TICKS.get() <= self.demand.ticks_since_commit.load(Ordering::Relaxed) {
+            self.demand.backoff_ticks.store(if has_failed { IDLE_TICKS.get() } else { 0 }, Ordering::Relaxed);
             let removed = self.remove(&mut lifecycle, &mut synced);
             removed.inspect_err(|error| tracing::debug!("the journal stays until a later attempt: {error}")).is_err()
         } else {

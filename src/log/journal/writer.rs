@@ -11,6 +11,7 @@ use super::format::{EntryLocation, FRAME_HEADER_LEN, FrameBuffer, Sequence, entr
 use super::inventory::Inventory;
 use super::pacing::{self, SyncPacer};
 use super::space::{FramePosition, JournalSpace};
+use crate::cap::Cap;
 use crate::clock::Stopwatch;
 use crate::collections::{FastState, HashMap, HashSet};
 use crate::error::Error;
@@ -22,10 +23,10 @@ use crate::sys::{BLOCK_BYTES, DiskFile, OpenFiles, SyncPoint};
 use crate::types::FilePos;
 
 /// A log with more unsynced bytes is synced directly, because writing them twice costs more than its own fsync.
-const ENTRY_BYTES_MAX: FilePos = 1 << 20;
+const ENTRY_BYTES_MAX: Cap<FilePos> = Cap::new(1 << 20, 2000);
 
 /// A retirement of more segments syncs them concurrently, so that it ends before the journal is full.
-const SEGMENTS_ONE_BY_ONE_MAX: usize = 32;
+const SEGMENTS_ONE_BY_ONE_MAX: Cap<usize> = Cap::new(32, 2);
 
 /// The owner of a log that the journal can cover.
 pub(crate) trait LogOwner: fmt::Debug {
@@ -282,7 +283,7 @@ impl<O: LogOwner> JournalWriter<O> {
         drop(state);
         retirement.pending.sort_by_cached_key(|(_, covered)| (covered.segment.path(), covered.sequence)); // simulations are repeatable
         let mut is_released = Vec::with_capacity(retirement.pending.len());
-        let is_one_by_one = has_time && retirement.pending.len() <= SEGMENTS_ONE_BY_ONE_MAX;
+        let is_one_by_one = has_time && retirement.pending.len() <= SEGMENTS_ONE_BY_ONE_MAX.get();
         for chunk in retirement.pending.chunks(self.open_files.max_files_per_sync()) {
             let together = chunk.iter().filter(|_| !is_one_by_one);
             let segments: Vec<_> = together.map(|(_, covered)| Arc::clone(&covered.segment)).collect();
@@ -381,7 +382,8 @@ impl<O: LogOwner> WriterState<O> {
             }
             start = covered.end;
         }
-        let batches_len = end.file_pos.checked_sub(start.file_pos).filter(|len| (1..=ENTRY_BYTES_MAX).contains(len))?;
+        let batches_len =
+            end.file_pos.checked_sub(start.file_pos).filter(|len| (1..=ENTRY_BYTES_MAX.get()).contains(len))?;
         let (partition, len) = (log.partition(), entry_len(log.partition(), batches_len as usize));
         let location = EntryLocation {
             topic: partition.topic(),

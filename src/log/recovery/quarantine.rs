@@ -8,6 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::cap::Cap;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 
 /// Suffix of a quarantine file's name, before any number that makes the name unique.
@@ -18,7 +19,7 @@ pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
 const QUARANTINE_FILE_NUMBER_MAX: u32 = 1000;
 
 /// Bytes per copy step: large enough for streaming, and small enough to stay in the CPU cache.
-const COPY_CHUNK_BYTES: usize = 256 * 1024;
+const COPY_CHUNK_BYTES: Cap<usize> = Cap::new(256 * 1024, 100);
 
 /// Copies `range` of `file`, which is at `path`, into a new quarantine file, and returns its path. The copy is durable
 /// on return.
@@ -52,10 +53,10 @@ pub(crate) fn quarantine_file(disk: &dyn Disk, path: &Path, len: u64) -> io::Res
 
 /// Copies `range` of `file` to the start of `copy`. Stops early at the end of `file`.
 fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let mut chunk = vec![0; COPY_CHUNK_BYTES];
+    let mut chunk = vec![0; COPY_CHUNK_BYTES.get()];
     let mut position = range.start;
     while position < range.end {
-        let len = usize::try_from(range.end - position).unwrap_or(COPY_CHUNK_BYTES).min(COPY_CHUNK_BYTES);
+        let len = usize::try_from(range.end - position).unwrap_or(COPY_CHUNK_BYTES.get()).min(COPY_CHUNK_BYTES.get());
         let Some(buffer) = chunk.get_mut(..len) else { break };
         let read = file.read_at(buffer, position)?;
         let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else { break };

@@ -19,6 +19,7 @@
 use std::io;
 use std::path::Path;
 
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::log::{Log, LogContext, sync_failure_error};
 use crate::segment::{ExpectedOffsets, Segment, SegmentEnd, scan_valid_prefix};
@@ -55,7 +56,7 @@ pub(in crate::log) struct UnverifiedRange {
 /// The most unverified data, in bytes, for which the first append after a process kill waits. Up to this size, the
 /// append first verifies that the killed process's data in the active segment is on disk. Above it, the append rolls to
 /// a new segment instead.
-const VERIFY_ON_APPEND_BYTES_MAX: FilePos = 4 << 20;
+const VERIFY_ON_APPEND_BYTES_MAX: Cap<FilePos> = Cap::new(4 << 20, 512);
 
 impl UnverifiedLogTail {
     pub(in crate::log) fn new(ranges: Vec<UnverifiedRange>) -> Self {
@@ -142,7 +143,9 @@ impl UnverifiedLogTail {
             // can take seconds.
             let Some(mut ranges) = self.ranges.try_lock() else { return false };
             match ranges.last().filter(|range| Arc::ptr_eq(&range.segment, active)).map(UnverifiedRange::len) {
-                Some(len) if VERIFY_ON_APPEND_BYTES_MAX < len || self.verify_last_range(log, &mut ranges).is_err() => {
+                Some(len)
+                    if VERIFY_ON_APPEND_BYTES_MAX.get() < len || self.verify_last_range(log, &mut ranges).is_err() =>
+                {
                     return false;
                 }
                 _ => {}

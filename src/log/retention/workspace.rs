@@ -5,12 +5,13 @@
 //! unfinished jobs may have to be copied before the segment is deleted. Two rules ensure that this space exists: a
 //! queue's segments are kept small relative to its log, and the disk space reserve grows with the log.
 
+use crate::cap::Cap;
 use crate::log::log::Log;
 use crate::types::FilePos;
 
 /// The minimum size in bytes at which a job queue rolls a segment early. Queues roll before reaching `segment.bytes`,
 /// so that a segment can be rewritten with little free disk space.
-const QUEUE_EARLY_ROLL_BYTES_MIN: u64 = 1 << 20;
+const QUEUE_EARLY_ROLL_BYTES_MIN: Cap<u64> = Cap::new(1 << 20, 1024);
 
 /// Maximum number of bytes that a queue adds to the disk space reserve for share group state. It covers the state
 /// snapshots for 100,000 waiting records, the default limit.
@@ -22,7 +23,7 @@ const DISK_WORKSPACE_STEP_BYTES: u64 = 512 << 10;
 
 /// The disk space that is reserved for a job queue is recomputed whenever its active segment has grown by this many
 /// bytes.
-const DISK_WORKSPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 10;
+const DISK_WORKSPACE_CHECK_INTERVAL_BYTES: Cap<u64> = Cap::new(64 << 10, 512);
 
 impl Log {
     /// Returns whether this log is a queue, whose space is freed as share groups finish its records.
@@ -35,7 +36,7 @@ impl Log {
     /// preallocated.
     pub(in crate::log) fn should_roll_queue_segment_early(&self, len: FilePos) -> bool {
         let len = u64::from(len);
-        QUEUE_EARLY_ROLL_BYTES_MIN <= len
+        QUEUE_EARLY_ROLL_BYTES_MIN.get() <= len
             && self.is_job_queue()
             && !self.config().get_preallocate()
             && self.size() / 16 <= len
@@ -46,7 +47,7 @@ impl Log {
     fn queue_disk_workspace_for_log_size(&self) -> u64 {
         let size = self.size();
         let max_bytes = self.config().get_segment_bytes() + SHARE_STATE_DISK_WORKSPACE_BYTES_MAX;
-        (size / 8).min(max_bytes).max(size.min(QUEUE_EARLY_ROLL_BYTES_MIN)) / DISK_WORKSPACE_STEP_BYTES
+        (size / 8).min(max_bytes).max(size.min(QUEUE_EARLY_ROLL_BYTES_MIN.get())) / DISK_WORKSPACE_STEP_BYTES
             * DISK_WORKSPACE_STEP_BYTES
     }
 
@@ -54,7 +55,7 @@ impl Log {
     /// disk has no space for the larger reserve, the next append is rejected.
     pub(in crate::log) fn grow_queue_disk_workspace(&self, bytes: usize) {
         let end = u64::from(self.view.load().active().written_end().file_pos);
-        let has_crossed_boundary = end % DISK_WORKSPACE_CHECK_INTERVAL_BYTES <= bytes as u64;
+        let has_crossed_boundary = end % DISK_WORKSPACE_CHECK_INTERVAL_BYTES.get() <= bytes as u64;
         if has_crossed_boundary && self.is_job_queue() {
             self.context.disk_space_reserve.grow_queue_disk_workspace(self.queue_disk_workspace_for_log_size());
         }

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::LogWriter;
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::random::random_uuid;
@@ -11,6 +12,9 @@ use crate::record::Batch;
 use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp};
+
+/// Lets a simulation roll the segments of internal topics, whose `segment.bytes` it cannot set.
+const INTERNAL_SEGMENT_BYTES_MAX: Cap<FilePos> = Cap::new(FilePos::MAX, 600);
 
 impl Log {
     /// Returns whether `batch` must be appended to a new segment instead of at `file_pos` of the active one.
@@ -28,7 +32,8 @@ impl Log {
         // exceeded `segment.bytes` when it was opened.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(file_pos) + batch.size() as u64 > u64::from(capacity)
-            || self.should_roll_queue_segment_early(file_pos);
+            || self.should_roll_queue_segment_early(file_pos)
+            || INTERNAL_SEGMENT_BYTES_MAX.get() < file_pos && self.partition().topic().starts_with("__");
         let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
         full || is_offset_overflow || writer.must_roll || (file_pos > 0 && self.must_roll_by_age(writer, batch, now))
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::calls::Produced;
+use crate::cap::Cap;
 use crate::client_types::{ProducerRecord, RecordMetadata};
 use crate::error::Result;
 use crate::producer::ack::DeliveryReport;
@@ -11,10 +12,10 @@ use crate::sync::Arc;
 use crate::types::{Compression, Durability, Timestamp, TopicPartition};
 
 /// How many batches of a partition may be in flight before the open batch is held back to collect more records.
-const IN_FLIGHT_MAX_FOR_OPEN_BATCH: usize = 8;
+const IN_FLIGHT_MAX_FOR_OPEN_BATCH: Cap<usize> = Cap::new(8, 1);
 
 /// How many batches of a partition may be in flight. Each needs a producer id, which the partition remembers for a day.
-const IN_FLIGHT_MAX: usize = 32;
+const IN_FLIGHT_MAX: Cap<usize> = Cap::new(32, 2);
 
 /// A record that waits for its result.
 #[derive(Debug)]
@@ -74,8 +75,8 @@ impl PartitionQueue {
         let limit = match self.waiting.len() {
             _ if is_transactional => 1,
             _ if ignores_limit => usize::MAX,
-            1 => IN_FLIGHT_MAX_FOR_OPEN_BATCH,
-            _ => IN_FLIGHT_MAX,
+            1 => IN_FLIGHT_MAX_FOR_OPEN_BATCH.get(),
+            _ => IN_FLIGHT_MAX.get(),
         };
         if self.in_flight < limit { self.waiting.pop_front() } else { None }
     }

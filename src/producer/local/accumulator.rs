@@ -34,6 +34,7 @@ use super::compression_ratio::CompressionRatio;
 use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
 use super::split::BatchSplitProgress;
+use crate::cap::Cap;
 use crate::config::Acks;
 use crate::error::Error;
 use crate::producer::stats::DirectAppendCounts;
@@ -138,7 +139,7 @@ struct PendingBatch {
 
 /// Maximum number of batches after which one call stops writing and leaves the rest to the timer thread. Without a limit, a
 /// sender could be kept writing for as long as other threads keep filling batches.
-const BATCHES_WRITTEN_PER_CALL_MAX: usize = 32;
+const BATCHES_WRITTEN_PER_CALL_MAX: Cap<usize> = Cap::new(32, 2);
 
 impl PartitionQueue {
     pub(super) fn new(
@@ -222,7 +223,7 @@ impl PartitionQueue {
                 WriteAttempt::Completed(completed) => {
                     batches_written += completed.iter().count();
                     self.notify_all(completed);
-                    (batches_written >= BATCHES_WRITTEN_PER_CALL_MAX).then(|| core.engine.clock.instant())
+                    (batches_written >= BATCHES_WRITTEN_PER_CALL_MAX.get()).then(|| core.engine.clock.instant())
                 }
                 WriteAttempt::RetryAt(at) => Some(at),
             };

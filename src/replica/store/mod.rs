@@ -12,6 +12,7 @@ use bytes::Bytes;
 use self::directory::DirectoryStore;
 use super::format::{Epoch, Header, Kind, ObjectId, ObjectRef, decode, parse_epoch};
 use super::{ReplicaFailure, replica_error};
+use crate::cap::Cap;
 use crate::config::{BrokerConfig, ReplicaLocation};
 use crate::error::{Error, Result};
 use crate::ipc::Wire;
@@ -23,10 +24,10 @@ use crate::sys::Disk;
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The size of the first read of a head. Most need no second one.
-const HEAD_READ_BYTES: usize = 32 << 10;
+const HEAD_READ_BYTES: Cap<usize> = Cap::new(32 << 10, 128);
 
 /// The number of objects in one page of a listing, and in one deletion.
-const OBJECTS_PER_REQUEST: usize = 1000;
+const OBJECTS_PER_REQUEST: Cap<usize> = Cap::new(1000, 3);
 
 /// Named, immutable byte strings. A name has parts that `/` separates.
 ///
@@ -195,7 +196,7 @@ impl Objects {
 
     /// Reads and verifies the head of an object, without its body.
     pub(super) fn read_head<T: Wire>(&self, id: ObjectId) -> Result<(T, ObjectRef)> {
-        let (mut header, mut bytes) = self.read_start(id, HEAD_READ_BYTES)?;
+        let (mut header, mut bytes) = self.read_start(id, HEAD_READ_BYTES.get())?;
         if bytes.len() < header.head_end() {
             (header, bytes) = self.read_start(id, header.head_end())?;
         }
@@ -212,7 +213,7 @@ impl Objects {
     pub(super) fn list(&self, kind: Kind, epoch: Epoch, after: Option<ObjectId>) -> Result<Listing> {
         let (directory, after) = (kind.directory(epoch), after.map(ObjectId::file_name).unwrap_or_default());
         let found = self.request("list", &directory, |store| store.list(&directory, &after))?;
-        self.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST) as u64, Ordering::Relaxed);
+        self.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST.get()) as u64, Ordering::Relaxed);
         let mut listing = Listing::default();
         for (name, len) in found {
             listing.objects.extend(ObjectId::parse(kind, epoch, &name).map(|id| (id, len)));
@@ -231,7 +232,9 @@ impl Objects {
     }
 
     pub(super) fn delete(&self, names: &[String]) -> Result<()> {
-        names.chunks(OBJECTS_PER_REQUEST).try_for_each(|names| self.request("delete", "objects", |it| it.delete(names)))
+        names
+            .chunks(OBJECTS_PER_REQUEST.get())
+            .try_for_each(|names| self.request("delete", "objects", |it| it.delete(names)))
     }
 
     pub(super) fn remove_if_empty(&self, epoch: Epoch) {

@@ -1,6 +1,7 @@
 //! Reading the bytes that the replica lacks from the segments of a cut, and uploading them in packs, one at a time.
 
 use super::uploads::Uploads;
+use crate::cap::Cap;
 use crate::error::Result;
 use crate::log::CutSegment;
 use crate::record;
@@ -10,6 +11,10 @@ use crate::replica::format::{
 use crate::replica::store::Objects;
 use crate::topic::DirectoryImage;
 use crate::types::{FilePos, Offset, TopicPartition};
+
+/// The sizes at which the writer begins another pack, and its first one. Readers accept the format's limits in any case.
+const PACK_BYTES: Cap<usize> = Cap::new(PACK_BYTES_MAX, 4096);
+const INLINE_BYTES: Cap<usize> = Cap::new(INLINE_BYTES_MAX, 1024);
 
 /// What has to be uploaded of one segment.
 struct Work<'a> {
@@ -47,7 +52,7 @@ pub(super) fn upload_segments(
     let mut packer = Packer { objects, uploads, bytes: Vec::new(), parts: Vec::new(), bytes_left };
     let mut buffer = Vec::new();
     work.iter().try_for_each(|work| packer.add_segment(work, &mut buffer))?;
-    if point.kind == Kind::Manifest || INLINE_BYTES_MAX < packer.len() {
+    if point.kind == Kind::Manifest || INLINE_BYTES.get() < packer.len() {
         packer.upload_pack()?;
     }
     packer.assign_parts(point);
@@ -97,7 +102,7 @@ impl<'a> Packer<'a> {
             let header = buffer.get(last as usize..last as usize + record::HEADER_LEN).unwrap_or_default();
             let (len, last_batch) = (from.len + buffer.len() as FilePos, from.len + last);
             let end = BatchesEnd { len, next_offset, last_batch, last_header_crc: crc32fast::hash(header) };
-            for piece in buffer.chunks(PACK_BYTES_MAX) {
+            for piece in buffer.chunks(PACK_BYTES.get()) {
                 let start = from.len;
                 from.len += piece.len() as FilePos;
                 self.add(name, start, piece, (from.len == len).then_some(end))?;
@@ -114,7 +119,7 @@ impl<'a> Packer<'a> {
         bytes: &[u8],
         end: Option<BatchesEnd>,
     ) -> Result<()> {
-        if PACK_BYTES_MAX < self.len() + bytes.len() {
+        if PACK_BYTES.get() < self.len() + bytes.len() {
             self.upload_pack()?;
         }
         if self.bytes.is_empty() {

@@ -234,7 +234,7 @@ impl Session {
         let increments = self.base.link.as_ref().map_or(0, |link| link.increments.len());
         let activity = shared.config.get_replica_interval() * increments as u32;
         // The flag stays set after a failure. An increment cannot describe bytes that have moved, or changes that were taken.
-        self.needs_manifest |= INCREMENTS_MAX <= increments || MANIFEST_INTERVAL <= activity;
+        self.needs_manifest |= INCREMENTS_MAX.get() <= increments || MANIFEST_INTERVAL <= activity;
         self.next.kind = if self.needs_manifest { Kind::Manifest } else { Kind::Increment };
         let uploads = &mut self.base.uploads;
         uploads.follow(&shared.objects, image)?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use super::session::LogEnds;
+use crate::cap::Cap;
 use crate::error::Result;
 use crate::log::{CutSegment, LogMetadata, SegmentId};
 use crate::record::HEADER_LEN;
@@ -19,7 +20,7 @@ use crate::topic::{DirectoryImage, SmallFiles, WALL_CLOCK_FILE};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The most bytes of intact packs that one manifest moves into new ones.
-const MERGED_BYTES_MAX: u64 = 64 << 20;
+const MERGED_BYTES_MAX: Cap<u64> = Cap::new(64 << 20, 8192);
 
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
@@ -208,7 +209,7 @@ impl Uploads {
         by_size.retain(|(id, live)| {
             let is_mostly_dead = self.packs.get(id).is_some_and(|len| 2 * live < u64::from(*len));
             let is_small = *live < PACK_BYTES_MAX as u64 / 2 && *live <= 2 * (fresh + merged);
-            let is_merged = (is_mostly_dead || is_small) && merged + live <= MERGED_BYTES_MAX;
+            let is_merged = (is_mostly_dead || is_small) && merged + live <= MERGED_BYTES_MAX.get();
             merged += if is_merged { *live } else { 0 };
             !is_merged
         });

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::topic::redrive_tracking_group_id;
 use super::writer::{DeadLetterWriterGuard, HEADER_PREFIX};
+use crate::cap::Cap;
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
@@ -22,7 +23,7 @@ use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
-const DEAD_LETTERS_HANDLED_PER_SYNC: usize = 500;
+const DEAD_LETTERS_HANDLED_PER_SYNC: Cap<usize> = Cap::new(500, 2);
 
 /// A temporary membership in the share group that tracks which dead letters were redriven. While it exists, that group
 /// cannot be reset or deleted.
@@ -172,7 +173,7 @@ impl SharePartition {
                 if !self.is_redriven_or_discarded(offset) {
                     selected.extend(select(&self.partition, &record).map(|letter| (offset, letter)));
                 }
-                if selected.len() == DEAD_LETTERS_HANDLED_PER_SYNC {
+                if selected.len() == DEAD_LETTERS_HANDLED_PER_SYNC.get() {
                     self.handle_selected_dead_letters(
                         std::mem::take(&mut selected),
                         std::mem::take(&mut gaps),

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::topic::{append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, get_or_create};
+use crate::cap::Cap;
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::{BatchBuilder, Record};
@@ -33,7 +34,7 @@ pub(crate) const EMPTY_ORIGINAL_RECORD_HEADER: &str = "__dlq.errors.empty";
 pub(crate) const JOB_ID_HEADER: &str = "__dlq.errors.job.id";
 
 /// Maximum number of dead letters that are written with one sync.
-const DEAD_LETTERS_PER_SYNC: i64 = 100;
+const DEAD_LETTERS_PER_SYNC: Cap<i64> = Cap::new(100, 2);
 
 /// Delay before a failed dead-letter write is retried.
 const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -82,7 +83,7 @@ impl SharePartition {
                     return Ok(());
                 }
                 let Some((first, last, delivery_count, is_sent)) =
-                    state.in_flight.next_offsets_to_archive(DEAD_LETTERS_PER_SYNC)
+                    state.in_flight.next_offsets_to_archive(DEAD_LETTERS_PER_SYNC.get())
                 else {
                     return Ok(());
                 };

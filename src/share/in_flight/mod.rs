@@ -32,6 +32,7 @@ pub(crate) use self::withdrawn::RecordProgress;
 use super::run_map::OffsetRunMap;
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
+use crate::cap::Cap;
 use crate::types::{Offset, Timestamp};
 pub(crate) use summary::{DeliveryStage, UnfinishedOffsets};
 
@@ -47,7 +48,7 @@ pub(super) struct ClockReading {
 
 /// Limits the memory for records that wait for an earlier record with the same key, as a number of offset ranges of 16
 /// to 64 bytes each. If `share.partition.max.waiting.records` is larger, it is the limit instead.
-const MAX_KEY_BLOCKED_OFFSET_RUNS: usize = 2_000_000;
+const MAX_KEY_BLOCKED_OFFSET_RUNS: Cap<usize> = Cap::new(2_000_000, 3);
 
 /// The delivery state of the records of one share-partition.
 #[derive(Clone, Debug, Default)]
@@ -156,9 +157,8 @@ impl InFlightRecords {
         let retries =
             usize::try_from(self.delayed.offset_count() + self.due_retries_and_unblocked.runs().offset_count())
                 .unwrap_or(usize::MAX);
-        rules.max_waiting_records <= retries
-            || rules.max_waiting_records.max(MAX_KEY_BLOCKED_OFFSET_RUNS)
-                <= self.key_ordering.blocked_offset_run_count()
+        let limit = Cap::new(rules.max_waiting_records, 3).get();
+        limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS.get()) <= self.key_ordering.blocked_offset_run_count()
     }
 
     /// Returns the number of acquired records.

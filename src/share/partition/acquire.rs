@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::reader::consecutive_offset_runs;
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
@@ -70,7 +71,7 @@ pub(crate) struct AcquireRequest {
 }
 
 /// The maximum number of bytes that one fetch reads from a partition.
-const FETCH_BYTES: usize = 1 << 20;
+const FETCH_BYTES: Cap<usize> = Cap::new(1 << 20, 300);
 
 /// How long to postpone a record if a job handler from an earlier delivery is still processing that record, or another
 /// record with the same key. When the delay ends, a member that does not run job handlers can acquire the record before
@@ -109,7 +110,7 @@ impl SharePartition {
                 return Ok(());
             };
             let plan = InFlightRecords::read_only_plan(first, last);
-            let records = match reader.read(&self.partition, &plan, MAX_RECORD_KEYS_PER_READ, false, &options) {
+            let records = match reader.read(&self.partition, &plan, MAX_RECORD_KEYS_PER_READ.get(), false, &options) {
                 Err(_) if first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => {
                     let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
@@ -172,14 +173,14 @@ impl SharePartition {
                 && count == request.max_records
                 && 1 < plan.max_records
                 && rules.rate_limit.is_none();
-            if request.max_bytes < FETCH_BYTES {
+            if request.max_bytes < FETCH_BYTES.get() {
                 reader.discard_buffer(); // the buffer may exceed the byte limit
                 let next = || self.partition.fetch(plan.first, &fetch_options(rules).max_bytes(1));
                 if !request.is_first_record_of_poll && next().is_ok_and(|batch| request.max_bytes < batch.len()) {
                     return Ok(None);
                 }
             }
-            let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES));
+            let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES.get()));
             let mut records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, round)),
@@ -394,14 +395,14 @@ impl SharePartition {
         let (rules, reader) = (self.group.rules()?, self.reader.lock());
         let offset = self.state.lock().in_flight.plan_next_read(&rules, true, true)?.first;
         let is_cached =
-            || self.partition.log().and_then(|log| log.is_in_page_cache(offset, FETCH_BYTES)).unwrap_or(true);
+            || self.partition.log().and_then(|log| log.is_in_page_cache(offset, FETCH_BYTES.get())).unwrap_or(true);
         (!reader.has_buffered(offset) && !is_cached()).then_some(offset)
     }
 
     /// Loads the records that the next acquisition will fetch into the page cache. That acquisition reports any error.
     pub(in crate::share) fn prefetch(&self) {
         if let Some(offset) = self.next_uncached_offset() {
-            let _ = self.partition.log().and_then(|log| log.load_into_page_cache(offset, FETCH_BYTES));
+            let _ = self.partition.log().and_then(|log| log.load_into_page_cache(offset, FETCH_BYTES.get()));
         }
     }
 
@@ -482,9 +483,9 @@ impl SharePartition {
 }
 
 pub(super) fn fetch_options(rules: &GroupRules) -> FetchOptions {
-    FetchOptions::new().max_bytes(FETCH_BYTES).isolation_level(rules.isolation_level)
+    FetchOptions::new().max_bytes(FETCH_BYTES.get()).isolation_level(rules.isolation_level)
 }
 
 /// The maximum number of records whose keys are read and registered at a time, which bounds how long the `state` lock
 /// is held.
-const MAX_RECORD_KEYS_PER_READ: usize = 10_000;
+const MAX_RECORD_KEYS_PER_READ: Cap<usize> = Cap::new(10_000, 2);

@@ -1,6 +1,7 @@
 //! Annotations of unfinished records: failure reasons and crash exemptions. Kafka's share state has no fields for them,
 //! so they are stored in a tagged field.
 
+use crate::cap::Cap;
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::sync::Arc;
 use crate::types::Offset;
@@ -10,7 +11,7 @@ const MAX_FAILURE_REASON_BYTES: usize = 4096;
 
 /// Once a partition has this many failure reasons, further ones are truncated to [`TRUNCATED_FAILURE_REASON_BYTES`] bytes, to
 /// bound memory.
-const MAX_FULL_LENGTH_FAILURE_REASONS: usize = 1024;
+const MAX_FULL_LENGTH_FAILURE_REASONS: Cap<usize> = Cap::new(1024, 2);
 const TRUNCATED_FAILURE_REASON_BYTES: usize = 200;
 
 /// Extra information about a range of records, as stored in the share state log: a failure reason, or a count of
@@ -72,7 +73,7 @@ impl AnnotationMap {
 
     /// Records why a delivery failed. A long reason is truncated.
     pub(in crate::share) fn set_failure_reason(&mut self, first: Offset, last: Offset, reason: &str) {
-        let len_max = if self.reasons.run_count() < MAX_FULL_LENGTH_FAILURE_REASONS {
+        let len_max = if self.reasons.run_count() < MAX_FULL_LENGTH_FAILURE_REASONS.get() {
             MAX_FAILURE_REASON_BYTES
         } else {
             TRUNCATED_FAILURE_REASON_BYTES

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationMap};
 use super::record::{SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update};
+use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
@@ -29,14 +30,14 @@ use crate::topic::{
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The minimum number of update bytes after a snapshot before the next snapshot is written.
-const MIN_BYTES_BETWEEN_SNAPSHOTS: usize = 64 << 10;
+const MIN_BYTES_BETWEEN_SNAPSHOTS: Cap<usize> = Cap::new(64 << 10, 256);
 
 /// The maximum number of ranges in one state record. Further ranges continue in the next record. A range takes at most
 /// 30 bytes.
-const MAX_RANGES_PER_STATE_RECORD: usize = (512 << 10) / 30;
+const MAX_RANGES_PER_STATE_RECORD: Cap<usize> = Cap::new((512 << 10) / 30, 2);
 
 /// The maximum number of annotations in one state record. An annotation takes at most 4.2 KiB.
-const MAX_ANNOTATIONS_PER_STATE_RECORD: usize = 100;
+const MAX_ANNOTATIONS_PER_STATE_RECORD: Cap<usize> = Cap::new(100, 1);
 
 /// The topic `__share_group_state`, with what the replay found out about corrupt and lost states.
 #[derive(Debug)]
@@ -548,8 +549,8 @@ impl StateWriter {
 
     /// Appends an update, and returns the end offset of the log after it.
     pub(in crate::share) fn append_update(&mut self, update: &mut Update, now: Timestamp) -> Result<Offset> {
-        if MAX_ANNOTATIONS_PER_STATE_RECORD < update.annotations.len()
-            || MAX_RANGES_PER_STATE_RECORD < update.ranges.len()
+        if MAX_ANNOTATIONS_PER_STATE_RECORD.get() < update.annotations.len()
+            || MAX_RANGES_PER_STATE_RECORD.get() < update.ranges.len()
         {
             for mut part in split_off_excess(update) {
                 self.append_update_record(&mut part, now)?;
@@ -568,7 +569,7 @@ impl StateWriter {
 
     /// Returns whether the updates have grown large enough for a new snapshot.
     pub(in crate::share) fn needs_snapshot(&self) -> bool {
-        self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS) <= self.progress.update_bytes
+        self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS.get()) <= self.progress.update_bytes
     }
 
     /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,
@@ -580,7 +581,7 @@ impl StateWriter {
         now: Timestamp,
     ) -> Result<Offset> {
         let SnapshotContent { start, ranges, done_count, annotations } = content;
-        let mut chunks = ranges.chunks(MAX_RANGES_PER_STATE_RECORD).map(<[StateRange]>::to_vec);
+        let mut chunks = ranges.chunks(MAX_RANGES_PER_STATE_RECORD.get()).map(<[StateRange]>::to_vec);
         let ranges = chunks.next().unwrap_or_default();
         let parts: Vec<_> = chunks
             .map(|ranges| Update { ranges, ..Update::default() })
@@ -653,20 +654,20 @@ impl StateWriter {
 fn split_off_excess(update: &mut Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
     let annotations =
-        update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD));
+        update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD.get()));
     let mut parts: Vec<_> = annotation_updates(annotations.as_slice()).collect();
     drop(annotations);
-    let ranges = update
-        .ranges
-        .drain(..update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD * MAX_RANGES_PER_STATE_RECORD);
-    let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD);
+    let ranges = update.ranges.drain(
+        ..update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD.get() * MAX_RANGES_PER_STATE_RECORD.get(),
+    );
+    let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD.get());
     parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
     parts
 }
 
 fn annotation_updates(annotations: &[Annotation]) -> impl Iterator<Item = Update> + '_ {
     annotations
-        .chunks(MAX_ANNOTATIONS_PER_STATE_RECORD)
+        .chunks(MAX_ANNOTATIONS_PER_STATE_RECORD.get())
         .map(|annotations| Update { annotations: annotations.to_vec(), ..Update::default() })
 }
 

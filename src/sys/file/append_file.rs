@@ -8,6 +8,7 @@ use super::file_bytes::{FileBytes, PreadFile};
 use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
+use crate::cap::Cap;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
@@ -100,14 +101,14 @@ impl PreallocatedTail {
 }
 
 /// Maximum number of zeros written ahead of the appended bytes.
-const ZERO_FILL_AHEAD_BYTES_MAX: u64 = 1 << 20;
+const ZERO_FILL_AHEAD_BYTES_MAX: Cap<u64> = Cap::new(1 << 20, 4096);
 
 /// Zeros are written up to a multiple of this size, because the kernel writes back whole pages anyway.
 const PAGE_BYTES: u64 = 4096;
 
 /// An append writes zeros after the end of the data only if at most this many bytes are unsynced, and the last sync
 /// covered no more. With larger syncs, writing every byte twice (zeros, then data) costs more time than it saves in the sync.
-const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: FilePos = 256 * 1024;
+const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: Cap<FilePos> = Cap::new(256 * 1024, 512);
 
 /// Minimum and maximum size in bytes of a writable memory map of the file. While appends are frequent, each new map is
 /// up to twice as large as the previous one. Each map ends at a multiple of its size, so that it covers whole page
@@ -360,11 +361,11 @@ impl AppendFile {
         tail.zeroed_end = from;
         let unsynced = end.saturating_sub(self.len_at_last_sync.load(Ordering::Relaxed));
         let is_sync_large =
-            unsynced.max(self.bytes_in_last_sync.load(Ordering::Relaxed)) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL;
+            unsynced.max(self.bytes_in_last_sync.load(Ordering::Relaxed)) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL.get();
         if is_sync_large || self.journal_tail.is_journaled() {
             return;
         }
-        let to = (from + tail.appended_bytes.min(ZERO_FILL_AHEAD_BYTES_MAX))
+        let to = (from + tail.appended_bytes.min(ZERO_FILL_AHEAD_BYTES_MAX.get()))
             .next_multiple_of(PAGE_BYTES)
             .min(u64::from(self.capacity()));
         if tail.write_zeros(file, from, to).is_err() {
@@ -645,7 +646,9 @@ mod tests {
             file.sync(SyncPoint::Commit).unwrap();
             end += 1000;
             assert!(
-                end <= len() && len() <= 2 * end + PAGE_BYTES && len() <= end + ZERO_FILL_AHEAD_BYTES_MAX + PAGE_BYTES
+                end <= len()
+                    && len() <= 2 * end + PAGE_BYTES
+                    && len() <= end + ZERO_FILL_AHEAD_BYTES_MAX.get() + PAGE_BYTES
             );
             lens.push(len());
         }
@@ -656,10 +659,10 @@ mod tests {
             content[..end as usize].iter().all(|byte| *byte == 7) && content[end as usize..].iter().all(|b| *b == 0)
         );
         file.trim_preallocated_tail().unwrap();
-        file.append(&[7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL as usize + 1]).unwrap();
+        file.append(&vec![7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL.get() as usize + 1]).unwrap();
         assert_eq!(
             len(),
-            end + u64::from(UNSYNCED_BYTES_MAX_FOR_ZERO_FILL) + 1,
+            end + u64::from(UNSYNCED_BYTES_MAX_FOR_ZERO_FILL.get()) + 1,
             "a large append should not write zeros ahead"
         );
     }
@@ -668,7 +671,7 @@ mod tests {
     fn no_zeros_are_written_ahead_after_a_large_sync() {
         let (dir, file) = new_file(4 << 20);
         let tail_len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len() - u64::from(file.published_len());
-        file.append(&[7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL as usize + 1]).unwrap();
+        file.append(&vec![7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL.get() as usize + 1]).unwrap();
         for expects_zeros in [false, true] {
             file.sync(SyncPoint::Commit).unwrap();
             file.append(&[7; 1000]).unwrap();

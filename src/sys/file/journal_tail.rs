@@ -2,12 +2,13 @@
 
 use std::io::IoSlice;
 
+use crate::cap::Cap;
 use crate::sync::{AtomicBool, AtomicU32, Mutex, Ordering};
 use crate::types::FilePos;
 
 /// Maximum number of appended bytes that are kept in memory. More are read back from the file, where the cost of the
 /// system call no longer matters.
-const RECENT_BYTES_MAX: usize = 64 << 10;
+const RECENT_BYTES_MAX: Cap<usize> = Cap::new(64 << 10, 256);
 
 /// The newest appends to a file, kept until the journal has copied them, and the count of its undone appends.
 #[derive(Debug, Default)]
@@ -62,7 +63,7 @@ impl JournalTail {
             recent.start = position;
             recent.bytes.clear();
         }
-        if RECENT_BYTES_MAX < recent.bytes.len() + parts.iter().map(|part| part.len()).sum::<usize>() {
+        if RECENT_BYTES_MAX.get() < recent.bytes.len() + parts.iter().map(|part| part.len()).sum::<usize>() {
             self.is_journaled.store(false, Ordering::Relaxed);
             return;
         }
@@ -124,7 +125,7 @@ mod tests {
         assert_eq!((take(&tail, 3, 2), take(&tail, 5, 2)), (None, None));
         tail.on_appended(9, &[IoSlice::new(b"j")]);
         assert_eq!((take(&tail, 5, 1), take(&tail, 9, 1)), (None, Some(b"j".to_vec())));
-        tail.on_appended(10, &[IoSlice::new(&[0; RECENT_BYTES_MAX + 1])]);
+        tail.on_appended(10, &[IoSlice::new(&vec![0; RECENT_BYTES_MAX.get() + 1])]);
         assert!(!tail.is_journaled() && take(&tail, 10, 1).is_none());
     }
 }

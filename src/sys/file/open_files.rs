@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::deferred_drop::DropQueue;
 use super::pacer::IoPacer;
+use crate::cap::Cap;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::sys::file_system::maps_allowed;
 use crate::sys::running_mark::RunningMarker;
@@ -83,7 +84,7 @@ impl EvictionQueue {
 const MAPS_MAX_DEFAULT: usize = 1024;
 
 /// The largest number of files that are opened to be synced together. Larger groups are no faster per file.
-const FILES_PER_SYNC_MAX: usize = 512;
+const FILES_PER_SYNC_MAX: Cap<usize> = Cap::new(512, 2);
 
 /// The descriptors and maps that a broker has open, with their limits and the read mode.
 #[derive(Debug)]
@@ -156,7 +157,7 @@ impl OpenFiles {
 
     /// Returns how many files an operation on many partitions may keep open in order to sync them together.
     pub(crate) fn max_files_per_sync(&self) -> usize {
-        (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX)
+        (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX.get())
     }
 
     /// Returns how many threads may share an operation that syncs `file_count` files. Each thread must still sync enough

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -91,7 +92,7 @@ pub struct FailedCompaction {
 impl CompactionManager {
     pub(crate) fn new(config: &BrokerConfig) -> Self {
         let memory = CleanerMemoryLimit {
-            dedupe_buffer_bytes: config.get_log_cleaner_dedupe_buffer_size(),
+            dedupe_buffer_bytes: Cap::new(config.get_log_cleaner_dedupe_buffer_size(), 200).get(),
             load_factor: config.get_log_cleaner_io_buffer_load_factor(),
         };
         let (compaction_lock, state, current_compaction_io_bytes) =

@@ -1,5 +1,6 @@
 //! Syncing of several partitions together, and the thread that takes over group commits under sustained load.
 
+use crate::cap::Cap;
 use crate::error::Result;
 use crate::log::{Log, SyncLeader};
 use crate::sync::{Arc, Condvar, Mutex};
@@ -9,7 +10,7 @@ use crate::types::Offset;
 use crate::wait::PanicCounter;
 
 /// Maximum number of partitions that are synced together.
-const MAX_PARTITIONS_PER_COMBINED_SYNC: usize = 64;
+const MAX_PARTITIONS_PER_COMBINED_SYNC: Cap<usize> = Cap::new(64, 2);
 
 /// The work queue of the thread that runs fsyncs on behalf of waiting callers. Under sustained load, this thread runs
 /// one group commit after another, so no caller has to be woken just to start the next fsync.
@@ -33,7 +34,7 @@ struct SyncThreadState {
 impl SyncThread {
     /// Creates the queue for a broker that may have up to `max_open_files` files open.
     pub(in crate::topic) fn new(max_open_files: usize) -> Self {
-        let max_partitions_per_sync = (max_open_files / 2).clamp(1, MAX_PARTITIONS_PER_COMBINED_SYNC); // leaves half of the handles for concurrent writers
+        let max_partitions_per_sync = (max_open_files / 2).clamp(1, MAX_PARTITIONS_PER_COMBINED_SYNC.get()); // leaves half of the handles for concurrent writers
         SyncThread {
             state: Mutex::default(),
             changed: Condvar::new(),

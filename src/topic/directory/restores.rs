@@ -19,6 +19,7 @@ use std::path::Path;
 use super::file_names::{RESTORES_FILE, RESTORES_TEMP};
 use super::layout::DirectoryLayout;
 use super::topic_file::TopicFile;
+use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
@@ -39,7 +40,7 @@ pub(crate) const CORRUPT_RESTORES_MESSAGE: &str = "the list of restored backups 
 const FILE_BYTES_MAX: u64 = 1 << 28;
 
 /// Beyond this number, the oldest crashes are merged, which makes all jobs before them unknown.
-const CRASHES_MAX: usize = 64;
+const CRASHES_MAX: Cap<usize> = Cap::new(64, 3);
 
 /// The end of a partition that is not loaded. It cannot change before the open that loads it, which replaces this value.
 const UNKNOWN_END: Offset = -1;
@@ -246,7 +247,7 @@ fn ends_of(topic: &Topic) -> impl Iterator<Item = Offset> {
 
 fn add_crash(backups: &mut Vec<RestoredBackup>, now: Timestamp, ends: EndsByTopic) {
     backups.push(RestoredBackup { is_crash: true, first_open: Some((now, 0)), ends });
-    if CRASHES_MAX < backups.iter().filter(|backup| backup.is_crash).count() {
+    if CRASHES_MAX.get() < backups.iter().filter(|backup| backup.is_crash).count() {
         let oldest = backups.extract_if(.., |backup| backup.is_crash).next();
         if let Some((next, oldest)) = backups.iter_mut().find(|backup| backup.is_crash).zip(oldest) {
             next.merge(oldest);
@@ -307,7 +308,7 @@ mod tests {
             let queue = if crash == 1 { "first" } else { "later" };
             add_crash(&mut backups, 1000 * crash, [(queue.to_owned(), vec![10 * crash])].into());
         }
-        assert_eq!(backups.len(), CRASHES_MAX);
+        assert_eq!(backups.len(), CRASHES_MAX.get());
         let backups = Ok(parse(to_text(&backups).as_bytes()).unwrap());
         let history =
             RestoreHistory { backups, generation: 0, is_just_restored: false, is_unwritten: Mutex::new(false) };

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::task::{Wake, Waker};
 
 use super::partition_state::PartitionState;
+use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::log::{FetchStopReason, Fetched};
 use crate::sync::{Arc, Mutex};
@@ -23,7 +24,7 @@ pub(crate) type FetchResults = Vec<(u64, Arc<Partition>, Fetched)>;
 
 /// Idle partitions are parked (skipped by fetches until they get data) only if more than this many partitions are
 /// active. For fewer, checking them all costs no more than waking them.
-const ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING: usize = 16;
+const ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING: Cap<usize> = Cap::new(16, 1);
 
 /// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
 #[derive(Debug, Default)]
@@ -168,7 +169,7 @@ impl AssignedPartitions {
         fetch_results: &mut FetchResults,
         consumer_waiter: &Arc<Waiter>,
     ) {
-        if self.active.len() <= ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING {
+        if self.active.len() <= ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING.get() {
             return;
         }
         let AssignedPartitions { entries, active, woken_partition_keys: woken, .. } = self;

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use super::writing::FOLLOWING_BATCHES_MAX;
 use super::{PartitionQueue, QueueState};
+use crate::cap::Cap;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::Arc;
 
 /// Size in bytes at which the deferred batches are written. It is small enough for them to stay in the CPU cache.
-const DEFERRED_BYTES_MAX: u64 = 256 << 10;
+const DEFERRED_BYTES_MAX: Cap<u64> = Cap::new(256 << 10, 1500);
 
 /// Maximum time from a full batch's first record to its write, if `linger.ms` is longer.
 const DEFERRAL_TIME_MAX: Duration = Duration::from_millis(5);
@@ -20,7 +21,7 @@ const DEFERRAL_TIME_MAX: Duration = Duration::from_millis(5);
 const FILL_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The load counts as sustained once consecutive batches of this many bytes have filled quickly.
-const SUSTAINED_LOAD_BYTES: usize = 256 << 10;
+const SUSTAINED_LOAD_BYTES: Cap<usize> = Cap::new(256 << 10, 256);
 
 /// The state for deferring the writes of one queue.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl WriteDeferral {
     fn record_full_batch(&mut self, len: usize, fill_time: Duration) -> bool {
         let is_quick = fill_time < FILL_TIME_MAX;
         self.quickly_filled_bytes = if is_quick { self.quickly_filled_bytes.saturating_add(len) } else { 0 };
-        SUSTAINED_LOAD_BYTES <= self.quickly_filled_bytes
+        SUSTAINED_LOAD_BYTES.get() <= self.quickly_filled_bytes
     }
 
     /// Records that the timer visits the queue at `now`.
@@ -67,8 +68,8 @@ impl PartitionQueue {
             && limits.can_write_batches_together(core)
             && core.engine.topics.disk_usage().limit_bytes().is_none() // that limit ignores the batches of other queues
             && state.deferral.record_full_batch(len, core.engine.clock.instant().saturating_duration_since(opened))
-            && self.queued_bytes() + len as u64 <= DEFERRED_BYTES_MAX
-            && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX
+            && self.queued_bytes() + len as u64 <= DEFERRED_BYTES_MAX.get()
+            && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX.get()
             && core.memory.limit() / 2 <= core.memory.available()
             && !core.is_broker_closing();
         let deadline = opened + limits.linger.min(DEFERRAL_TIME_MAX);

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 
 use super::writing::WriterState;
 use super::{PartitionQueue, QueueState};
+use crate::cap::Cap;
 use crate::client_types::ProducerRecord;
 use crate::config::Acks;
 use crate::producer::local::producer_core::ProducerCore;
@@ -39,13 +40,13 @@ const UNBATCHED_APPEND_BYTES_MAX: usize = MAPPED_APPEND_BYTES_MAX as usize;
 pub(in crate::producer) struct SynchronousSenders(AtomicU32);
 
 /// Bounds the records that skip batching after a sender has stopped waiting for each.
-const SYNCHRONOUS_SENDERS_MAX: u32 = 8;
+const SYNCHRONOUS_SENDERS_MAX: Cap<u32> = Cap::new(8, 2);
 
 impl SynchronousSenders {
     /// Records that a thread has waited for a batch of one record.
     #[inline]
     pub(in crate::producer) fn add(&self) {
-        self.0.store((self.0.load(Ordering::Relaxed) + 1).min(SYNCHRONOUS_SENDERS_MAX), Ordering::Relaxed);
+        self.0.store((self.0.load(Ordering::Relaxed) + 1).min(SYNCHRONOUS_SENDERS_MAX.get()), Ordering::Relaxed);
     }
 
     /// Returns whether the next record should skip batching.

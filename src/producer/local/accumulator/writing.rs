@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::direct_append::DirectAppendBackoff;
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FollowingBatches};
 use crate::producer::local::batch::{BatchResult, SentBatch};
@@ -104,10 +105,10 @@ impl CompletedBatches {
 }
 
 /// Maximum number of batches that share a system call with the first one.
-pub(super) const FOLLOWING_BATCHES_MAX: usize = 31;
+pub(super) const FOLLOWING_BATCHES_MAX: Cap<usize> = Cap::new(31, 2);
 
 /// Size in bytes from which no further batch joins a write.
-const WRITE_BYTES_MAX: usize = 1 << 20;
+const WRITE_BYTES_MAX: Cap<usize> = Cap::new(1 << 20, 1024);
 
 impl PartitionQueue {
     /// Wakes the senders that were granted memory, and notifies the batches' callbacks and waiters. No lock may be held.
@@ -374,9 +375,9 @@ impl QueueState {
         let mut len = first.reservation.builder.len();
         let can_follow = |next: &&PendingBatch| {
             len += next.reservation.builder.len();
-            len <= WRITE_BYTES_MAX && next.durability == first.durability && !next.batch.is_completed()
+            len <= WRITE_BYTES_MAX.get() && next.durability == first.durability && !next.batch.is_completed()
         };
-        let count = self.closed_batches.iter().take(FOLLOWING_BATCHES_MAX).take_while(can_follow).count();
+        let count = self.closed_batches.iter().take(FOLLOWING_BATCHES_MAX.get()).take_while(can_follow).count();
         let take = |pending: PendingBatch| {
             self.in_flight.push(Arc::clone(&pending.batch));
             JoinedBatch { pending, appended: None }
