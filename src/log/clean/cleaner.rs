@@ -122,13 +122,14 @@ impl<'a> Cleaner<'a> {
         let Some(cleanable) = cleanable_range(self.log, now)? else { return Ok(()) };
         let key_scan = self.scan_keys(&cleanable, memory, throttle)?;
         stats.bytes_read += key_scan.bytes_read;
-        self.allow_offset_gaps_below(key_scan.end_offset)?;
         let view = self.log.view.load_full();
-        let mut filter = self.compaction_filter(key_scan, now)?;
-        let segments = durable_segments_below_lso(self.log, &view)
-            .take_while(|(segment, _)| segment.base() < filter.key_scan_end_offset());
+        let segments =
+            durable_segments_below_lso(self.log, &view).take_while(|(segment, _)| segment.base() < key_scan.end_offset);
         let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
         drop(view);
+        // The key scan can end within the last segment, whose aborted records are removed beyond that point too.
+        self.allow_offset_gaps_below(segments.last().map_or(0, |(_, end)| *end).max(key_scan.end_offset))?;
+        let mut filter = self.compaction_filter(key_scan, now)?;
         while !segments.is_empty() {
             let count = self.clean_segment_group(&segments, &mut filter, stats, throttle)?;
             segments.drain(..count); // lets the replaced segments be freed

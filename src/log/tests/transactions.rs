@@ -320,6 +320,16 @@ fn unusual_control_batches_do_not_change_transaction_outcomes() {
 /// A rewritten segment has no transaction index, in which Kafka would look for its aborted transactions.
 #[test]
 fn compaction_removes_aborted_records_even_with_full_offset_map() {
+    compact_aborted_records_with_full_offset_map(TransactionScript::import);
+}
+
+/// An imported log may have gaps anywhere, but a log that thalweg has written only where its checkpoint allows them.
+#[test]
+fn gap_of_aborted_records_beyond_the_key_scan_is_not_taken_for_corruption() {
+    compact_aborted_records_with_full_offset_map(|_| {});
+}
+
+fn compact_aborted_records_with_full_offset_map(prepare: impl FnOnce(&mut TransactionScript)) {
     let mut script = TransactionScript::new(1 << 20);
     let plain = BatchFields { producer_id: -1, ..BatchFields::default() };
     script.append(plain, Compression::None, &[(b"a", b"1")]); // 0
@@ -327,7 +337,7 @@ fn compaction_removes_aborted_records_even_with_full_offset_map() {
     script.send(1, Compression::None, 3); // 2 to 4
     script.end_transaction(1, ControlType::Abort); // 5
     script.append(plain, Compression::None, &[(b"a", b"2")]); // 6
-    script.import();
+    prepare(&mut script);
     script.log.close().unwrap();
     let mut log_context = log_context(script.dir.path(), 1 << 20);
     log_context.config = log_context.config.cleanup_policy(CleanupPolicy::Compact);
