@@ -9,12 +9,12 @@ use std::time::Instant;
 use thalweg::ErrorKind;
 use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
 
-use crate::case::{CaseOutcome, EIO, EMFILE, ENOSPC, ERRNOS, FaultCase};
-use crate::known_defects::{self, KNOWN_DEFECTS};
-use crate::scripts::{SCRIPTS, Script};
+use super::case::{CaseOutcome, EIO, EMFILE, ENOSPC, ERRNOS, FaultCase};
+use super::known_defects::{self, KNOWN_DEFECTS};
+use super::scripts::{SCRIPTS, Script};
+use super::session::FaultSession;
+use super::watchdog::Watchdog;
 use crate::search_size::search_size;
-use crate::session::FaultSession;
-use crate::watchdog::Watchdog;
 
 const WORKERS: usize = 2;
 
@@ -186,9 +186,9 @@ fn print_table(script: &Script, size: &WorkloadSize, outcomes: &CaseResults) {
 
 #[test]
 fn acknowledged_writes_survive_any_failed_disk_operation() {
-    let is_all = std::env::var(crate::CAMPAIGN).is_ok_and(|campaign| campaign == "all");
+    let is_all = std::env::var(super::CAMPAIGN).is_ok_and(|campaign| campaign == "all");
     let cases = if is_all { all_cases } else { sampled_cases };
-    let only = std::env::var(crate::ONLY).unwrap_or_default();
+    let only = std::env::var(super::ONLY).unwrap_or_default();
     #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
     let began = Instant::now();
     let (mut sum, mut failures, mut found) = (0, Vec::new(), vec![Vec::new(); KNOWN_DEFECTS.len()]);
@@ -196,7 +196,7 @@ fn acknowledged_writes_survive_any_failed_disk_operation() {
         let size = measure(script);
         let mut cases = cases(script, &size);
         cases.retain(|case| case.to_string().contains(&only));
-        if std::env::var(crate::LONG).unwrap_or_default().is_empty() && only.is_empty() && !is_all {
+        if std::env::var(super::LONG).unwrap_or_default().is_empty() && only.is_empty() && !is_all {
             cases = cases.into_iter().step_by(search_size(73, 5)).collect();
         }
         let outcomes = run(cases, usize::MAX);

@@ -9,9 +9,9 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Error, ErrorKind};
 
-use crate::model::{CrashKind, Model};
-use crate::scripts::Script;
-use crate::session::{FaultSession, broker_config};
+use super::model::{CrashKind, Model};
+use super::scripts::Script;
+use super::session::{FaultSession, broker_config};
 
 pub(crate) const EINTR: i32 = 4;
 pub(crate) const EIO: i32 = 5;
@@ -234,7 +234,7 @@ impl FaultCase {
         let broker = open()?;
         model.check(&broker, end)?;
         let append_error = |error| format!("append failed: {error:?}");
-        crate::append::append_to_all_partitions(&broker).map_err(append_error)?;
+        super::append::append_to_all_partitions(&broker).map_err(append_error)?;
         broker.close().map_err(|error| format!("close failed: {error:?}"))
     }
 }
@@ -242,13 +242,13 @@ impl FaultCase {
 /// A negative control: the checks must fail if the model claims an acknowledgement for a record that was never sent.
 #[test]
 fn negative_control_acknowledgement_of_unsent_record_is_detected() {
-    let no_fault = FaultCase { after: usize::MAX, ..FaultCase::new(&crate::scripts::SCRIPTS[0]) };
+    let no_fault = FaultCase { after: usize::MAX, ..FaultCase::new(&super::scripts::SCRIPTS[0]) };
     for is_fabricated in [false, true] {
         let dir = crate::temp_dir();
         let mut session = FaultSession::new(no_fault.disk(), &dir.path().join("data"), &no_fault);
         (no_fault.script.run)(&mut session);
         if is_fabricated {
-            let log = session.model.log(&crate::session::partition("o", 0));
+            let log = session.model.log(&super::session::partition("o", 0));
             log.sent.push("never sent".to_owned());
             log.acked.insert(log.acked_end(), log.sent.len() - 1);
         }

@@ -1,6 +1,6 @@
 //! Defects that the fault search has found and that are not fixed yet. Remove an entry when its defect is fixed.
 
-use crate::case::{ENOSPC, FaultCase};
+use super::case::{ENOSPC, FaultCase};
 
 pub(crate) struct KnownDefect {
     pub(crate) description: &'static str,

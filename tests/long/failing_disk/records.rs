@@ -3,8 +3,8 @@
 use thalweg::simulation::Background;
 use thalweg::{ConsumerConfig, Durability, Error, ErrorKind, Offset, ProducerRecord, TopicPartition};
 
-use crate::model::GROUP;
-use crate::session::{FaultSession, partition};
+use super::model::GROUP;
+use super::session::{FaultSession, partition};
 
 impl FaultSession<'_> {
     /// Sends `count` records of about `len` bytes to a partition, without waiting.

@@ -1,5 +1,5 @@
 //! Minimal regression tests for defects that the fault search has found. A defect that is not fixed yet gets
-//! `should_panic` here, and an entry in [`known_defects`](crate::known_defects).
+//! `should_panic` here, and an entry in [`known_defects`](super::known_defects).
 
 use std::path::Path;
 
@@ -8,9 +8,9 @@ use thalweg::{
     Broker, ConsumerConfig, Durability, Offset, Producer, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
-use crate::case::{EINTR, EMFILE, ENOSPC};
-use crate::model::{GROUP, committed};
-use crate::session::broker_config;
+use super::case::{EINTR, EMFILE, ENOSPC};
+use super::model::{GROUP, committed};
+use super::session::broker_config;
 
 fn name() -> TopicPartition {
     TopicPartition::new("t", 0)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::{Durability, TopicConfig};
 
-use crate::session::FaultSession;
+use super::session::FaultSession;
 
 const FSYNC: Durability = Durability::Fsync;
 const OS: Durability = Durability::Os;

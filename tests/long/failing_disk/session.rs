@@ -6,8 +6,8 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, Error, ErrorKind, Producer, ProducerConfig, TopicPartition};
 
-use crate::case::FaultCase;
-use crate::model::{LogModel, Model, Presence, TopicModel};
+use super::case::FaultCase;
+use super::model::{LogModel, Model, Presence, TopicModel};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 

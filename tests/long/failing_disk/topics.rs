@@ -3,8 +3,8 @@
 use thalweg::TopicConfig;
 use thalweg::simulation::Background;
 
-use crate::model::{Presence, TopicModel};
-use crate::session::FaultSession;
+use super::model::{Presence, TopicModel};
+use super::session::FaultSession;
 
 impl FaultSession<'_> {
     pub(crate) fn create_offsets_topic(&mut self) {

@@ -3,9 +3,9 @@
 use thalweg::simulation::Background;
 use thalweg::{Consumer, ConsumerConfig, Error, ErrorKind, GroupState, Offset, TopicPartition};
 
-use crate::member::StormConsumer;
-use crate::model::{GROUPS, TimeRange, topic_of};
-use crate::world::{CheckResult, Storm};
+use super::member::StormConsumer;
+use super::model::{GROUPS, TimeRange, topic_of};
+use super::world::{CheckResult, Storm};
 
 impl Storm {
     /// Records in the model that a consumer with auto-commit may commit its positions during its next call, if the

@@ -2,10 +2,10 @@
 
 use thalweg::GroupState;
 
-use crate::member::StormConsumer;
-use crate::model::{GROUPS, name, topic_of};
-use crate::step::StopKind;
-use crate::world::{CheckResult, MEMBERS, Storm};
+use super::member::StormConsumer;
+use super::model::{GROUPS, name, topic_of};
+use super::step::StopKind;
+use super::world::{CheckResult, MEMBERS, Storm};
 
 /// The seconds within which the groups must converge: one session timeout, one rebalance that waits for an absent
 /// member, and a margin for the polls in between.

@@ -8,8 +8,8 @@ use thalweg::{
     RebalanceListener, TopicPartition,
 };
 
-use crate::model::{DiskFault, GROUPS, MODERN, Positions, TOPICS};
-use crate::step::ConsumerSpec;
+use super::model::{DiskFault, GROUPS, MODERN, Positions, TOPICS};
+use super::step::ConsumerSpec;
 
 const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl StormConsumer {
         }
     }
 
-    /// Subscribes to the topics that `topics` selects, as in [`Step::Subscribe`](crate::step::Step::Subscribe).
+    /// Subscribes to the topics that `topics` selects, as in [`Step::Subscribe`](super::step::Step::Subscribe).
     pub(crate) fn subscribe(&mut self, topics: usize) {
         self.is_manually_assigned = false;
         self.topics = selected_topics(topics);
@@ -136,7 +136,7 @@ fn strategies(spec: ConsumerSpec) -> Vec<AssignmentStrategy> {
     }
 }
 
-/// Returns the topic indexes for a selector of [`Step::Subscribe`](crate::step::Step::Subscribe).
+/// Returns the topic indexes for a selector of [`Step::Subscribe`](super::step::Step::Subscribe).
 pub(crate) fn selected_topics(topics: usize) -> Vec<usize> {
     if topics < 2 { vec![topics] } else { vec![0, 1] }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use thalweg::{ConsumerRecords, ErrorKind, Offset, TopicPartition};
 
-use crate::member::StormConsumer;
-use crate::model::{MODERN, Positions, topic_of, value};
-use crate::world::{CheckResult, Storm};
+use super::member::StormConsumer;
+use super::model::{MODERN, Positions, topic_of, value};
+use super::world::{CheckResult, Storm};
 
 impl Storm {
     pub(crate) fn poll(&mut self, slot: usize) -> CheckResult {

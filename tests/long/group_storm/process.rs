@@ -7,10 +7,10 @@ use tempfile::TempDir;
 use thalweg::simulation::{Background, Cut, Fault, SimulatedDisk};
 use thalweg::{Broker, BrokerConfig, Consumer, ErrorKind};
 
-use crate::member::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
-use crate::model::{CommitModel, DiskFault, RETENTION};
-use crate::step::{ConsumerCall, StopKind};
-use crate::world::{CheckResult, MEMBERS, Storm};
+use super::member::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
+use super::model::{CommitModel, DiskFault, RETENTION};
+use super::step::{ConsumerCall, StopKind};
+use super::world::{CheckResult, MEMBERS, Storm};
 
 impl Storm {
     /// Makes the disk fail after `after` operations: once, or with `is_lasting` permanently.

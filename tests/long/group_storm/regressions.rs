@@ -1,7 +1,7 @@
 //! Short step sequences that once failed.
 
-use crate::run;
-use crate::step::{ConsumerSpec, StormStep};
+use super::run;
+use super::step::{ConsumerSpec, StormStep};
 
 #[test]
 fn partitions_added_around_static_leader_restart_are_consumed() {

@@ -2,9 +2,9 @@
 
 use thalweg::simulation::Survival;
 
-use crate::model::{GROUPS, TOPICS};
-use crate::random::Random;
-use crate::world::MEMBERS;
+use super::model::{GROUPS, TOPICS};
+use super::random::Random;
+use super::world::MEMBERS;
 
 /// The number of equally likely values from which a step is drawn.
 const STEP_WEIGHT_TOTAL: usize = 110;
@@ -42,7 +42,7 @@ pub(crate) enum StormStep {
     DeleteTopic(usize),
     AdvanceTime(u32),
     Flush,
-    /// Expires the committed offsets that have been unused for [`RETENTION`](crate::model::RETENTION).
+    /// Expires the committed offsets that have been unused for [`RETENTION`](super::model::RETENTION).
     Expire,
     /// Makes the disk fail after this many operations: once, or with `true` until the next restart.
     BreakDisk(usize, bool),

@@ -18,12 +18,12 @@ use thalweg::{
     Timestamp, TopicConfig, TopicPartition,
 };
 
-use crate::member::{StormConsumer, selected_topics};
-use crate::model::{
+use super::member::{StormConsumer, selected_topics};
+use super::model::{
     CommitModel, DiskFault, GROUPS, PARTITIONS_MAX, TOPICS, TimeRange, TopicModel, name, topic_of, value,
 };
-use crate::process::{new_dir, open};
-use crate::step::{ConsumerSpec, StormStep};
+use super::process::{new_dir, open};
+use super::step::{ConsumerSpec, StormStep};
 
 /// The maximum number of simultaneous consumers.
 pub(crate) const MEMBERS: usize = 5;

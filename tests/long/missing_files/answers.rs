@@ -10,7 +10,7 @@ use thalweg::{
     Broker, ErrorKind, FetchOptions, IsolationLevel, Offset, Partition, ReadOnlyBroker, Result, TopicPartition,
 };
 
-use crate::fixture::{Fixture, PARTITIONS, QUEUES};
+use super::fixture::{Fixture, PARTITIONS, QUEUES};
 
 /// The value of the records that are sent while the item is away. They are checked separately, because a send may fail.
 pub(crate) const LATE: &str = "late";

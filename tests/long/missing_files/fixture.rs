@@ -77,7 +77,7 @@ impl Fixture {
     pub(crate) fn copy_to(&self, dir: &Path) -> PathBuf {
         let data = dir.join("data");
         fs::create_dir(&data).unwrap();
-        for entry in crate::damage::entries(self.path()) {
+        for entry in super::damage::entries(self.path()) {
             let (from, to) = (self.path().join(&entry), data.join(&entry));
             if from.is_dir() { fs::create_dir(to) } else { fs::copy(from, to).map(drop) }.unwrap();
         }

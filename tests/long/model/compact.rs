@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use thalweg::simulation::Survival;
 use thalweg::{Compression, Durability};
 
-use crate::runner::compact::script::{Op, RecordSpec, Setup, decode};
-use crate::runner::compact::{InjectedBug, run, run_with_injected_bug};
+use super::runner::compact::script::{Op, RecordSpec, Setup, decode};
+use super::runner::compact::{InjectedBug, run, run_with_injected_bug};
 use crate::search_size::search_size;
 
 proptest! {

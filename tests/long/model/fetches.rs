@@ -5,9 +5,9 @@ use std::panic::catch_unwind;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::runner::fetches::script::{FetchPosition, InitialBatch, InjectedBug, Limits, Op, Setup, decode};
-use crate::runner::fetches::{run, run_with_injected_bug};
-use crate::runner::op::ScriptOffset;
+use super::runner::fetches::script::{FetchPosition, InitialBatch, InjectedBug, Limits, Op, Setup, decode};
+use super::runner::fetches::{run, run_with_injected_bug};
+use super::runner::op::ScriptOffset;
 use crate::search_size::search_size;
 
 proptest! {

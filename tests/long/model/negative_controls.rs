@@ -4,10 +4,10 @@ use std::panic::catch_unwind;
 
 use thalweg::Durability;
 
-use crate::runner::op::{
+use super::runner::op::{
     AfterLoss, CrashDamage, InjectedBug, Op, RecordSpec, RecordTime, ScriptOffset, SendWait, Setup,
 };
-use crate::runner::run_with_injected_bug;
+use super::runner::run_with_injected_bug;
 
 /// Returns a setup with small segments and a retention of one day.
 fn setup() -> Setup {

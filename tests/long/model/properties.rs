@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use thalweg::ReadMode;
 
-use crate::runner::decode::choices;
-use crate::runner::op::{
+use super::runner::decode::choices;
+use super::runner::op::{
     AfterLoss, CrashDamage, Op, PARTITIONS, RecordSpec, RecordTime, ScriptOffset, SendWait, Setup,
 };
-use crate::runner::run;
+use super::runner::run;
 use crate::search_size::search_size;
 
 proptest! {

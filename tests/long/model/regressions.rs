@@ -5,10 +5,10 @@ use std::time::Duration;
 use thalweg::simulation::Survival;
 use thalweg::{Broker, Compression, Durability, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::runner::compact;
-use crate::runner::compact::script::{Op, RecordSpec, Setup};
-use crate::runner::directory::Directory;
-use crate::runner::op::{FUTURE, PAST};
+use super::runner::compact;
+use super::runner::compact::script::{Op, RecordSpec, Setup};
+use super::runner::directory::Directory;
+use super::runner::op::{FUTURE, PAST};
 use crate::search_size::search_size;
 
 /// Retention deletes by size first, and then by age starting from the oldest remaining segment.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::runner::decode::decode;
-use crate::runner::run;
+use super::runner::decode::decode;
+use super::runner::run;
 use crate::search_size::is_full_search;
 
 /// The environment variable with the duration in seconds.

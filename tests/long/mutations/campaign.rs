@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use thalweg::OnCorruption;
 
-use crate::content::DirectoryContent;
-use crate::inspect::{MutationCase, OUTCOMES, Outcome};
-use crate::mutation::{Coverage, Mutation, mutations};
+use super::content::DirectoryContent;
+use super::inspect::{MutationCase, OUTCOMES, Outcome};
+use super::mutation::{Coverage, Mutation, mutations};
 use crate::search_size::{is_full_search, search_size};
 
 /// The time after which a case counts as hung. It is far more than any case needs.

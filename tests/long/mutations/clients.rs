@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use thalweg::{Broker, ErrorKind, Offset, ProducerConfig, ProducerRecord, RecoveryReport, TopicPartition};
 
-use crate::content::{Row, Rows, consumer};
-use crate::inspect::{MutationCase, Outcome};
+use super::content::{Row, Rows, consumer};
+use super::inspect::{MutationCase, Outcome};
 
 impl MutationCase<'_> {
     /// Checks that each committed offset is one that the group really committed, and that polls return the records that

@@ -8,7 +8,7 @@ use thalweg::simulation::Background;
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, Durability, Offset, OnCorruption};
 use thalweg::{ProducerConfig, ProducerRecord, Record, TopicConfig, TopicPartition};
 
-use crate::files::Files;
+use super::files::Files;
 
 pub(crate) const GROUP: &str = "g";
 const CLEAN_MARK: &str = ".kafka_cleanshutdown";
@@ -166,7 +166,7 @@ pub(crate) fn kafka_directory() -> DirectoryContent {
         for number in 0..topic.partitions() {
             let partition = TopicPartition::new(topic.name(), number);
             if let Ok(log) = broker.partition(&partition).and_then(|log| log.log_end().map(|_| log)) {
-                rows.insert(partition, crate::inspect::read_through(&log).unwrap());
+                rows.insert(partition, super::inspect::read_through(&log).unwrap());
             }
         }
     }

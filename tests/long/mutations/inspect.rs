@@ -7,9 +7,9 @@ use std::path::Path;
 use thalweg::{Broker, DumpOptions, ErrorKind, FetchOptions, Offset, OffsetSpec, Partition, PartitionRecovery};
 use thalweg::{RecoveryReport, Severity, TopicPartition, dump, verify};
 
-use crate::batches::compare_batches;
-use crate::content::{DirectoryContent, Row, Rows};
-use crate::files::Files;
+use super::content::{DirectoryContent, Row, Rows};
+use super::files::Files;
+use crate::model::runner::batches::compare_batches;
 
 /// The effect of a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

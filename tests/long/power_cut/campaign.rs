@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 
-use crate::crash_state::check_cut;
-use crate::random::Random;
+use super::crash_state::check_cut;
+use super::random::Random;
+use super::workload::Workload;
+use super::workload_kind::WorkloadKind;
 use crate::search_size::{is_full_search, search_size};
-use crate::workload::Workload;
-use crate::workload_kind::WorkloadKind;
 
 /// Number of worker threads.
 const WORKERS: usize = 2;
@@ -62,7 +62,7 @@ pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> Se
     let (outcome, next) = (SearchResult::default(), AtomicU64::new(seed));
     // The sample spreads its few cuts over more workloads. Negative controls and reruns of a seed check every cut.
     let is_negative_control = control.is_some_and(|(point, _)| point.is_some());
-    let stride = if is_full_search() || is_negative_control || std::env::var_os(crate::SEED).is_some() { 1 } else { 7 };
+    let stride = if is_full_search() || is_negative_control || std::env::var_os(super::SEED).is_some() { 1 } else { 7 };
     let is_finished =
         || outcome.states.load(Ordering::Relaxed) >= states || !outcome.failures.lock().unwrap().is_empty();
     thread::scope(|scope| {
@@ -92,8 +92,8 @@ pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> Se
 
 #[test]
 fn acknowledged_writes_survive_power_cuts() {
-    let (seed, states) = (crate::env_number(crate::SEED, 1), crate::cuts() as usize);
-    println!("{}={seed}", crate::SEED);
+    let (seed, states) = (super::env_number(super::SEED, 1), super::cuts() as usize);
+    println!("{}={seed}", super::SEED);
     #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
     let began = Instant::now();
     let outcome = search(seed, states, None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::scenario::{CrashedDirectory, Scenario, read};
+use super::scenario::{CrashedDirectory, Scenario, read};
 
 /// The latest value of each key. Every value starts with its key.
 type LatestValues = BTreeMap<String, String>;

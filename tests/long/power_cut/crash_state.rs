@@ -6,11 +6,11 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, Survived, SyncPoint};
 use thalweg::{Broker, ConsumerConfig, Finding, ProducerConfig, Severity};
 
-use crate::metadata_files;
-use crate::model::{CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
-use crate::random::Random;
-use crate::shares;
-use crate::workload::{self, Workload, broker_config};
+use super::metadata_files;
+use super::model::{CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
+use super::random::Random;
+use super::shares;
+use super::workload::{self, Workload, broker_config};
 
 /// Checks one power cut of a workload. The error describes the failure and how to reproduce it.
 pub(crate) fn check_cut(workload: &Workload, seed: u64, cut: Cut) -> Result<(), String> {

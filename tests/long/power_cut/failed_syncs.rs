@@ -11,9 +11,9 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::random::Random;
+use super::random::Random;
+use super::workload::broker_config;
 use crate::search_size::search_size;
-use crate::workload::broker_config;
 
 /// When the simulated disk honors a request to drop a file's cached pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +28,8 @@ enum DropsCache {
 
 /// Returns the seeds of the scenarios to run.
 fn seeds() -> Range<u64> {
-    let first = crate::env_number(crate::SEED, 1);
-    first..first + crate::cuts() / 12
+    let first = super::env_number(super::SEED, 1);
+    first..first + super::cuts() / 12
 }
 
 /// Returns enough seeds for a negative control, which stops at the first failure.
@@ -40,7 +40,7 @@ fn seeds_of_controls() -> Range<u64> {
 
 #[test]
 fn records_acknowledged_after_recovery_from_failed_fsync_survive_power_cut() {
-    println!("{}={}", crate::SEED, seeds().start);
+    println!("{}={}", super::SEED, seeds().start);
     for drops in [DropsCache::Always, DropsCache::UnlessMapped, DropsCache::UnlessHeld] {
         let failure: Vec<_> = seeds().filter_map(|seed| run_scenario(seed, drops).err()).collect();
         assert!(

@@ -18,7 +18,7 @@ const ENOSPC: i32 = 28;
 /// Returns the crashes to check within `operations`. A kill leaves what `Survival::Everything` does. The default run
 /// checks a sample of them.
 fn crashes(operations: RangeInclusive<usize>) -> impl Iterator<Item = (usize, Survival)> {
-    let survivals = if crate::is_long() { Survival::ALL } else { &[Survival::Nothing, Survival::Everything] };
+    let survivals = if super::is_long() { Survival::ALL } else { &[Survival::Nothing, Survival::Everything] };
     operations
         .rev()
         .flat_map(move |at| survivals.iter().map(move |survival| (at, *survival)))

@@ -7,7 +7,7 @@ use thalweg::{
     Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
-use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, Scenario};
+use super::scenario::{CrashedDirectory, FIRST_SEGMENT, Scenario};
 
 pub(crate) const JOURNAL: &str = "thalweg.journal";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";

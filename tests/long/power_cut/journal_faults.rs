@@ -9,8 +9,8 @@ use thalweg::{
     Severity, TopicConfig, TopicPartition,
 };
 
-use crate::journal::{JOURNAL, cut_power, open_with_journal, small_journal, try_send, values};
-use crate::scenario::{FIRST_SEGMENT, Scenario};
+use super::journal::{JOURNAL, cut_power, open_with_journal, small_journal, try_send, values};
+use super::scenario::{FIRST_SEGMENT, Scenario};
 
 /// Opens a broker with a journal and the topic `t`, which has two partitions.
 fn begin(config: TopicConfig) -> (Scenario, Broker) {

@@ -5,8 +5,8 @@ use std::fs;
 use thalweg::simulation::{Fault, OperationKind, SyncPoint};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::metadata_files;
-use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, Scenario};
+use super::metadata_files;
+use super::scenario::{CrashedDirectory, FIRST_SEGMENT, Scenario};
 
 /// The last partition stays empty.
 const PARTITIONS: i32 = 8;

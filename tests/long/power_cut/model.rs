@@ -10,7 +10,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::workload::has_cleanup_policy;
+use super::workload::has_cleanup_policy;
 
 pub(crate) const GROUP: &str = "g";
 

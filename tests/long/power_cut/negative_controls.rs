@@ -2,11 +2,11 @@
 
 use thalweg::simulation::SyncPoint;
 
-use crate::campaign::search;
-use crate::scenarios::SCENARIOS;
-use crate::scripts::{SCRIPTS, check_every_cut};
+use super::campaign::search;
+use super::scenarios::SCENARIOS;
+use super::scripts::{SCRIPTS, check_every_cut};
+use super::workload_kind::WorkloadKind;
 use crate::search_size::is_full_search;
-use crate::workload_kind::WorkloadKind;
 
 /// Sync points whose omission the workloads cannot detect, with the reason.
 const UNDETECTABLE: &[(SyncPoint, &str)] = &[
@@ -56,15 +56,15 @@ fn workload_kind_for(point: SyncPoint) -> WorkloadKind {
 
 #[test]
 fn negative_control_omitting_any_fsync_is_detected() {
-    let states = crate::env_number(crate::CONTROLS, 2000) as usize;
-    let only = std::env::var(crate::ONLY).ok();
+    let states = super::env_number(super::CONTROLS, 2000) as usize;
+    let only = std::env::var(super::ONLY).ok();
     let mut unnoticed = Vec::new();
-    if is_full_search() && !crate::is_long() {
+    if is_full_search() && !super::is_long() {
         println!("checking every third of {} sync points; set THALWEG_LONG to check all", SyncPoint::ALL.len());
     }
     for (index, point) in SyncPoint::ALL.iter().enumerate() {
         let is_selected = if is_full_search() { index.is_multiple_of(3) } else { SAMPLE.contains(point) };
-        if !is_selected && only.is_none() && !crate::is_long() {
+        if !is_selected && only.is_none() && !super::is_long() {
             continue;
         }
         if UNDETECTABLE.iter().any(|(known, _)| known == point) && only.is_none() {

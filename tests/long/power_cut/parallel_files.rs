@@ -11,7 +11,7 @@ use thalweg::simulation::{Cut, Fault, OperationKind, Survival, SyncPoint};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, ErrorKind, Offset, Producer, ProducerConfig, ProducerRecord};
 use thalweg::{TopicConfig, TopicPartition};
 
-use crate::scenario::Scenario;
+use super::scenario::Scenario;
 use crate::search_size::search_size;
 
 /// Enough for two threads in each of the operations.
@@ -68,9 +68,9 @@ fn lowest_end_after(scenario: &Scenario, cut: &Cut) -> Result<Option<Offset>, St
     let dir = crate::temp_dir();
     let data = dir.path().join("data");
     assert!(scenario.disk.cut(cut).write(&scenario.data, &data).unwrap());
-    crate::metadata_files::check(&data)?;
+    super::metadata_files::check(&data)?;
     let broker =
-        crate::workload::disk(None).open_broker(&data, BrokerConfig::new()).map_err(|error| error.to_string())?;
+        super::workload::disk(None).open_broker(&data, BrokerConfig::new()).map_err(|error| error.to_string())?;
     let report = broker.recovery();
     let count = report.partitions.iter().filter(|found| found.partition.topic() == "t").count();
     if !report.is_whole() || ![0, PARTITIONS as usize].contains(&count) {

@@ -8,8 +8,8 @@ use thalweg::{
     Broker, BrokerConfig, OnCorruption, ReadOnlyBroker, RepairOptions, Severity, TopicConfig, TopicPartition,
 };
 
-use crate::journal::{JOURNAL, cut_power, open_with_journal, small_journal, try_send, values};
-use crate::scenario::{FIRST_SEGMENT, Scenario, name};
+use super::journal::{JOURNAL, cut_power, open_with_journal, small_journal, try_send, values};
+use super::scenario::{FIRST_SEGMENT, Scenario, name};
 
 /// Returns a directory after a power cut. `t-0` has the record "synced", and only the journal has the records `journaled`. The
 /// topic `idle` has not used the journal.
@@ -206,7 +206,7 @@ fn missing_segment_is_neither_a_gap_of_compaction_nor_the_end_of_the_log() {
         fs::remove_file(scenario.data.join(format!("t-0/{base:020}.log"))).unwrap();
         let broker = scenario.open();
         let _ = broker.compact_now();
-        assert!(crate::scenario::read(&broker).is_err(), "{is_compacted} {base}");
+        assert!(super::scenario::read(&broker).is_err(), "{is_compacted} {base}");
         drop(broker);
         assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Error));
         thalweg::repair(&scenario.data, &RepairOptions::new().drop_damaged(true).accept_loss(true)).unwrap();

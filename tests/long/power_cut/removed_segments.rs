@@ -6,8 +6,8 @@ use thalweg::{
     TopicPartition, repair, verify,
 };
 
-use crate::journal::{try_send, values};
-use crate::scenario::{CrashedDirectory, Scenario};
+use super::journal::{try_send, values};
+use super::scenario::{CrashedDirectory, Scenario};
 use crate::search_size::search_size;
 
 /// After `delete_records` and a power cut, `verify` must find no gap, and a truncating repair must remove no record.

@@ -42,7 +42,7 @@ pub(crate) struct CrashedDirectory {
 impl Scenario {
     pub(crate) fn begin(skipped_sync: Option<SyncPoint>) -> Self {
         let dir = crate::temp_dir();
-        Scenario { skipped_sync, disk: crate::workload::disk(skipped_sync), data: dir.path().join("data"), dir }
+        Scenario { skipped_sync, disk: super::workload::disk(skipped_sync), data: dir.path().join("data"), dir }
     }
 
     pub(crate) fn open(&self) -> Broker {
@@ -51,7 +51,7 @@ impl Scenario {
 
     /// Switches to a new simulated disk, so that all current files count as durable.
     pub(crate) fn make_all_durable(&mut self) {
-        self.disk = crate::workload::disk(self.skipped_sync);
+        self.disk = super::workload::disk(self.skipped_sync);
     }
 
     /// Creates a cleanly closed log with one batch per value, and returns its directory.
@@ -87,7 +87,7 @@ impl Scenario {
                 let (check_every_cut, after) = (Cut { at, survival, seed }, self.dir.path().join("after"));
                 let exists = self.disk.cut(&check_every_cut).write(self.dir.path(), &after).unwrap();
                 let state =
-                    CrashedDirectory { at, disk: crate::workload::disk(self.skipped_sync), data: after.join("data") };
+                    CrashedDirectory { at, disk: super::workload::disk(self.skipped_sync), data: after.join("data") };
                 let outcome = if exists { check(&state) } else { Ok(()) };
                 outcome.map_err(|failure| format!("{check_every_cut}: {failure}"))?;
                 fs::remove_dir_all(&after).unwrap();

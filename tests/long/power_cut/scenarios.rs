@@ -8,11 +8,11 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Durability, OnCorruption, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::compacted::{expire_tombstones_in_turn, fail_compaction, merge_segments};
-use crate::journal::{deferred_replay, journal_life, journal_replay};
-use crate::many_partitions::create_partitions;
-use crate::metadata_files;
-use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, ObservedRecord, Scenario, contents, read, send};
+use super::compacted::{expire_tombstones_in_turn, fail_compaction, merge_segments};
+use super::journal::{deferred_replay, journal_life, journal_replay};
+use super::many_partitions::create_partitions;
+use super::metadata_files;
+use super::scenario::{CrashedDirectory, FIRST_SEGMENT, ObservedRecord, Scenario, contents, read, send};
 
 /// Runs a scenario, optionally with one sync point disabled. The error describes what was lost.
 pub(crate) type ScenarioFn = fn(Option<SyncPoint>) -> Result<(), String>;
@@ -52,7 +52,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
         journal_life,
         &[SyncPoint::Journal, SyncPoint::JournalName, SyncPoint::JournaledSegment, SyncPoint::JournalRemoved],
     ),
-    (crate::possible_losses::loss_is_recorded, &[SyncPoint::PossibleLoss]),
+    (super::possible_losses::loss_is_recorded, &[SyncPoint::PossibleLoss]),
     (deferred_replay, &[SyncPoint::DeferredJournal]),
     (journal_replay, &[SyncPoint::ReplayedSegment, SyncPoint::ReplayedSegmentName]),
 ];

@@ -7,10 +7,10 @@ use std::thread;
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 use thalweg::{Durability, TopicConfig, TopicPartition};
 
-use crate::crash_state::check_cut;
+use super::crash_state::check_cut;
+use super::workload::Workload;
+use super::workload_kind::WorkloadKind;
 use crate::search_size::search_size;
-use crate::workload::Workload;
-use crate::workload_kind::WorkloadKind;
 
 /// A fixed sequence of workload steps.
 pub(crate) type Script = fn(&mut Workload);

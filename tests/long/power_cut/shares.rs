@@ -6,9 +6,9 @@ use std::time::Duration;
 use thalweg::queue::{AcknowledgementMode, ShareConsumer, ShareConsumerConfig};
 use thalweg::{Broker, FetchOptions, Offset, TopicPartition};
 
-use crate::campaign::search;
-use crate::model::WorkloadModel;
-use crate::workload_kind::WorkloadKind;
+use super::campaign::search;
+use super::model::WorkloadModel;
+use super::workload_kind::WorkloadKind;
 
 /// Creates a share consumer with limits so high that no record is dead-lettered or held back.
 pub(crate) fn member(broker: &Broker, topics: &[&str], count: usize) -> ShareConsumer {
@@ -33,7 +33,7 @@ pub(crate) fn check(at: usize, model: &WorkloadModel, broker: &Broker, new: Offs
         for number in 0..topic.partitions() {
             let name = TopicPartition::new(topic.name(), number);
             let end = broker.partition(&name).unwrap().log_end().unwrap() - new;
-            let accepted = |matches_event: &dyn Fn(&crate::model::CallSpan) -> bool| -> BTreeSet<Offset> {
+            let accepted = |matches_event: &dyn Fn(&super::model::CallSpan) -> bool| -> BTreeSet<Offset> {
                 let log = model.log_at(at, &name);
                 let accepted = log.iter().flat_map(|log| &log.accepted).filter(|(event, _)| matches_event(event));
                 accepted.map(|(_, offset)| *offset).filter(|offset| *offset < end).collect()
@@ -65,7 +65,7 @@ pub(crate) fn record_accepted(model: &mut WorkloadModel, broker: &Broker) {
             let name = topic.partition(number);
             let done =
                 existing(broker, &name).into_iter().filter(|offset| !delivered.contains(&(name.clone(), *offset)));
-            topic.logs[number].accepted = done.map(|offset| (crate::model::CallSpan::ALWAYS, offset)).collect();
+            topic.logs[number].accepted = done.map(|offset| (super::model::CallSpan::ALWAYS, offset)).collect();
         }
     }
 }
@@ -95,8 +95,8 @@ fn existing(broker: &Broker, name: &TopicPartition) -> Vec<Offset> {
 /// The main search generates few share group workloads, so this one runs only those.
 #[test]
 fn share_group_redelivers_exactly_the_unaccepted_records_after_a_power_cut() {
-    let states = crate::cuts() as usize / 6;
-    let outcome = search(crate::env_number(crate::SEED, 1), states, Some((None, WorkloadKind::ShareGroup)));
+    let states = super::cuts() as usize / 6;
+    let outcome = search(super::env_number(super::SEED, 1), states, Some((None, WorkloadKind::ShareGroup)));
     let failures = outcome.failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{failures:#?}");
 }

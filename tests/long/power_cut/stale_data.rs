@@ -7,8 +7,8 @@ use std::path::Path;
 use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, Durability, TopicConfig};
 
-use crate::compacted;
-use crate::scenario::{CrashedDirectory, Scenario, read, send};
+use super::compacted;
+use super::scenario::{CrashedDirectory, Scenario, read, send};
 use crate::search_size::search_size;
 
 #[test]

@@ -11,9 +11,9 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::model::{BackupModel, CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
-use crate::random::Random;
-use crate::workload_kind::{WorkloadKind, WorkloadStep};
+use super::model::{BackupModel, CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
+use super::random::Random;
+use super::workload_kind::{WorkloadKind, WorkloadStep};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -309,7 +309,7 @@ impl Workload {
     fn share(&mut self) {
         let Some(name) = self.pick_topic() else { return };
         let count = 1 + self.random.below(30);
-        let mut member = crate::shares::member(self.broker(), &[&name], count);
+        let mut member = super::shares::member(self.broker(), &[&name], count);
         let records = member.poll(Duration::ZERO).unwrap();
         let ends =
             [AcknowledgeType::Accept, AcknowledgeType::Accept, AcknowledgeType::Reject, AcknowledgeType::Release];
@@ -549,7 +549,7 @@ pub(crate) fn has_cleanup_policy(config: &TopicConfig, policy: CleanupPolicy) ->
     config.clone().cleanup_policy(policy) == *config
 }
 
-impl crate::model::LogModel {
+impl super::model::LogModel {
     pub(crate) fn record_durable(&mut self, now: usize, end: i64) {
         if self.durable.last().is_none_or(|(_, last)| *last < end) {
             self.durable.push((now, end));

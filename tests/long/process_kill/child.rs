@@ -16,8 +16,8 @@ use thalweg::{
     ProducerRecord, RecordMetadata, TopicConfig, TopicPartition,
 };
 
+use super::values::{LANES, Random, id, value};
 use crate::search_size::search_size;
-use crate::values::{LANES, Random, id, value};
 
 /// The topics that the consumer group reads. Offsets of the deletable topic are committed by another group.
 pub(crate) const SUBSCRIBED: [&str; 2] = ["kept", "retained"];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use thalweg::{Offset, TopicPartition};
 
-use crate::recovered::RecoveredState;
+use super::recovered::RecoveredState;
 
 /// The guarantees that apply after a kill. A request without an acknowledgement may or may not have taken effect.
 #[derive(Clone, Debug, Default)]

@@ -9,10 +9,10 @@ use std::time::Duration;
 use thalweg::queue::{Delivery, JobId, JobStatus, Priority, Queue, QueueConfig};
 use thalweg::{Broker, Durability};
 
+use super::shares::{CHILD, report, start};
+use super::values::Random;
+use super::was_killed;
 use crate::search_size::search_size;
-use crate::shares::{CHILD, report, start};
-use crate::values::Random;
-use crate::was_killed;
 
 const WINDOW: Duration = Duration::from_secs(3600);
 
@@ -56,7 +56,7 @@ fn acknowledged_job_state_survives_kills() {
     // For each job: its number, and whether its cancellation was acknowledged.
     let mut jobs = BTreeMap::<JobId, (u64, bool)>::new();
     for _ in 0..search_size(6, 25) {
-        let mut child = start("jobs::acknowledged_job_state_survives_kills", dir.path());
+        let mut child = start("process_kill::jobs::acknowledged_job_state_survives_kills", dir.path());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
         let mut reports_before_kill = 10 + random.below(30);
         for line in lines {

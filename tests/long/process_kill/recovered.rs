@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use thalweg::{Broker, Offset, OffsetAndMetadata, TopicPartition};
 
-use crate::child;
-use crate::expected::{ExpectedLog, ExpectedState, Presence};
-use crate::values::{id_of, lane_name, sender_and_sequence};
+use super::child;
+use super::expected::{ExpectedLog, ExpectedState, Presence};
+use super::values::{id_of, lane_name, sender_and_sequence};
 
 /// The contents of a data directory after recovery.
 pub(crate) struct RecoveredState {

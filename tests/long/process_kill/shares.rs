@@ -11,9 +11,9 @@ use std::time::Duration;
 use thalweg::queue::{Deliveries, ShareConsumerConfig};
 use thalweg::{Broker, Durability, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
+use super::values::Random;
+use super::{has_aborted, was_killed};
 use crate::search_size::search_size;
-use crate::values::Random;
-use crate::{has_aborted, was_killed};
 
 pub(crate) const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
 
@@ -79,7 +79,7 @@ fn run_until_killed(directory: &Path) -> ! {
 /// Defends D21 and D23.
 #[test]
 fn kill_redelivers_only_unaccepted_records() {
-    const NAME: &str = "shares::kill_redelivers_only_unaccepted_records";
+    const NAME: &str = "process_kill::shares::kill_redelivers_only_unaccepted_records";
     if let Some(directory) = std::env::var_os(CHILD) {
         run_until_killed(Path::new(&directory));
     }
@@ -142,7 +142,7 @@ fn kill_redelivers_only_unaccepted_records() {
 /// Defends D21 and D24.
 #[test]
 fn only_the_record_that_aborts_the_process_is_dead_lettered() {
-    const NAME: &str = "shares::only_the_record_that_aborts_the_process_is_dead_lettered";
+    const NAME: &str = "process_kill::shares::only_the_record_that_aborts_the_process_is_dead_lettered";
     const RECORDS: Offset = 20;
     if let Some(directory) = std::env::var_os(CHILD) {
         let broker = Broker::open(directory).unwrap();

@@ -5,31 +5,44 @@
 //! By default a sample of the mutations is run, and a larger one with `THALWEG_FULL`. `THALWEG_MUTATIONS=all` runs all
 //! of them, which is slow, and prints the outcome counts.
 
-#![expect(clippy::unwrap_used, reason = "a failing test should panic immediately")]
 #![expect(clippy::print_stdout, reason = "the outcome counts are the result")]
 
-/// Shared with the model tests.
-#[expect(unreachable_pub, reason = "the fuzz crate includes this file as a library module")]
-#[path = "../model/runner/batches.rs"]
-mod batches;
 mod campaign;
 mod clients;
 mod content;
 mod files;
 mod inspect;
 mod mutation;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
 
+use std::process::Command;
+
+use crate::search_size::search_size;
 use campaign::{OutcomeTable, run};
 use inspect::Outcome;
 use mutation::{Coverage, is_root};
-use search_size::search_size;
 use thalweg::OnCorruption;
 
+/// Is set in the child process that runs the search.
+const CHILD: &str = "THALWEG_TEST_MUTATIONS_CHILD";
+
+/// Runs the search in a child process, because it fails on a panic in any thread, and other searches panic on purpose.
+///
 /// Defends D6.
 #[test]
 fn corrupting_any_file_never_yields_a_wrong_record() {
+    const NAME: &str = "mutations::corrupting_any_file_never_yields_a_wrong_record";
+    if std::env::var_os(CHILD).is_some() {
+        return search();
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    let output = child.args(["--exact", NAME, "--nocapture"]).env(CHILD, "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    println!("{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "the search has failed: {}", output.status);
+    assert!(printed.contains(" 1 passed"), "the child has no test {NAME}");
+}
+
+fn search() {
     let all = std::env::var("THALWEG_MUTATIONS").is_ok_and(|value| value == "all");
     if is_root() {
         println!("skipped the permission mutations, because this user can read every file");

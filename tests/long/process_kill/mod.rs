@@ -6,14 +6,10 @@
 //! the directory and compares. This tests the guarantees for a process crash in all three durability modes, with and
 //! without `preallocate`.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
-
 mod child;
 mod expected;
 mod jobs;
 mod recovered;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
 mod shares;
 mod values;
 
@@ -23,9 +19,9 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::search_size::search_size;
 use expected::ExpectedState;
 use recovered::RecoveredState;
-use search_size::search_size;
 use thalweg::{Broker, Durability, TopicConfig};
 use values::Random;
 
@@ -196,7 +192,7 @@ enum KillTime {
 /// Starts a child, kills it, and adds its reports to `expected`. Returns whether it had finished opening the directory.
 fn run_and_kill(directory: &Path, run: u64, kill_time: KillTime, expected: &mut ExpectedState) -> bool {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "acknowledged_writes_survive_process_kills", "--nocapture"])
+        .args(["--exact", "process_kill::acknowledged_writes_survive_process_kills", "--nocapture"])
         .env(CHILD, directory)
         .env(RUN, run.to_string())
         .stdout(Stdio::piped())

@@ -15,8 +15,6 @@
 //! [`model`] defines a correct state: it has everything that was acknowledged, nothing that was not sent, and no gap,
 //! and it accepts further appends.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
-
 mod campaign;
 mod compacted;
 mod crash_state;
@@ -37,14 +35,12 @@ mod removed_segments;
 mod scenario;
 mod scenarios;
 mod scripts;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
 mod shares;
 mod stale_data;
 mod workload;
 mod workload_kind;
 
-use search_size::search_size;
+use crate::search_size::search_size;
 
 /// The environment variable for the number of power cuts to check.
 const CUTS: &str = "THALWEG_POWER_CUTS";
@@ -70,9 +66,4 @@ fn cuts() -> u64 {
 
 fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
-/// Creates a temporary directory, in memory if possible.
-fn temp_dir() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

@@ -17,7 +17,6 @@
 //!   or a shortage of file handles fails no partition.
 //! - All acknowledged records survive a kill, and all durable records survive a power cut.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 #![expect(clippy::print_stdout, reason = "the search prints its statistics")]
 
 mod append;
@@ -28,8 +27,6 @@ mod model;
 mod records;
 mod regressions;
 mod scripts;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
 mod session;
 mod topics;
 mod watchdog;
@@ -42,8 +39,3 @@ const CAMPAIGN: &str = "THALWEG_FAILING_DISK";
 
 /// The environment variable that filters cases by their description.
 const ONLY: &str = "THALWEG_FAILING_DISK_ONLY";
-
-/// Creates a temporary directory, in memory if possible.
-fn temp_dir() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
-}

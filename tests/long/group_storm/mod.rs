@@ -11,8 +11,6 @@
 //!
 //! A failure is reported with the shortest reproducing list of steps that shrinking found.
 
-#![expect(clippy::unwrap_used, reason = "a test should panic at the first unexpected error")]
-
 mod commits;
 mod convergence;
 mod member;
@@ -21,15 +19,13 @@ mod polls;
 mod process;
 mod random;
 mod regressions;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
 mod step;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::search_size::search_size;
 use random::Random;
-use search_size::search_size;
 use step::{ConsumerSpec, StormStep};
 use world::Storm;
 

@@ -12,11 +12,7 @@
 //! A failing script is printed. It does not capture the timing of background threads, so a failure that depends on them
 //! may need several runs to reproduce.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a failing test should panic at the failure and print its script"
-)]
+#![expect(clippy::print_stderr, reason = "a failing test prints its script")]
 #![expect(unreachable_pub, reason = "the fuzz crate includes the runner")]
 
 mod compact;
@@ -24,7 +20,5 @@ mod fetches;
 mod negative_controls;
 mod properties;
 mod regressions;
-mod runner;
-#[path = "../../../src/search_size.rs"]
-mod search_size;
+pub(crate) mod runner;
 mod soak;

@@ -1,0 +1,21 @@
+//! The fault searches, with one module each. They share a binary, so that the generic code they use is compiled and linked once.
+//!
+//! Two suites have their own binaries: `loom` replaces modules at the root of its crate, and `simulation` is also built alone, with
+//! optimisation.
+
+#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
+
+mod failing_disk;
+mod group_storm;
+mod missing_files;
+mod model;
+mod mutations;
+mod power_cut;
+mod process_kill;
+#[path = "../../src/search_size.rs"]
+mod search_size;
+
+/// Creates a temporary directory, in memory if possible.
+fn temp_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
+}
