@@ -18,7 +18,8 @@ fn partly_written_update_does_not_advance_the_start_offset() {
         Update { start: Some(100_000), ranges: others, delivery_complete_count: Some(0), ..Update::default() };
     let parts = split_off_excess(&mut last);
     assert!(
-        parts.len() == 2 && parts.iter().chain([&last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD)
+        parts.len() == 2
+            && parts.iter().chain([&last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD.get())
     );
     for part in parts {
         stored.apply(&part.ranges, part.start, 0);
