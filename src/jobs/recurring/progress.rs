@@ -16,7 +16,7 @@ const DAY_MS: Timestamp = 86_400_000;
 const LEAD_MS: Timestamp = 3_600_000;
 
 /// Beyond this number, the two closest spans are merged.
-const SPANS_MAX: Cap<usize> = Cap::new(8, 3);
+const SPANS_MAX: Cap<usize> = Cap::new(8, 6);
 
 /// A wider gap beside the current span is never closed, because the right time may be in it.
 const NARROW_GAP_MS: Timestamp = 60_000;
