@@ -29,8 +29,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
     ExpectedOffsets, SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
 };
-use crate::sync::Arc;
-use crate::sys::{OpenMode, SyncPoint};
+use crate::sync::{Arc, Mutex};
+use crate::sys::{OpenMode, SyncPoint, check_reached_device};
 use crate::types::{Durability, FilePos, Offset};
 
 /// The state of a log that another process writes.
@@ -68,8 +68,15 @@ impl Log {
     ///
     /// An I/O error if the directory, the checkpoint or a segment cannot be read, and `CorruptRecord` if the last segment is
     /// missing.
-    pub(crate) fn open_read_only(mut context: LogContext) -> Result<Self> {
+    pub(crate) fn open_read_only(context: LogContext) -> Result<Self> {
         let identity = read_partition_metadata(&context)?;
+        let opened = Log::scan_read_only(context.clone(), identity.clone());
+        // The files of a deleted topic and of its successor together look like a corrupt log.
+        check_partition_metadata_unchanged(&context, &identity)?;
+        opened
+    }
+
+    fn scan_read_only(mut context: LogContext, identity: Vec<u8>) -> Result<Self> {
         let checkpoint = read_checkpoint(&context)?;
         let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_listing_is_stable(&context, None)?;
         context.offset_gaps_allowed_below = gaps_below;
@@ -112,6 +119,10 @@ impl Log {
     /// write may be in progress or may have been interrupted. Does nothing if this process writes the log.
     pub(crate) fn check_log_end_intact(&self) -> Result<()> {
         let Some(follower_state) = &self.read_only_state else { return Ok(()) };
+        self.check_end_of_active_segment(follower_state).map_err(|error| self.unless_partition_deleted(error))
+    }
+
+    fn check_end_of_active_segment(&self, follower_state: &Mutex<ReadOnlyLogState>) -> Result<()> {
         let durable = read_checkpoint(&self.context)?.map_or(0, |checkpoint| checkpoint.recovery_point);
         self.refresh_from_disk()?;
         let follower = &mut follower_state.lock().active_segment_follower;
@@ -147,7 +158,11 @@ impl Log {
     /// An I/O error. The records that were visible before remain readable.
     pub(crate) fn refresh_from_disk(&self) -> Result<()> {
         let Some(follower_state) = &self.read_only_state else { return Ok(()) };
-        let follower_state = &mut *follower_state.lock();
+        let refreshed = self.refresh(&mut follower_state.lock());
+        refreshed.map_err(|error| self.unless_partition_deleted(error))
+    }
+
+    fn refresh(&self, follower_state: &mut ReadOnlyLogState) -> Result<()> {
         // Read the checkpoint before listing the directory, so that the segments which the checkpoint declares sealed
         // were already sealed when they were listed.
         let checkpoint = read_checkpoint(&self.context)?;
@@ -161,7 +176,7 @@ impl Log {
             let scanned = DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)));
             // The topic may have been deleted and recreated, so that the directory belongs to another log. Check for
             // that before updating any state, so that a failure leaves the state unchanged.
-            check_partition_metadata_unchanged(&self.context, follower_state)?;
+            check_partition_metadata_unchanged(&self.context, &follower_state.partition_metadata_bytes)?;
             let ((view, follower), known_files, gaps_below) = scanned?;
             let context = LogContext { offset_gaps_allowed_below: gaps_below, ..self.context.clone() };
             let is_new = |range: &DamagedRange| self.view.damaged_ranges().iter().all(|known| known.to != range.to);
@@ -186,9 +201,15 @@ impl Log {
     /// Checks that the directory still belongs to this log, and not to a recreated topic. Segments are opened by name
     /// on first read, so they could otherwise come from the new topic.
     pub(super) fn check_partition_not_recreated(&self) -> Result<()> {
-        self.read_only_state
-            .as_ref()
-            .map_or(Ok(()), |follower_state| check_partition_metadata_unchanged(&self.context, &follower_state.lock()))
+        let Some(follower_state) = &self.read_only_state else { return Ok(()) };
+        check_partition_metadata_unchanged(&self.context, &follower_state.lock().partition_metadata_bytes)
+    }
+
+    /// Returns `error`, unless the writing process has deleted the partition. Its files then look missing or corrupt.
+    #[cold]
+    pub(super) fn unless_partition_deleted(&self, error: Error) -> Error {
+        let changed = self.check_partition_not_recreated().err();
+        changed.filter(|changed| matches!(changed.kind(), ErrorKind::UnknownTopicOrPartition { .. })).unwrap_or(error)
     }
 }
 
@@ -315,6 +336,7 @@ impl DirectoryScan<'_> {
             let batches = scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {})?;
             if exposes_only_durable_records(self.context) {
                 file.sync(SyncPoint::FollowedSegment)?;
+                check_reached_device(&*file, from.file_pos..batches.valid_end)?;
                 disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
             }
             Ok(batches.valid_end)
@@ -434,8 +456,8 @@ fn read_partition_metadata(context: &LogContext) -> Result<Vec<u8>> {
     .map_err(|error| directory_error(context, error))
 }
 
-fn check_partition_metadata_unchanged(context: &LogContext, follower_state: &ReadOnlyLogState) -> Result<()> {
-    if read_partition_metadata(context)? == follower_state.partition_metadata_bytes {
+fn check_partition_metadata_unchanged(context: &LogContext, identity: &[u8]) -> Result<()> {
+    if read_partition_metadata(context)? == identity {
         return Ok(());
     }
     Err(unknown_partition(context))

@@ -11,7 +11,7 @@ use super::reader::{SegmentReader, has_expected_base_offset};
 use super::scan::{ExpectedOffsets, has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
 use super::segment::{Segment, SegmentContext};
 use crate::sync::Arc;
-use crate::sys::{FollowedFile, OpenMode, SyncPoint, is_sync_denied};
+use crate::sys::{FollowedFile, OpenMode, SyncPoint, check_reached_device, is_sync_denied};
 use crate::types::{FilePos, Offset};
 
 /// Follows a segment that another process appends to, and makes the new batches visible. Each segment has at most one
@@ -134,6 +134,8 @@ impl SegmentFollower {
                 Err(error) if is_sync_denied(&error) && scanned.next_offset <= self.durable_offset => {}
                 synced => synced?,
             }
+            let unconfirmed_from = self.durable_end.map_or(0, |end| end.file_pos).max(from.file_pos);
+            check_reached_device(self.file.file(), unconfirmed_from..scanned.valid_end)?;
             if !self.is_dir_entry_synced {
                 context.disk.sync_dir(&context.dir, SyncPoint::FollowedSegmentName)?;
                 self.is_dir_entry_synced = true;

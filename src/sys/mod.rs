@@ -56,7 +56,7 @@ pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file::append_file::{AppendFile, AppendFileOptions, WriteFailure};
 pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
 pub(crate) use file::file_bytes::FileBytes;
-pub(crate) use file::followed_file::{FollowedFile, is_sync_denied};
+pub(crate) use file::followed_file::{FollowedFile, check_reached_device, is_sync_denied};
 pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 pub(crate) use file::pacer::IoPacer;
 #[cfg(test)]

@@ -262,11 +262,11 @@ impl Log {
                 Err(error) if error.is_storage() && self.read_only_state.is_some() => {
                     self.refresh_from_disk()?;
                     if self.is_segment_list_current(&view) {
-                        return Err(error);
+                        return Err(self.unless_partition_deleted(error));
                     }
                 }
                 Err(error) if error.is_storage() && !self.is_segment_list_current(&view) => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(self.unless_partition_deleted(error)),
                 Ok(Some(fetched)) => return self.check_partition_not_recreated().map(|()| fetched),
                 Ok(None) => {}
             }

@@ -384,6 +384,27 @@ fn read_only_log_syncs_rolled_segments_before_exposing_them() {
     );
 }
 
+/// The writer's handle has consumed the error, so the reader's own sync succeeds.
+///
+/// Defends D4.
+#[test]
+fn read_only_log_does_not_expose_records_whose_sync_failed_before_it_opened() {
+    use crate::simulation::{Fault, OperationKind, SimulatedDisk};
+
+    for fails in [false, true] {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let context = log_context(Arc::new(disk.clone()), dir.path(), os().durability(Durability::Fsync));
+        let log = open(&context);
+        append_at(&log, 5, b"x");
+        if fails {
+            disk.fail(Fault::of(OperationKind::Sync));
+        }
+        assert_eq!(log.sync_to(1).is_err(), fails);
+        let visible = Log::open_read_only(context).map(|reader| read_all(&reader));
+        assert_eq!(visible.ok(), (!fails).then(|| vec![0]));
+    }
+}
+
 #[test]
 fn transient_refresh_error_leaves_read_only_log_consistent() {
     let dir = tempfile::tempdir().unwrap();
@@ -448,6 +469,33 @@ fn read_only_log_lists_again_if_retention_deletes_the_last_listed_segment() {
     let reader = Log::open_read_only(log_context(Arc::new(disk), dir.path(), config)).unwrap();
     assert!(!dir.path().join("00000000000000000000.log").exists());
     assert_eq!(read_all(&reader), [1]);
+}
+
+#[test]
+fn read_only_log_reports_deletion_of_its_topic_instead_of_corruption() {
+    for is_recreated in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let create = |name: &str, records| {
+            let dir = root.path().join(name);
+            std::fs::create_dir(&dir).unwrap();
+            let log = open(&log_context(Arc::new(RealDisk::default()), &dir, os()));
+            (0..records).for_each(|_| _ = append_at(&log, 5, b"x"));
+            log.close().unwrap();
+            std::fs::write(dir.join("partition.metadata"), name).unwrap();
+            dir
+        };
+        let (dir, successor, disk) = (create("t-0", 3), create("successor", 0), HookDisk::default());
+        let context = log_context(Arc::new(disk.clone()), &dir, os());
+        *disk.0.before_segment_open.lock() = Some(Box::new(move || {
+            std::fs::remove_dir_all(&dir).unwrap();
+            if is_recreated {
+                std::fs::rename(successor, dir).unwrap();
+            }
+        }));
+        let read = Log::open_read_only(context).and_then(|log| log.fetch(0, FetchBudget::new(1000)).map(drop));
+        let error = read.unwrap_err();
+        assert!(matches!(error.kind(), crate::ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+    }
 }
 
 #[test]

@@ -138,6 +138,11 @@ impl FileContent {
         }
     }
 
+    /// Returns whether the page cache has changes that a failed write-back has kept from the device.
+    pub(super) fn has_lost_writes(&self) -> bool {
+        self.unsynced_page_changes.values().flatten().any(|change| !change.dirty)
+    }
+
     /// Simulates evicting the file's clean pages from the page cache. This loses the changes that a failed write-back
     /// marked clean without writing them. Returns the file position and the on-device content of each page that lost
     /// changes.

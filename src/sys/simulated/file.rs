@@ -271,6 +271,16 @@ impl DiskFile for SimulatedFile {
         Ok(true)
     }
 
+    /// Confirms no match, so that recovery always takes its longer path, which evicts the pages.
+    fn page_cache_matches_disk(&self, range: Range<u64>) -> Option<bool> {
+        let mut state = self.state.lock();
+        let stored = state.device.file(self.inode).filter(|it| it.has_lost_writes())?.content_after_write_back();
+        let stored = stored.get(range.start as usize..range.end as usize)?;
+        let mut cached = vec![0; stored.len()];
+        let len = self.file.read_at(&mut cached, range.start).ok()?;
+        (len == stored.len() && cached != stored).then_some(false)
+    }
+
     fn as_file(&self) -> &File {
         if let Some(node) = self.state.lock().node(self.inode) {
             node.is_mapped = true;

@@ -454,8 +454,8 @@ impl DiskFile for RealFile {
     }
 
     #[cfg(target_os = "linux")]
-    fn page_cache_matches_disk(&self, range: Range<u64>) -> bool {
-        page_cache::page_cache_matches_disk(&self.file, range).unwrap_or(false)
+    fn page_cache_matches_disk(&self, range: Range<u64>) -> Option<bool> {
+        page_cache::page_cache_matches_disk(&self.file, range).ok()
     }
 
     #[cfg(not(target_os = "linux"))]
