@@ -33,6 +33,27 @@ fn every_documented_guarantee_is_linked_to_its_tests() {
 }
 
 #[test]
+fn simulation_accounts_for_every_promise_and_limit() {
+    let readme = include_str!("../long/simulation/README.md");
+    let listed = |heading| -> BTreeSet<String> {
+        let rows = table(readme, heading);
+        rows.iter().flat_map(|row| row[0].split(", ")).map(str::to_owned).collect()
+    };
+    assert_eq!(listed("Promises"), section(MANUAL, "The promises").filter_map(promise).collect());
+
+    let settings = include_str!("../../src/manual/settings.md");
+    let sections = ["Topics", "Brokers", "Producers", "Consumers", "Share consumers and queues"];
+    let rows: Vec<_> = sections.iter().flat_map(|heading| table(settings, heading)).collect();
+    let is_number = |default: &str| default == "max" || default.starts_with(|c: char| c.is_ascii_digit() || c == '-');
+    let limits = rows.iter().filter(|row| is_number(&row[1]) && !row[0].ends_with(".level`"));
+    let (listed, limits) = (listed("Limits"), limits.map(|row| row[0].clone()).collect::<BTreeSet<_>>());
+    assert!(50 < limits.len(), "the page of settings has another format");
+    assert_eq!(Vec::from_iter(limits.difference(&listed)), [""; 0], "the simulation's README must list these");
+    let unknown = listed.iter().filter(|key| rows.iter().all(|row| row[0] != **key));
+    assert_eq!(Vec::from_iter(unknown), [""; 0], "these settings do not exist");
+}
+
+#[test]
 fn documented_guarantee_checker_detects_each_kind_of_inconsistency() {
     let manual = |promise: &str, row: &str| {
         format!("## The promises\n- **D1** It keeps.\n{promise}## Tests that defend them\n|p|t|\n|---|---|\n{row}")

@@ -12,16 +12,28 @@ const LINES_SHOWN: usize = 40;
 pub(crate) struct Moment {
     number: usize,
     pub(crate) time: Duration,
+    /// The part of that time in which no thread was stalled and the disk was not syncing.
+    free_time: Duration,
 }
 
 impl Moment {
-    pub(crate) const NEVER: Moment = Moment { number: usize::MAX, time: Duration::from_secs(1 << 40) };
+    pub(crate) const NEVER: Moment =
+        Moment { number: usize::MAX, time: Duration::from_secs(1 << 40), free_time: Duration::from_secs(1 << 40) };
+
+    /// Returns the time since `earlier` in which neither the scheduler nor the disk has delayed anything. Bounds on delays use it, so
+    /// that they hold in every run and allow no more than what was injected meanwhile.
+    pub(crate) fn free_since(self, earlier: Moment) -> Duration {
+        self.free_time.saturating_sub(earlier.free_time)
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct History {
     events: Vec<Event>,
     moments: usize,
+    /// The time that the syncs so far take together, and the end of the last one.
+    sync_time: Duration,
+    syncs_until: Duration,
 }
 
 #[derive(Hash)]
@@ -36,7 +48,16 @@ struct Event {
 impl History {
     pub(crate) fn now(&mut self) -> Moment {
         self.moments += 1;
-        Moment { number: self.moments, time: thalweg::scheduler::elapsed() }
+        let time = thalweg::scheduler::elapsed();
+        let delayed = thalweg::scheduler::stalled() + self.sync_time - self.syncs_until.saturating_sub(time);
+        Moment { number: self.moments, time, free_time: time.saturating_sub(delayed) }
+    }
+
+    /// Records that a sync begins, which takes `time`.
+    pub(crate) fn begin_sync(&mut self, time: Duration) {
+        let now = thalweg::scheduler::elapsed();
+        self.sync_time += (now + time).saturating_sub(self.syncs_until.max(now));
+        self.syncs_until = self.syncs_until.max(now + time);
     }
 
     pub(crate) fn begin(&mut self, what: String) -> usize {

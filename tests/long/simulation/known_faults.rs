@@ -1,10 +1,63 @@
-//! The combinations of features that ordinary runs avoid, because the engine is known to get them wrong.
+//! The faults that the engine is known to have, and that random workloads find.
 //!
-//! `THALWEG_ALLOW=NAME` lets a search use one of them. Delete an entry together with its fault.
+//! A model that sees a broken rule together with the cause of one of these faults counts it instead of failing, so that the run still
+//! checks everything else. `THALWEG_FAIL_ON=NAME` makes the fault fail its run. A long search fails if it finds no case of one of
+//! them. Delete an entry together with its fault; the compiler then shows the allowance that has to go.
 
-use crate::plan::Feature;
+use std::fmt::Display;
 
-/// The name of a fault, and sets of features. The fault needs one feature of each set.
-pub(crate) type KnownFault = (&'static str, &'static [&'static [Feature]]);
+use thalweg::scheduler::reach;
 
-pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[];
+macro_rules! known_faults {
+    ($($(#[$description:meta])* $name:ident,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum KnownFault { $($(#[$description])* $name,)* }
+
+        /// The names of all known faults, in the order of their variants.
+        pub(crate) const KNOWN_FAULTS: &[&str] = &[$(stringify!($name)),*];
+    };
+}
+
+known_faults! {
+    /// Retention never runs in a process that is closed before the first check.
+    ShortRunsNeverApplyRetention,
+    /// A full store refuses records while retention could free its space at the next check.
+    FullStoreWaitsForRetentionCheck,
+    /// A full store refuses records while deleted ones fill an active segment.
+    DeletedRecordsFillStore,
+    /// With `compact,delete`, a record outlives `retention.ms`, because merging renews the age of its segment.
+    CompactedStateNeverExpires,
+    /// A log that gets no new records keeps its tombstones.
+    IdleTopicKeepsTombstones,
+    /// No new job starts while the limit of waiting jobs is reached.
+    RetriesStopHealthyJobs,
+    /// The reason for a failure is cut short while many jobs have one.
+    OutageCutsFailureReasons,
+    /// A redrive runs an old version of a `replace` key after a newer one has succeeded.
+    RedriveRunsOutdatedVersion,
+    /// An id that no job ever had is reported as done.
+    InventedIdReportedDone,
+    /// Closing a queue neither stops nor counts the jobs of another handle of it.
+    CloseMissesOtherHandle,
+    /// Delayed jobs that were purged or cancelled keep their disk space until their hour.
+    PurgeKeepsDelayedJobsOnDisk,
+    /// The replica gets no point while a manifest uploads old bytes again.
+    ReplicaManifestDelaysPoints,
+    /// The replica gets no point until a new process has made many requests, one after another.
+    ReplicaRestartHasNoPoints,
+    /// The replica gets no point while a single request has no answer.
+    ReplicaOneStalledRequest,
+    /// The reported lag of the replica omits the time before the last open.
+    ReplicaLagRestartsAtZero,
+}
+
+impl KnownFault {
+    /// Counts a case of this fault, which `symptom` describes.
+    #[track_caller]
+    pub(crate) fn report(self, symptom: impl Display) {
+        let name = KNOWN_FAULTS[self as usize];
+        let fails = std::env::var("THALWEG_FAIL_ON").is_ok_and(|names| names.split(',').any(|chosen| chosen == name));
+        assert!(!fails, "{name}: {symptom}");
+        reach(name);
+    }
+}

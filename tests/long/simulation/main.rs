@@ -1,17 +1,20 @@
 //! The whole broker, with its threads, under a seeded scheduler with virtual time and a simulated disk.
 //!
 //! A seed chooses a [`plan`]. The [`lifecycle`] then starts one [`process`] after another on the same directory. In each, [`actors`]
-//! call the public API and tell the [`models`] what they see. CONTRIBUTING.md explains how to replay a seed and how to add an actor.
+//! call the public API and tell the [`models`] what they see. The [`devices`] inject faults. README.md in this folder explains how to
+//! replay a seed and how to add an actor, and lists what is checked.
 
 #![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
 mod actors;
 mod connected;
+mod devices;
 mod executor;
 mod history;
 mod known_faults;
 mod lifecycle;
 mod models;
+mod offline;
 mod plan;
 mod process;
 mod random;

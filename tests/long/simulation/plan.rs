@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use thalweg::Durability;
+use thalweg::queue::MissedRuns;
+use thalweg::{BrokerConfig, Durability};
 
-use crate::known_faults::KNOWN_FAULTS;
+use crate::models::groups::{SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
+use crate::models::replica::REPLICA_CLOSE_TIMEOUT;
+use crate::models::topics::{CHANGING, Place, STABLE};
 use crate::random::{below, millis, one_in, pick};
 
 macro_rules! features {
@@ -19,112 +22,222 @@ macro_rules! features {
 }
 
 features! {
-    OF_LOGS: Transactions Fetches Groups ScheduledRecords Suspends Compaction Retention DeletedRecords DeletedTopics Contention;
+    OF_LOGS: Transactions Fetches Polls Groups ScheduledRecords Suspends Compaction Retention Expiry DeletedRecords DeletedTopics
+        Contention Followers RepeatedBatches ExpelledMembers FencedProducers Tombstones LargeRecords AlteredTopics AddedPartitions
+        StoreLimit;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
         CompactedQueue DeletedQueue;
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
-        Replica LostMachines StoreFaults;
+        Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
 }
 
 /// The ways in which a process can end.
-pub(crate) const ENDINGS: &[Feature] =
+const ENDINGS: &[Feature] =
     &[Feature::Closes, Feature::Kills, Feature::PowerCuts, Feature::Restores, Feature::LostMachines];
 
-pub(crate) type Properties = Vec<(&'static str, &'static str)>;
+/// The connection to the replica's store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Link {
+    pub(crate) latency: Duration,
+    pub(crate) time_per_byte: Duration,
+}
+
+impl Link {
+    pub(crate) fn time_for(&self, bytes: usize) -> Duration {
+        self.time_per_byte * bytes as u32
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Plan {
     features: BTreeSet<Feature>,
     pub(crate) has_logs: bool,
     pub(crate) has_jobs: bool,
-    /// Whether the scheduler keeps threads off their processor.
-    pub(crate) has_stalls: bool,
+    /// How each process but the last one ends.
+    pub(crate) endings: Vec<Feature>,
+    /// The factor by which the actors' pauses are longer, so that timers expire within a run.
+    pub(crate) pace: u64,
+    /// How many of eight of the engine's internal caps are small.
+    pub(crate) lowered_caps_eighths: usize,
+    /// Whether small logs already get checkpoints and paced I/O.
+    pub(crate) has_small_background_sizes: bool,
     pub(crate) sync_time: Duration,
-    pub(crate) broker: Properties,
+    /// The settings of the broker that no model needs.
+    broker: Vec<(&'static str, &'static str)>,
+    pub(crate) journal_bytes_max: u64,
+    pub(crate) open_files_max: usize,
+    pub(crate) fetch_bytes_max: usize,
+    pub(crate) fetch_crosses_segments: bool,
+    pub(crate) retention_interval: Duration,
+    /// The last process has no such limit.
+    pub(crate) store_bytes_max: Option<u64>,
+    pub(crate) store_full_policy: &'static str,
     pub(crate) segment_bytes: u64,
     pub(crate) partitions: i32,
     pub(crate) topic_durability: [Durability; 2],
+    pub(crate) record_keys: usize,
+    /// How many of eight transactions are aborted.
+    pub(crate) abort_eighths: usize,
+    pub(crate) group_size_max: usize,
     pub(crate) group_protocol: &'static str,
     /// The assignor of the classic protocol.
     pub(crate) assignor: Option<&'static str>,
     pub(crate) queue_durability: Durability,
     pub(crate) max_attempts: usize,
     pub(crate) jobs_per_key: usize,
-    /// Whether small logs already get checkpoints and paced I/O.
-    pub(crate) has_small_background_sizes: bool,
-    /// Whether the points of the replica expire after a minute.
-    pub(crate) has_short_replica_retention: bool,
+    pub(crate) record_locks: usize,
+    pub(crate) unique_keys_max: usize,
+    pub(crate) missed_runs: MissedRuns,
+    pub(crate) allows_overlap: bool,
+    pub(crate) link: Link,
+    pub(crate) replica_interval: Duration,
+    pub(crate) replica_retention: Duration,
+}
+
+fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTreeSet<Feature> {
+    use Feature::*;
+    let mut features = BTreeSet::from_iter((0..2).filter(|_| has_jobs).map(|_| pick(WORKERS)));
+    for (group, is_used) in [(OF_LOGS, has_logs), (OF_JOBS, has_jobs), (FAULTS, true)] {
+        let eighths = pick(&[2, 3, 5]);
+        features.extend(group.iter().filter(|_| is_used && below(8) < eighths));
+    }
+    features.extend(one_in(2).then_some(PowerCuts)); // nothing else shows a missing sync
+    if has_logs && has_short_lives && one_in(2) {
+        features.extend([Retention, Expiry]); // timers are what a short life can miss
+    }
+    let conflicts = [
+        (CompactedQueue, Recurring), // a recurring job has no record key
+        (Repairs, LostMachines),     // the replica takes a repaired directory for a diverged copy
+        (Repairs, Replica),
+    ];
+    for (first, second) in conflicts {
+        if features.contains(&first) && features.contains(&second) {
+            features.remove(&pick(&[first, first, second]));
+        }
+    }
+    if features.contains(&LostMachines) {
+        features.insert(Replica);
+    }
+    if has_jobs {
+        features.remove(&Suspends); // the model of jobs assumes that no window of a key ends
+        features.remove(&Contention); // the load would end before the first handler
+        features.remove(&StoreLimit); // it assumes too that a due job or a dead letter finds space
+    }
+    if !ENDINGS.iter().any(|ending| features.contains(ending)) {
+        features.remove(&IoErrors); // a failed partition needs a restart
+    }
+    features
+}
+
+/// Chooses how the processes end: a few in any way, or many short ones, most of which close.
+fn choose_endings(features: &BTreeSet<Feature>, has_short_lives: bool) -> Vec<Feature> {
+    let mut possible: Vec<_> = ENDINGS.iter().copied().filter(|ending| features.contains(ending)).collect();
+    if has_short_lives {
+        possible.extend(vec![Feature::Closes; pick(&[1, 20])]);
+    }
+    let count = if has_short_lives { 6 + below(6) } else { 1 + below(3) };
+    (0..count).filter(|_| !possible.is_empty()).map(|_| pick(&possible)).collect()
 }
 
 impl Plan {
-    /// Chooses a plan that avoids all known faults, except those that `is_allowed` accepts.
-    pub(crate) fn choose(has_stalls: bool, is_allowed: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn choose() -> Self {
         let (has_logs, has_jobs) = pick(&[(true, false), (true, false), (false, true), (false, true), (true, true)]);
-        let mut features = BTreeSet::from_iter((0..2).filter(|_| has_jobs).map(|_| pick(WORKERS)));
-        for (group, is_used) in [(OF_LOGS, has_logs), (OF_JOBS, has_jobs), (FAULTS, true)] {
-            let eighths = pick(&[2, 3, 5]);
-            features.extend(group.iter().filter(|_| is_used && below(8) < eighths));
-        }
-        for (_, needs) in KNOWN_FAULTS.iter().filter(|(name, _)| !is_allowed(name)) {
-            if needs.iter().all(|any| any.iter().any(|feature| features.contains(feature))) {
-                let optional: Vec<_> = needs.iter().filter(|any| !WORKERS.contains(&any[0])).collect();
-                let omitted = pick(&optional);
-                features.retain(|feature| !omitted.contains(feature));
-            }
-        }
-        if features.contains(&Feature::CompactedQueue) && features.contains(&Feature::Recurring) {
-            features.remove(&pick(&[Feature::CompactedQueue, Feature::Recurring])); // a recurring job has no record key
-        }
-        if features.contains(&Feature::LostMachines) {
-            features.insert(Feature::Replica);
-        }
-        if has_jobs {
-            features.remove(&Feature::Suspends); // the model of jobs assumes that no window of a key ends
-            features.remove(&Feature::Contention); // the load would end before the first handler
-        }
-        if !ENDINGS.iter().any(|ending| features.contains(ending)) {
-            features.remove(&Feature::IoErrors); // a failed partition needs a restart
-        }
+        let has_short_lives = one_in(12);
+        let features = choose_features(has_logs, has_jobs, has_short_lives);
+        let has = |feature| features.contains(&feature);
+        let endings = choose_endings(&features, has_short_lives);
+        let needs_time = has(Feature::Expiry) || has(Feature::Replica) && has(Feature::SlowLink) || 3 < endings.len();
         let assignor = pick(&[None, None, Some("range"), Some("cooperative-sticky")]);
-        let queue_durability = if features.contains(&Feature::UnsyncedQueue) {
-            pick(&[Durability::Interval, Durability::Os])
-        } else {
-            Durability::Fsync
-        };
         let durability = || pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]);
+        let maintenance_interval = |long| if has(Feature::Expiry) { "1000" } else { pick(&["1000", long]) };
+        let (latency_ms, micros_per_byte) =
+            if has(Feature::SlowLink) { pick(&[(1, 250), (100, 10), (20, 100)]) } else { (0, 0) };
         Plan {
-            features,
             has_logs,
             has_jobs,
-            has_stalls,
+            pace: if needs_time { pick(&[3, 6]) } else { pick(&[1, 1, 3]) },
+            endings,
+            lowered_caps_eighths: pick(&[0, 4, 4, 8, 8]),
+            has_small_background_sizes: one_in(2),
             sync_time: millis(&[0, 1, 5]) / 5,
             broker: vec![
-                ("journal.max.bytes", pick(&["0", "32768", "131072"])),
                 ("read.mode", pick(&["mmap", "pread"])),
-                ("max.open.files", pick(&["4", "200", "200"])),
                 ("max.mapped.segments", pick(&["2", "1024", "1024"])),
                 ("store.reserve.bytes", pick(&["0", "0", "65536"])),
-                ("log.flush.offset.checkpoint.interval.ms", pick(&["2000", "60000"])),
-                ("log.retention.check.interval.ms", pick(&["1000", "30000"])),
-                ("log.cleaner.backoff.ms", pick(&["1000", "15000"])),
+                ("log.flush.offset.checkpoint.interval.ms", maintenance_interval("60000")),
+                ("log.cleaner.backoff.ms", maintenance_interval("15000")),
                 ("log.cleaner.dedupe.buffer.size", "1048576"),
                 ("offsets.topic.num.partitions", pick(&["1", "3"])),
                 ("share.coordinator.state.topic.num.partitions", pick(&["1", "2"])),
-                ("replica.interval.ms", pick(&["50", "1000", "200000"])),
             ],
+            journal_bytes_max: pick(&[0, 32_768, 32_768, 131_072]),
+            open_files_max: pick(&[4, 200, 200]),
+            fetch_bytes_max: pick(&[1024, 1 << 20, 1 << 20]),
+            fetch_crosses_segments: !one_in(6),
+            retention_interval: millis(match has(Feature::Expiry) {
+                true if has_short_lives => &[3000],
+                true => &[1000],
+                false => &[1000, 2000, 30_000],
+            }),
+            store_bytes_max: has(Feature::StoreLimit).then(|| pick(&[6000, 20_000])),
+            store_full_policy: pick(&["refuse", "refuse", "block", "drop-oldest"]),
             segment_bytes: pick(&[1024, 4096, 32_768]),
             partitions: pick(&[1, 2, 3]),
             topic_durability: [durability(), durability()],
+            record_keys: pick(&[4, 4, 30]),
+            abort_eighths: pick(&[2, 2, 5]),
+            group_size_max: pick(&[2, 100, 100, 100]),
             group_protocol: if assignor.is_some() { "classic" } else { "consumer" },
             assignor,
-            queue_durability,
+            queue_durability: match has(Feature::UnsyncedQueue) {
+                true => pick(&[Durability::Interval, Durability::Os]),
+                false => Durability::Fsync,
+            },
             max_attempts: pick(&[1, 2, 3]),
             jobs_per_key: pick(&[1, 1, 2]),
-            has_small_background_sizes: one_in(2),
-            has_short_replica_retention: one_in(2),
+            record_locks: pick(&[2, 2000, 2000]),
+            unique_keys_max: pick(&[3, 1000, 1000]),
+            missed_runs: pick(&[MissedRuns::Once, MissedRuns::Skip, MissedRuns::UpTo(4), MissedRuns::UpTo(15)]),
+            allows_overlap: one_in(2),
+            link: Link {
+                latency: Duration::from_millis(latency_ms),
+                time_per_byte: Duration::from_micros(micros_per_byte),
+            },
+            replica_interval: millis(&[50, 50, 1000, 1000, 200_000]),
+            replica_retention: Duration::from_secs(pick(&[60, 86_400])),
+            features,
         }
+    }
+
+    /// Returns the settings of a broker, except for the address of its replica.
+    pub(crate) fn broker_config(&self, has_successor: bool) -> BrokerConfig {
+        let mut properties = self.broker.clone();
+        let group_size_max = self.group_size_max.to_string();
+        properties.extend(["group.max.size", "group.consumer.max.size"].map(|key| (key, &*group_size_max)));
+        properties.push(("store.full.policy", self.store_full_policy));
+        let config = BrokerConfig::from_properties(properties)
+            .unwrap()
+            .journal_max_bytes(self.journal_bytes_max)
+            .max_open_files(Some(self.open_files_max))
+            .fetch_max_bytes(self.fetch_bytes_max)
+            .fetch_cross_segments(self.fetch_crosses_segments)
+            .log_retention_check_interval(self.retention_interval)
+            .store_max_bytes(self.store_bytes_max.filter(|_| has_successor))
+            .replica_close_timeout(REPLICA_CLOSE_TIMEOUT)
+            .replica_interval(self.replica_interval)
+            .replica_retention(self.replica_retention)
+            .replica_manifest_retention(self.replica_retention);
+        if !self.has(Feature::ExpelledMembers) {
+            return config;
+        }
+        config
+            .group_min_session_timeout(SHORT_SESSION)
+            .group_consumer_min_session_timeout(SHORT_SESSION)
+            .group_consumer_session_timeout(SHORT_SESSION)
+            .group_consumer_min_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
+            .group_consumer_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {
@@ -146,15 +259,18 @@ impl Plan {
         (!enabled.is_empty()).then(|| pick(&enabled))
     }
 
-    /// Returns whether nothing delays the broker, so that a late answer shows a lost wake-up.
-    pub(crate) fn is_punctual(&self) -> bool {
-        !self.has_stalls
-            && !self.has_any(&[
-                Feature::SlowSyncs,
-                Feature::UnevenSyncs,
-                Feature::IoErrors,
-                Feature::TransientErrors,
-                Feature::FullDisk,
-            ])
+    /// Returns all partitions that the first two topics can have.
+    pub(crate) fn possible_places(&self) -> impl Iterator<Item = Place> {
+        let count = |topic| self.partitions + if topic == STABLE && self.has(Feature::AddedPartitions) { 2 } else { 0 };
+        let topics = [STABLE, CHANGING].into_iter().filter(|_| self.has_logs);
+        topics.flat_map(move |topic| (0..count(topic)).map(move |number| (topic, number)))
+    }
+
+    pub(crate) fn may_lower_caps(&self) -> bool {
+        0 < self.lowered_caps_eighths
+    }
+
+    pub(crate) fn lowers_all_caps(&self) -> bool {
+        self.lowered_caps_eighths == 8
     }
 }

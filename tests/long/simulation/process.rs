@@ -1,20 +1,25 @@
 //! What the actors of one simulated process share. The locks here are invisible to the scheduler, so no call may be made under them.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use thalweg::simulation::SimulatedDisk;
 use thalweg::{Error, ErrorKind, scheduler};
 
+use crate::actors::batches::EncodedBatch;
+use crate::devices::{CrashPoint, Traps};
 use crate::executor::Signal;
 use crate::history::{History, Moment};
-use crate::models::{Models, Span};
-use crate::plan::{Feature, Plan};
-use crate::random::{millis, pick};
+use crate::models::clock::{WallClock, timestamp};
+use crate::models::faults::{Faults, Need};
+use crate::models::{Environment, Models, Span};
+use crate::plan::Plan;
+use crate::random::{below, one_in};
 
-/// The number of calls for which the end of a process waits for a certain caller.
+/// The number of calls for which the end of a process waits for a certain kind of call.
 const EXTRA_CALLS_MAX: usize = 40;
 
 /// Locks a mutex even after a failed check has poisoned it.
@@ -29,10 +34,12 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The state that outlasts the processes of a run.
 pub(crate) struct World {
-    pub(crate) plan: Arc<Plan>,
+    pub(crate) environment: Arc<Environment>,
     pub(crate) root: PathBuf,
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) models: Mutex<Models>,
+    /// The last batch of an idempotent producer, which the next process repeats.
+    pub(crate) last_batch: Mutex<Option<EncodedBatch>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,11 +59,14 @@ pub(crate) struct Process {
     pub(crate) disk: SimulatedDisk,
     /// The disk of the replica.
     pub(crate) store: SimulatedDisk,
+    pub(crate) data: PathBuf,
     /// The wall-clock time before the broker was opened, in milliseconds.
     pub(crate) started_at: i64,
     pub(crate) start: Moment,
     state: Mutex<State>,
+    traps: Mutex<Traps>,
     has_made_its_calls: Signal,
+    has_crashed: Signal,
 }
 
 #[derive(Default)]
@@ -64,41 +74,61 @@ struct State {
     phase: Phase,
     /// The calls until the process ends, or `None` while nothing waits for that.
     calls_left: Option<usize>,
-    /// The start of the name of the thread whose call must be the last one.
-    last_caller: &'static str,
+    /// The kinds of the calls so far.
+    kinds: BTreeSet<String>,
+    /// The kind of call that must be the last one, unless any will do.
+    last_kind: Option<String>,
+    awaits_return: bool,
     phase_start: Moment,
-    /// Whether a fault was injected, after which any call may fail.
-    is_faulty: bool,
     backup: Option<(PathBuf, Span)>,
     /// The time of the replica's newest point after each successful flush.
     flushes: Vec<(i64, Span)>,
 }
 
 impl State {
-    /// Counts a call of this thread, and returns whether it is the last one.
-    fn count_call(&mut self) -> bool {
+    /// Counts a call, and returns whether it is the last one. Each kind of call is equally likely to be that, because the rare ones
+    /// would otherwise hardly meet a crash.
+    fn count_call(&mut self, what: &str) -> bool {
+        let words = what.split(' ').filter(|word| word.chars().all(char::is_alphabetic));
+        let kind: String = words.take(2).collect();
+        let is_new = self.kinds.insert(kind.clone());
         let Some(left) = &mut self.calls_left else { return false };
         *left -= 1;
-        let is_awaited = || std::thread::current().name().is_some_and(|name| name.starts_with(self.last_caller));
-        self.calls_left.take_if(|left| *left == 0 || *left <= EXTRA_CALLS_MAX && is_awaited()).is_some()
+        if *left == EXTRA_CALLS_MAX && !one_in(3) {
+            self.last_kind = self.kinds.iter().nth(below(self.kinds.len())).cloned();
+        }
+        let is_awaited = is_new || self.last_kind.as_ref().is_none_or(|last| *last == kind);
+        self.calls_left.take_if(|left| *left == 0 || *left <= EXTRA_CALLS_MAX && is_awaited).is_some()
     }
 }
 
 impl Process {
-    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk, store: &SimulatedDisk) -> Arc<Self> {
-        let (world, plan, disk) = (Arc::clone(world), Arc::clone(&world.plan), disk.clone());
-        let started_at = scheduler::wall_clock().as_millis() as i64;
-        let start = lock(&world.history).now();
+    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk, store: &SimulatedDisk, data: &Path) -> Arc<Self> {
         Arc::new(Process {
-            start,
-            world,
-            plan,
-            disk,
+            world: Arc::clone(world),
+            plan: Arc::clone(&world.environment.plan),
+            disk: disk.clone(),
             store: store.clone(),
-            started_at,
+            data: data.to_owned(),
+            started_at: timestamp(),
+            start: lock(&world.history).now(),
             state: Mutex::default(),
+            traps: Mutex::default(),
             has_made_its_calls: Signal::default(),
+            has_crashed: Signal::default(),
         })
+    }
+
+    pub(crate) fn faults(&self) -> &Faults {
+        &self.world.environment.faults
+    }
+
+    pub(crate) fn clock(&self) -> &WallClock {
+        &self.world.environment.clock
+    }
+
+    pub(crate) fn traps(&self) -> MutexGuard<'_, Traps> {
+        lock(&self.traps)
     }
 
     pub(crate) fn models(&self) -> MutexGuard<'_, Models> {
@@ -127,14 +157,31 @@ impl Process {
         lock(&self.state).phase_start
     }
 
-    pub(crate) fn is_faulty(&self) -> bool {
-        lock(&self.state).is_faulty
+    /// Records that the disk begins a sync, which takes `time`.
+    pub(crate) fn begin_sync(&self, time: Duration) {
+        lock(&self.world.history).begin_sync(time);
     }
 
-    pub(crate) fn announce_fault(&self, what: String) {
-        self.note(format!("* {what}"));
-        lock(&self.state).is_faulty = true;
-        self.models().jobs.on_fault();
+    /// Returns whether a fault, a close or a crash may have failed or delayed work with `need` that has begun at `since`.
+    pub(crate) fn is_disturbed(&self, need: Need, since: Moment) -> bool {
+        Phase::Closing <= self.phase() || self.faults().disturbs(need, since)
+    }
+
+    pub(crate) fn crash(&self) {
+        if self.phase() != Phase::Dead {
+            self.disk.kill();
+            self.enter(Phase::Dead); // before another thread can run and find the disk dead
+            self.note("* crash");
+            self.store.kill();
+            self.has_crashed.set();
+        }
+    }
+
+    /// Crashes at `point`, or after a while if the process does not reach it.
+    pub(crate) fn crash_at(&self, point: CrashPoint) {
+        self.traps().crash = Some(point);
+        self.has_crashed.wait(Some(scheduler::now() + Duration::from_millis(500 * self.plan.pace)));
+        self.crash();
     }
 
     /// Returns a path that no earlier call has returned.
@@ -151,6 +198,14 @@ impl Process {
         lock(&self.state).backup.clone()
     }
 
+    pub(crate) fn keep_batch(&self, batch: EncodedBatch) {
+        *lock(&self.world.last_batch) = Some(batch);
+    }
+
+    pub(crate) fn take_batch(&self) -> Option<EncodedBatch> {
+        lock(&self.world.last_batch).take()
+    }
+
     pub(crate) fn add_flush(&self, point_time: i64, taken: Span) {
         lock(&self.state).flushes.push((point_time, taken));
     }
@@ -159,48 +214,49 @@ impl Process {
         lock(&self.state).flushes.clone()
     }
 
-    /// Waits until the actors begin their `count`th call from now, or have been too slow for that. Sometimes it then waits for a
-    /// call of the operator, whose calls are few, but have the most steps to interrupt.
-    pub(crate) fn wait_for_calls(&self, count: usize) {
-        let last_caller = pick(&["", "", "operator"]);
+    /// Waits until the actors have made at least `count` more calls, or have been too slow for that. The last of these calls has
+    /// just returned if `awaits_return`, and has just begun otherwise.
+    pub(crate) fn wait_for_calls(&self, count: usize, awaits_return: bool) {
         let mut state = lock(&self.state);
-        (state.calls_left, state.last_caller) = (Some(count + EXTRA_CALLS_MAX), last_caller);
+        (state.calls_left, state.awaits_return) = (Some(count + EXTRA_CALLS_MAX), awaits_return);
         drop(state);
         self.has_made_its_calls.wait(Some(scheduler::now() + Duration::from_secs(30)));
     }
 
-    /// Makes a call that may fail only after a fault or during a close. Returns `None` if it may or may not have taken effect.
+    /// Makes a call that may fail only during a close, or because of a fault in what it needs. Returns `None` if it may or may not
+    /// have taken effect.
     #[track_caller]
     pub(crate) fn call<T: Debug>(
         &self,
+        need: Need,
         what: impl Into<String>,
         call: impl FnOnce() -> thalweg::Result<T>,
     ) -> Option<T> {
-        self.try_call(what, |_| false, call)?.ok()
+        self.try_call(need, what, |_| false, call)?.ok()
     }
 
     /// Like [`call`](Self::call), for a call that returns a handle, which the history does not show.
     #[track_caller]
-    pub(crate) fn open<T>(&self, what: &str, call: impl FnOnce() -> thalweg::Result<T>) -> Option<T> {
+    pub(crate) fn open<T>(&self, need: Need, what: &str, call: impl FnOnce() -> thalweg::Result<T>) -> Option<T> {
         let mut handle = None;
-        self.call(what, || call().map(|opened| handle = Some(opened))).and(handle)
+        self.call(need, what, || call().map(|opened| handle = Some(opened))).and(handle)
     }
 
     /// Like [`call`](Self::call), but also allows the errors that `is_expected` accepts. Returns `None` only after a crash.
     #[track_caller]
     pub(crate) fn try_call<T: Debug>(
         &self,
+        need: Need,
         what: impl Into<String>,
-        is_expected: impl Fn(&ErrorKind) -> bool,
+        is_expected: impl Fn(&Error) -> bool,
         call: impl FnOnce() -> thalweg::Result<T>,
     ) -> Option<thalweg::Result<T>> {
-        if Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?.count_call() {
+        let what = what.into();
+        let is_last = Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?.count_call(&what);
+        if is_last && !lock(&self.state).awaits_return {
             self.has_made_its_calls.set();
         }
-        if self.plan.has(Feature::UnevenSyncs) {
-            self.disk.set_sync_time(millis(&[0, 0, 1, 20])); // so that one sync can outlast a whole later call
-        }
-        let what = what.into();
+        let start = self.now();
         let event = lock(&self.world.history).begin(what.clone());
         let result = call();
         let text = match &result {
@@ -211,13 +267,20 @@ impl Process {
         // The name of the directory is random, and appears in errors and in the failures of jobs.
         lock(&self.world.history).end(event, text.replace(self.world.root.to_str().unwrap(), ""));
         if let Err(error) = &result {
-            assert!(is_expected(error.kind()) || self.explains(error), "no fault explains an error: {what}: {error}");
+            let is_explained = self.explains(error, need, start) || is_expected(error);
+            assert!(is_explained, "no fault explains an error: {what}: {error}");
+        }
+        if is_last {
+            self.has_made_its_calls.set();
         }
         (self.phase() != Phase::Dead).then_some(result)
     }
 
-    fn explains(&self, error: &Error) -> bool {
-        self.is_faulty() || self.phase() == Phase::Dead || self.phase() == Phase::Closing && is_caused_by_close(error)
+    /// Returns whether a crash, a close or a fault explains `error` of work with `need` that has begun at `since`.
+    pub(crate) fn explains(&self, error: &Error, need: Need, since: Moment) -> bool {
+        self.phase() == Phase::Dead
+            || self.phase() == Phase::Closing && is_caused_by_close(error)
+            || self.faults().explains(error, &self.data, need, since)
     }
 }
 

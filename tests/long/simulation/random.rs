@@ -26,8 +26,8 @@ pub(crate) fn millis(choices: &[u64]) -> Duration {
 }
 
 /// Waits between two calls of an actor. Longer pauses end at common times, so that the calls of several actors race.
-pub(crate) fn pause() {
-    let grid = pick(&[0, 0, 0, 0, 1, 100, 100, 500, 1000]) * 1_000_000;
+pub(crate) fn pause(scale: u64) {
+    let grid = pick(&[0, 0, 0, 0, 1, 100, 100, 500, 1000]) * scale * 1_000_000;
     if let Some(past) = (scheduler::elapsed().as_nanos() as u64).checked_rem(grid) {
         thread::sleep(Duration::from_nanos(grid - past));
     }

@@ -3,7 +3,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
-//! | `THALWEG_ALLOW` | the names of [known faults](crate::known_faults) not to avoid, separated by commas |
+//! | `THALWEG_FAIL_ON` | the names of [known faults](crate::known_faults) that fail their run, separated by commas |
 //! | `THALWEG_FAILURES_MAX` | the number of failures after which the search stops; the default is 1 |
 //! | `THALWEG_SHOW` | `history` prints all events of each run, and `digest` a hash of them and of the schedule |
 
@@ -19,7 +19,7 @@ use thalweg::simulation::SyncPoint;
 use crate::history::History;
 use crate::known_faults::KNOWN_FAULTS;
 use crate::lifecycle::{self, RARE_SYNCS};
-use crate::models::Models;
+use crate::models::{Environment, Models};
 use crate::plan::Plan;
 use crate::process::{World, lock};
 use crate::search_size::search_size;
@@ -49,9 +49,24 @@ const RARE_PATHS: &[&str] = &[
     "a handler overruns",
     "an async handler is dropped",
     "a push is a duplicate",
+    "a push finds no room for its key",
+    "a record is too large",
+    "a batch is repeated",
+    "a batch is repeated after a restart",
+    "a fenced producer is refused",
+    "a transaction times out",
+    "an expelled member commits",
+    "a full group refuses a member",
+    "a fenced writer flushes",
+    "a damaged batch is dropped",
+    "compaction removes a tombstone",
+    "retention deletes by size",
+    "retention deletes by age",
+    "a full store drops a segment",
+    "a full store refuses a record",
 ];
 
-fn run(seed: u64, allowed: &str, disabled_syncs: &'static [SyncPoint]) -> (Outcome, History) {
+fn run(seed: u64, disabled_syncs: &'static [SyncPoint]) -> (Outcome, History) {
     let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let simulation = Simulation {
         seed,
@@ -60,12 +75,18 @@ fn run(seed: u64, allowed: &str, disabled_syncs: &'static [SyncPoint]) -> (Outco
         time_limit: Duration::from_secs(3600),
     };
     let history = Arc::<Mutex<History>>::default();
-    let (path, shared_history, allowed) = (root.path().to_owned(), Arc::clone(&history), allowed.to_owned());
+    let (path, shared_history) = (root.path().to_owned(), Arc::clone(&history));
     let mut outcome = simulation.run(move || {
-        let plan = Plan::choose(!simulation.stall_max.is_zero(), |fault| allowed.split(',').any(|name| name == fault));
+        let plan = Arc::new(Plan::choose());
         lock(&shared_history).note(format!("{plan:?}"));
-        let plan = Arc::new(plan);
-        let world = World { models: Mutex::new(Models::new(&plan)), plan, root: path, history: shared_history };
+        let environment = Arc::new(Environment { plan, faults: Default::default(), clock: Default::default() });
+        let world = World {
+            models: Mutex::new(Models::new(&environment)),
+            environment,
+            root: path,
+            history: shared_history,
+            last_batch: Mutex::default(),
+        };
         lifecycle::run(Arc::new(world), disabled_syncs);
     });
     let history = std::mem::take(&mut *lock(&history));
@@ -86,24 +107,21 @@ fn random_workloads_keep_all_promises() {
     let seeds = env::var_os("THALWEG_SEEDS").map_or(Some(0..search_size(20, 400)), |text| parse_seeds(text.to_str()?));
     let seeds =
         seeds.expect("THALWEG_SEEDS must be a seed, or a non-empty range such as 0..1000, which excludes its end");
-    let [allowed, shown] = ["THALWEG_ALLOW", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());
-    for name in allowed.split_terminator(',') {
-        assert!(
-            KNOWN_FAULTS.iter().any(|(known, _)| *known == name),
-            "THALWEG_ALLOW: known_faults.rs has no entry {name:?}"
-        );
+    let [chosen, shown] = ["THALWEG_FAIL_ON", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());
+    for name in chosen.split_terminator(',') {
+        assert!(KNOWN_FAULTS.contains(&name), "THALWEG_FAIL_ON: known_faults.rs has no entry {name:?}");
     }
     let failures_max = env::var("THALWEG_FAILURES_MAX")
         .map_or(Ok(1), |text| text.parse())
         .expect("THALWEG_FAILURES_MAX must be a number");
-    let paths = RARE_PATHS.iter().copied().chain(RARE_SYNCS.map(|(_, path)| path));
+    let paths = RARE_PATHS.iter().chain(KNOWN_FAULTS).copied().chain(RARE_SYNCS.map(|(_, path)| path));
     let mut reached: BTreeMap<_, _> = paths.map(|path| (path, 0)).collect();
     let (mut failed, mut events) = (Vec::new(), 0);
     for seed in seeds.clone() {
-        let (outcome, history) = run(seed, &allowed, &[]);
+        let (outcome, history) = run(seed, &[]);
         events += history.len();
-        for (path, count) in outcome.reached {
-            *reached.get_mut(path).expect("RARE_PATHS must list each counter") += count;
+        for path in outcome.reached.into_keys() {
+            *reached.get_mut(path).unwrap_or_else(|| panic!("RARE_PATHS must list {path:?}")) += 1;
         }
         match &*shown {
             "history" => println!("{}", history.describe(None)),
@@ -111,7 +129,7 @@ fn random_workloads_keep_all_promises() {
             other => assert_eq!(other, "", "THALWEG_SHOW must be history or digest"),
         }
         if let Some(failure) = outcome.failure {
-            let variable = if allowed.is_empty() { String::new() } else { format!("THALWEG_ALLOW={allowed} ") };
+            let variable = if chosen.is_empty() { String::new() } else { format!("THALWEG_FAIL_ON={chosen} ") };
             let (history, failure) = (history.describe(Some(&failure)), failure.replacen('\n', " ", 1));
             println!(
                 "\n{history}seed {seed} failed: {failure}\nreplay it with: {variable}tests/long/simulation/run {seed}"
@@ -120,28 +138,29 @@ fn random_workloads_keep_all_promises() {
             assert!(failed.len() < failures_max, "these seeds failed: {failed:?}");
         }
     }
-    println!("seeds {seeds:?} had {events} events, and reached {reached:#?}");
+    println!("seeds {seeds:?} had {events} events, and this many of them reached each rare path: {reached:#?}");
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     let is_long = LONG_SEARCH_SEEDS <= seeds.end - seeds.start;
-    assert!(!is_long || reached.values().all(|count| 0 < *count), "a rare path was never reached");
+    reached.retain(|_, count| is_long && *count == 0);
+    assert!(reached.is_empty(), "these rare paths and known faults were never reached: {reached:?}");
 }
 
 #[test]
 fn another_process_replays_each_seed_exactly() {
     let seeds = 0..search_size(4, 20);
     let mut child = std::process::Command::new(env::current_exe().unwrap());
-    child.args(["--nocapture", "random_workloads_keep_all_promises"]).env_remove("THALWEG_ALLOW");
+    child.args(["--nocapture", "random_workloads_keep_all_promises"]).env_remove("THALWEG_FAIL_ON");
     let output = child.env("THALWEG_SEEDS", format!("{seeds:?}")).env("THALWEG_SHOW", "digest").output().unwrap();
     let output = String::from_utf8_lossy(&output.stdout);
     // The opposite order shows that no run depends on an earlier one.
     for seed in seeds.rev() {
-        let line = format!("seed {seed} has the digest {:016x}", run(seed, "", &[]).0.digest);
+        let line = format!("seed {seed} has the digest {:016x}", run(seed, &[]).0.digest);
         assert!(output.contains(&line), "{line}, but the other process printed {output}");
     }
 }
 
 #[test]
 fn disabled_sync_is_found() {
-    let seed = (0..200).find(|seed| run(*seed, "", &[SyncPoint::Commit]).0.failure.is_some()).unwrap();
-    assert_eq!(run(seed, "", &[]).0.failure, None, "the seed also fails with the sync");
+    let seed = (0..200).find(|seed| run(*seed, &[SyncPoint::Commit]).0.failure.is_some()).unwrap();
+    assert_eq!(run(seed, &[]).0.failure, None, "the seed also fails with the sync");
 }

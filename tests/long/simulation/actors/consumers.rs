@@ -1,41 +1,46 @@
-//! The members of a consumer group, which join, poll, commit and leave.
+//! The members of a consumer group, which join, poll, commit, fall silent and leave.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thalweg::consumer::{ListenerResult, Rebalance, RebalanceListener};
-use thalweg::scheduler::thread;
-use thalweg::{Consumer, ConsumerConfig, ErrorKind, TopicPartition};
+use thalweg::scheduler::{reach, thread};
+use thalweg::simulation::Background;
+use thalweg::{ConsumerConfig, Error, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
-use super::operator::{TOPICS, partition_name};
-use crate::executor::block_on;
-use crate::models::logs::Read;
+use super::polls::{API_TIMEOUT, Poller, Positions};
+use crate::models::faults::Need;
+use crate::models::groups::{SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
+use crate::models::topics::{STABLE, TOPICS, partition_name};
 use crate::plan::Feature;
-use crate::process::{Phase, Process};
-use crate::random::{millis, one_in, pause, pick};
+use crate::process::{Phase, Process, lock};
+use crate::random::{millis, one_in, pause};
 
 pub(super) const GROUP: &str = "group";
 
 struct Listener {
     process: Arc<Process>,
     member: usize,
+    positions: Positions,
 }
 
 impl RebalanceListener for Listener {
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
-        for partition in partitions.iter().filter(|_| self.process.phase() < Phase::Closing) {
-            self.process.note(format!("member#{} gets {partition}", self.member));
-            self.process.models().group.assign(partition.partition(), self.member, self.process.is_faulty());
+        let numbers = || partitions.iter().map(TopicPartition::partition);
+        lock(&self.positions).extend(numbers().map(|number| (number, None)));
+        if self.process.phase() < Phase::Closing {
+            self.process.note(format!("member#{} gets the partitions {:?}", self.member, Vec::from_iter(numbers())));
+            self.process.models().group.assign(numbers(), self.member, self.process.now());
         }
         Ok(())
     }
 
     fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
+        let is_revoked = |number| partitions.iter().any(|name| name.partition() == number);
+        lock(&self.positions).retain(|number, _| !is_revoked(*number));
         self.process.note(format!("member#{} gives up {} partitions", self.member, partitions.len()));
-        self.process
-            .models()
-            .group
-            .revoke(self.member, |number| partitions.iter().any(|name| name.partition() == number));
+        self.process.models().group.revoke(self.member, is_revoked, self.process.now());
         Ok(())
     }
 }
@@ -43,105 +48,112 @@ impl RebalanceListener for Listener {
 impl Actors<'_> {
     pub(super) fn consume(&self, member: usize) {
         while self.process.phase() < Phase::Closing {
+            self.process.models().group.begin_poll(member, self.process.now());
             self.join_and_poll(member);
-            self.process.models().group.revoke(member, |_| true);
+            self.process.models().group.leave(member, self.process.now());
             thread::sleep(millis(&[10, 1000]));
         }
     }
 
     fn join_and_poll(&self, member: usize) -> Option<()> {
-        let (process, is_committed_only) = (self.process, one_in(2));
-        let mut properties = vec![
-            ("group.id", GROUP),
-            ("group.protocol", process.plan.group_protocol),
-            ("auto.offset.reset", "earliest"),
-            ("enable.auto.commit", "false"),
-            ("default.api.timeout.ms", "10000"),
-            ("max.poll.records", pick(&["2", "500"])),
-            ("fetch.min.bytes", pick(&["1", "300"])),
-            ("isolation.level", if is_committed_only { "read_committed" } else { "read_uncommitted" }),
-        ];
-        properties.extend(process.plan.assignor.map(|name| ("partition.assignment.strategy", name)));
-        let config = ConsumerConfig::from_properties(properties).unwrap();
-        let mut consumer = process.open(&format!("member#{member} subscribes"), || {
-            let mut consumer = self.broker.consumer(config)?;
-            consumer.subscribe_with(&[TOPICS[0]], Listener { process: Arc::clone(process), member }).map(|()| consumer)
-        })?;
-        while process.phase() == Phase::Settling || process.phase() == Phase::Running && !one_in(12) {
-            self.poll_and_commit(&mut consumer, is_committed_only)?;
-            pause();
+        let (process, plan) = (self.process, &self.process.plan);
+        let [session, heartbeat] = [SHORT_SESSION, SHORT_HEARTBEAT_INTERVAL].map(|time| time.as_millis().to_string());
+        let mut settings = vec![("group.id", GROUP), ("group.protocol", plan.group_protocol)];
+        settings.extend(plan.assignor.map(|name| ("partition.assignment.strategy", name)));
+        if plan.has(Feature::ExpelledMembers) {
+            settings.push(("max.poll.interval.ms", &session));
+            let of_classic_protocol = [("session.timeout.ms", &*session), ("heartbeat.interval.ms", &heartbeat)];
+            settings.extend(of_classic_protocol.into_iter().filter(|_| plan.assignor.is_some()));
         }
-        process.call(format!("member#{member} closes"), || consumer.close())
+        let mut poller = self.open_poller(Need::Offsets, &settings)?;
+        let listener = Listener { process: Arc::clone(process), member, positions: Arc::clone(&poller.positions) };
+        let subscribe = || poller.consumer.subscribe_with(&[TOPICS[STABLE]], listener);
+        process.call(Need::Offsets, format!("member#{member} subscribes"), subscribe)?;
+        while process.phase() == Phase::Settling || process.phase() == Phase::Running && !one_in(12) {
+            self.poll_and_commit(&mut poller, member)?;
+            pause(1);
+        }
+        process.call(Need::Offsets, format!("member#{member} closes"), || poller.consumer.close())
     }
 
-    fn poll_and_commit(&self, consumer: &mut Consumer, is_committed_only: bool) -> Option<()> {
-        let (process, start, mut offsets) = (self.process, self.process.now(), Vec::new());
+    fn poll_and_commit(&self, poller: &mut Poller, member: usize) -> Option<()> {
+        let process = self.process;
         let timeout = millis(if process.phase() == Phase::Settling { &[20_000] } else { &[0, 300, 2000] });
-        let reads = process.call("poll", || {
-            let polled = if one_in(3) { block_on(consumer.poll_async(timeout)) } else { consumer.poll(timeout) }?;
-            offsets = polled.next_offsets();
-            let reads = polled.partitions().filter_map(|(name, records)| {
-                let records: Vec<_> =
-                    records.iter().map(|record| (record.offset(), record.value().unwrap().to_vec())).collect();
-                let offsets = records.first()?.0..records.last()?.0 + 1;
-                Some(Read { place: (0, name.partition()), start, is_committed_only, offsets, records })
-            });
-            Ok(reads.collect::<Vec<_>>())
-        })?;
-        for read in &reads {
-            let mut models = process.models();
-            models.logs.check_read(read, process.now());
-            read.numbers().for_each(|number| models.group.consume(number));
-        }
+        process.models().group.begin_poll(member, process.now());
+        let (reads, offsets) = self.poll(poller, Need::Offsets, timeout)?;
+        process.models().group.end_poll(member, process.now());
+        reads.iter().flat_map(|read| read.numbers()).for_each(|number| process.models().group.consume(number));
         if offsets.is_empty() || one_in(3) {
             return Some(());
         }
-        let (start, mut what) = (process.now(), "commit".to_owned());
-        for (name, offset) in &offsets {
+        if process.phase() == Phase::Running && process.plan.sometimes(Feature::ExpelledMembers, 4) {
+            // Without its heartbeats, the consumer does not learn that it was expelled, so only the coordinator can refuse it.
+            if !one_in(3) {
+                Background::of(self.broker).stop_heartbeats(&poller.consumer);
+            }
+            process.note(format!("member#{member} falls silent"));
+            process.models().group.fall_silent(member, process.now());
+            thread::sleep(SHORT_SESSION + Duration::from_secs(1));
+            return self.commit(poller, member, &offsets).and(None);
+        }
+        self.commit(poller, member, &offsets)
+    }
+
+    fn commit(
+        &self,
+        poller: &mut Poller,
+        member: usize,
+        offsets: &[(TopicPartition, OffsetAndMetadata)],
+    ) -> Option<()> {
+        let (process, start, mut what) = (self.process, self.process.now(), format!("member#{member} commits"));
+        let is_expelled = process.models().group.is_expelled(member, start);
+        is_expelled.then(|| reach("an expelled member commits"));
+        for (name, offset) in offsets {
             process.models().group.commits(name.partition()).begin_write(Some(offset.offset()), start);
             what += &format!(" {} for partition#{}", offset.offset(), name.partition());
         }
-        let commit = || {
-            if one_in(2) {
-                consumer.commit_sync_offsets(&offsets)
-            } else {
-                consumer.commit_async_offsets(&offsets).wait()
-            }
+        let commit = || match one_in(2) {
+            true => poller.consumer.commit_sync_offsets(offsets),
+            false => poller.consumer.commit_async_offsets(offsets).wait(),
         };
-        let is_expected = |kind: &ErrorKind| {
-            matches!(
-                kind,
-                ErrorKind::RebalanceInProgress { .. }
-                    | ErrorKind::CommitFailed { .. }
-                    | ErrorKind::RetriableCommitFailed
-            )
-        };
-        if process.try_call(what, is_expected, commit)?.is_ok() {
-            for (name, _) in &offsets {
-                process.models().group.commits(name.partition()).confirm_write(start, process.now());
+        let is_refusal = |error: &Error| process.models().group.explains_refusal(member, error.kind(), process.now());
+        let result = process.try_call(Need::Offsets, what, is_refusal, commit)?;
+        let waited = process.now().free_since(start);
+        assert!(waited < API_TIMEOUT + Duration::from_secs(1), "a commit exceeds default.api.timeout.ms");
+        assert!(!is_expelled || result.is_err(), "the expelled member#{member} has committed");
+        // A commit that was retried can have been stored by an earlier attempt.
+        let is_refused =
+            result.as_ref().is_err_and(|error| is_refusal(error) && !process.is_disturbed(Need::Offsets, start));
+        for (name, _) in offsets {
+            let group = &mut process.models().group;
+            match result {
+                Ok(()) => group.commits(name.partition()).confirm_write(start, process.now()),
+                Err(_) if is_refused => group.commits(name.partition()).cancel_write(start),
+                Err(_) => {}
             }
         }
         Some(())
     }
 
     pub(super) fn audit_commits(&self) {
-        for number in 0..self.process.plan.partitions {
-            let (start, name) = (self.process.now(), [partition_name((0, number))]);
-            let found = self.process.call(format!("read the commit and the end of partition#{number}"), || {
+        for place @ (_, number) in self.places().filter(|place| place.0 == STABLE) {
+            let (process, start, name) = (self.process, self.process.now(), [partition_name(place)]);
+            let committed = process.call(Need::Offsets, format!("read the commit of partition#{number}"), || {
                 let committed = self.broker.consumer(ConsumerConfig::new().group_id(GROUP))?.committed(&name)?;
-                Ok((committed[0].1.as_ref().map(|offset| offset.offset()), self.broker.partition(&name[0])?.log_end()?))
+                Ok(committed[0].1.as_ref().map(|offset| offset.offset()))
             });
-            let Some((committed, end)) = found else { continue };
+            let end = process.call(Need::Read(place), "read the end", || self.broker.partition(&name[0])?.log_end());
+            let Some((committed, end)) = committed.zip(end) else { continue };
             assert!(committed <= Some(end), "D7: the commit of partition#{number} is beyond its end");
-            let mut models = self.process.models();
-            let truncated_to = models.logs.truncated_to((0, number));
+            let mut models = process.models();
+            let truncated_to = models.logs.truncated_to(place);
             models.group.check_committed(number, start, committed, truncated_to);
         }
     }
 
     pub(super) fn settle_group(&self) {
-        for place in self.places().filter(|place| place.0 == 0 && self.process.plan.has(Feature::Groups)) {
-            let log = self.read_whole_log(&partition_name(place), place, true).unwrap();
+        for place in self.places().filter(|place| place.0 == STABLE && self.process.plan.has(Feature::Groups)) {
+            let log = self.read_whole_log(place, true).unwrap();
             self.wait_until_none(|| {
                 let skipped = log.numbers().find(|number| !self.process.models().group.has_consumed(*number))?;
                 Some(format!("the group has not consumed record#{skipped} of partition#{}", place.1))

@@ -1,82 +1,76 @@
 //! Faults of the disk and of the wall clock.
 
-use std::path::Path;
-use std::time::Duration;
-
-use thalweg::scheduler::{move_wall_clock, thread};
-use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
+use thalweg::scheduler::thread;
+use thalweg::simulation::{Fault, OperationKind};
 
 use super::Actors;
-use super::operator::partition_name;
-use crate::plan::{Feature, Plan};
+use crate::models::faults::{EDQUOT, EMFILE, ENOSPC, Part};
+use crate::models::logs::FAILED_SYNC_DELAY;
+use crate::models::topics::STABLE;
+use crate::offline::entries;
+use crate::plan::Feature::*;
 use crate::process::{Phase, Process};
 use crate::random::{below, millis, one_in, pause, pick};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// `EINTR`, `EAGAIN`, `ENOMEM`, `EMFILE`, `ENOSPC` and `EDQUOT` on Linux.
-const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, EMFILE, 28, 122];
-const EMFILE: i32 = 24;
+/// `EINTR`, `EAGAIN` and `ENOMEM` on Linux, and the errors for a lack of handles or space.
+const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, EMFILE, ENOSPC, EDQUOT];
 
 impl Actors<'_> {
     pub(super) fn inject_faults(&self, _: usize) {
-        let Process { plan, disk, .. } = &**self.process;
-        while let Some(fault) = plan.pick(&[
-            Feature::IoErrors,
-            Feature::TransientErrors,
-            Feature::FullDisk,
-            Feature::SlowSyncs,
-            Feature::ClockJumps,
-        ]) {
-            (0..below(12)).for_each(|_| pause());
-            let (mut clock_error, first_operation) = (0, disk.operations());
-            let verifications = disk.count(SyncPoint::RecoveredSegment);
+        let (process, Process { plan, disk, .. }) = (self.process, &**self.process);
+        while let Some(fault) = plan.pick(&[IoErrors, TransientErrors, FullDisk, SlowSyncs, ClockJumps]) {
+            (0..below(8)).for_each(|_| pause(plan.pace));
+            let mut clock_error = 0;
             match fault {
-                _ if self.process.phase() != Phase::Running => return,
-                Feature::IoErrors if self.has_successor => self.inject(choose_io_error()),
-                Feature::TransientErrors => self.inject(choose_transient_error()),
-                Feature::FullDisk => {
-                    self.process.announce_fault("the disk is full".to_owned());
+                _ if process.phase() != Phase::Running => return,
+                IoErrors if self.has_successor && one_in(2) => self.inject(choose_io_error()),
+                IoErrors if self.has_successor => {
+                    let parts = partitions(process);
+                    let part = parts.get(below(2 * parts.len() + 1)).cloned();
+                    process.note(format!("* the next sync of a segment in {part:?} will fail"));
+                    process.traps().aimed_fault = Some((OperationKind::Sync, part, Fault::of(OperationKind::Sync)));
+                }
+                TransientErrors => self.inject(choose_transient_error()),
+                FullDisk => {
+                    process.note("* the disk is full");
                     disk.set_capacity(Some(disk.used_bytes() + pick(&[0, 100, 3000])));
                 }
-                Feature::SlowSyncs => disk.set_sync_time(millis(&[10, 50])),
-                Feature::ClockJumps => {
+                SlowSyncs => process.traps().sync_time = Some(millis(&[10, 50])),
+                ClockJumps => {
                     clock_error = pick(&[-HOUR_MS, -5000, 5000, HOUR_MS, 72 * HOUR_MS]);
-                    self.process.note(format!("* the wall clock is wrong by {clock_error} ms"));
-                    move_wall_clock(clock_error);
+                    process.note(format!("* the wall clock is wrong by {clock_error} ms"));
+                    process.clock().jump(clock_error, process.now());
                 }
                 _ => {}
             }
             thread::sleep(millis(&[20, 500, 3000]));
-            move_wall_clock(-clock_error);
-            stop(disk, plan);
-            self.process.note(format!("* {fault:?} ends"));
-            // If the sync of what a killed process wrote fails, the log replaces that file instead of failing.
-            if fault == Feature::IoErrors && verifications == disk.count(SyncPoint::RecoveredSegment) {
-                self.probe_failed_logs(first_operation);
+            if clock_error != 0 {
+                process.clock().jump(-clock_error, process.now());
             }
+            stop(process);
+            process.note(format!("* {fault:?} ends"));
+            self.probe_failed_logs();
         }
     }
 
-    /// Sends a record to each log of the first topic that the disk has failed to sync since `first_operation`.
-    fn probe_failed_logs(&self, first_operation: usize) {
-        let mut failures = self.process.disk.history().split_off(first_operation);
-        failures.retain(|it| it.kind == "write-back failed" && it.path.extension().is_some_and(|end| end == "log"));
-        for place in self.places().filter(|place| place.0 == 0) {
-            let dir = self.data.join(partition_name(place).to_string());
-            if failures.iter().any(|failure| failure.path.starts_with(&dir)) {
-                thread::sleep(Duration::from_millis(200)); // the sync may not have returned yet
-                if self.process.phase() == Phase::Running {
-                    self.process.note(format!("* a sync of {place:?} has failed"));
-                    self.process.models().logs.fail(place);
-                    self.send_and_confirm(place);
-                }
+    /// Checks that each log of the first topic whose sync has failed rejects records, and that it is still readable.
+    fn probe_failed_logs(&self) {
+        let process = self.process;
+        for place in
+            self.places().filter(|place| place.0 == STABLE && process.faults().failed_sync_of(*place).is_some())
+        {
+            thread::sleep(2 * FAILED_SYNC_DELAY);
+            if process.phase() == Phase::Running {
+                self.send_and_confirm(place);
+                self.read_whole_log(place, false).inspect(|read| process.models().logs.check_read(read, process.now()));
             }
         }
     }
 
     fn inject(&self, fault: Fault) {
-        self.process.announce_fault(format!("{fault:?}"));
+        self.process.note(format!("* {fault:?}"));
         self.process.disk.fail(fault);
     }
 }
@@ -106,22 +100,23 @@ fn short_write() -> usize {
     below(pick(&[300, 300, 3000]))
 }
 
-pub(crate) fn stop(disk: &SimulatedDisk, plan: &Plan) {
-    disk.heal();
-    disk.set_capacity(None);
-    disk.set_sync_time(plan.sync_time);
-    if plan.has_small_background_sizes {
-        disk.shrink_background_sizes();
-    }
+pub(crate) fn stop(process: &Process) {
+    process.disk.heal();
+    process.disk.set_capacity(None);
+    process.traps().sync_time = None;
 }
 
-pub(crate) fn make_partition_unreadable(process: &Process, data: &Path) {
-    let names = std::fs::read_dir(data).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<_> =
-        names.filter(|name| name.rsplit_once('-').is_some_and(|(_, end)| end.parse::<u8>().is_ok())).collect();
-    names.sort();
-    if let Some(name) = names.get(below(names.len().max(1))) {
-        process.announce_fault(format!("{name} is unreadable"));
-        process.disk.make_unreadable(data.join(name)).unwrap();
+/// Returns all partitions that have a directory, including internal ones.
+fn partitions(process: &Process) -> Vec<Part> {
+    let paths = entries(&process.data).into_iter().filter(|path| !path.to_str().unwrap().ends_with("-delete"));
+    paths.map(|path| Part::of(&path, &process.data)).filter(|part| matches!(part, Part::Partition(..))).collect()
+}
+
+pub(crate) fn make_partition_unreadable(process: &Process) {
+    let parts = partitions(process);
+    if let Some(part @ Part::Partition(topic, number)) = parts.get(below(parts.len().max(1))) {
+        process.note(format!("* {topic}-{number} is unreadable"));
+        process.faults().set_unreadable(part.clone());
+        process.disk.make_unreadable(process.data.join(format!("{topic}-{number}"))).unwrap();
     }
 }

@@ -5,26 +5,41 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
+use thalweg::queue::ShareConsumerConfig;
 use thalweg::queue::{DeadLetter, JobId, JobStatus, Priority, Queue, QueueConfig, Recurrence};
-use thalweg::{CleanupPolicy, TopicPartition};
+use thalweg::scheduler::thread;
+use thalweg::{CleanupPolicy, Error, ErrorKind, TopicConfig, TopicPartition};
 
 use super::Actors;
-use super::operator::is_deleted;
-use super::schedule::timestamp;
+use super::operator::is_missing_topic;
 use crate::executor::{block_on, timeout};
-use crate::models::jobs::{JOB_TIMEOUT, JobKey, JobOptions, RATE_BURST, STARTS_PER_SECOND};
+use crate::history::Moment;
+use crate::known_faults::KnownFault;
+use crate::models::Span;
+use crate::models::clock::timestamp;
+use crate::models::faults::Need;
+use crate::models::jobs::recurring::RECURRENCE_MS;
+use crate::models::jobs::{
+    CANCEL_GRACE, JOB_TIMEOUT, JobKey, JobOptions, RAISED_JOB_TIMEOUT, RATE_BURST, RETRY_BACKOFF, RETRY_BACKOFF_MAX,
+    SHORT_OUTCOME_RETENTION, STARTS_PER_SECOND,
+};
+use crate::models::topics::FLUSH_INTERVAL;
 use crate::plan::Feature::{self, *};
 use crate::random::{below, millis, one_in, pick, recent_index};
 
-const QUEUE: &str = "jobs";
+pub(crate) const QUEUE: &str = "jobs";
 const ENTRY: &str = "tick";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The recurring entry is due at each multiple of this many milliseconds.
-pub(super) const RECURRENCE_MS: i64 = 2000;
+const HOUR_MS: i64 = 3_600_000;
 
 pub(super) fn trace_of(job: usize) -> String {
     format!("00-{:032x}-{:016x}-01", job + 1, 1)
+}
+
+/// Returns an id that no job has, because its time is decades away.
+fn years_after(id: JobId) -> JobId {
+    id.to_string().replacen("-l", "-z", 1).parse().unwrap()
 }
 
 impl Actors<'_> {
@@ -35,26 +50,40 @@ impl Actors<'_> {
         what: impl Into<String>,
         call: impl FnOnce() -> thalweg::Result<T>,
     ) -> Option<T> {
-        self.process.try_call(what, |_| self.process.models().jobs.is_being_deleted(), call)?.ok()
+        self.process.try_call(Need::Queue, what, |_| self.process.models().jobs.is_being_deleted(), call)?.ok()
     }
 
     fn queue_config(&self) -> QueueConfig {
         let plan = &self.process.plan;
-        let topic = self.topic_config().retention(Some(Duration::ZERO)).cleanup_policy(if plan.has(CompactedQueue) {
+        let topic = TopicConfig::new()
+            .internal_segment_bytes(plan.segment_bytes)
+            .preallocate(one_in(4))
+            .flush_interval(FLUSH_INTERVAL);
+        let topic = topic.retention(Some(Duration::ZERO)).cleanup_policy(if plan.has(CompactedQueue) {
             if plan.has(Purge) { CleanupPolicy::CompactAndDelete } else { CleanupPolicy::Compact }
         } else {
             CleanupPolicy::Delete
         });
-        let mut config =
-            QueueConfig::new().topic(topic).durability(plan.queue_durability).max_attempts(plan.max_attempts as i32);
-        config = config.retry_backoff(SECOND / 5).job_timeout(JOB_TIMEOUT).cancel_grace(SECOND / 2);
+        let mut config = QueueConfig::new()
+            .group(
+                ShareConsumerConfig::new()
+                    .share_partition_max_record_locks(plan.record_locks)
+                    .share_retry_backoff_max(RETRY_BACKOFF_MAX),
+            )
+            .topic(topic)
+            .durability(plan.queue_durability)
+            .max_attempts(plan.max_attempts as i32)
+            .retry_backoff(RETRY_BACKOFF)
+            .job_timeout(JOB_TIMEOUT)
+            .cancel_grace(CANCEL_GRACE)
+            .max_unique_keys(plan.unique_keys_max);
         if plan.has(KeyLimit) {
             config = config.concurrency_per_key(plan.jobs_per_key);
         }
         if plan.has(RateLimit) {
             config = config.rate_limit(STARTS_PER_SECOND, SECOND).rate_limit_burst(RATE_BURST);
         }
-        if plan.has(ShortRetention) { config.outcome_retention(3 * SECOND) } else { config }
+        if plan.has(ShortRetention) { config.outcome_retention(SHORT_OUTCOME_RETENTION) } else { config }
     }
 
     fn delete_queue(&self) -> thalweg::Result<()> {
@@ -69,9 +98,10 @@ impl Actors<'_> {
     pub(super) fn open_queue(&self) -> Option<Queue> {
         let (process, plan) = (self.process, &self.process.plan);
         if process.models().jobs.is_being_deleted() {
-            let delete =
-                || self.delete_queue().or_else(|error| if is_deleted(error.kind()) { Ok(()) } else { Err(error) });
-            process.call("* complete the deletion of the queue", delete)?;
+            let delete = || {
+                self.delete_queue().or_else(|error| if is_missing_topic(error.kind()) { Ok(()) } else { Err(error) })
+            };
+            process.call(Need::Queue, "* complete the deletion of the queue", delete)?;
             process.models().jobs.confirm_deletion();
         } else if let Some(reset) = plan
             .pick(&[Rewind, Purge])
@@ -81,19 +111,28 @@ impl Actors<'_> {
             if reset == Rewind {
                 process.models().jobs.rewind(process.now())
             } else {
-                process.models().jobs.purge()
+                process.models().jobs.purge(process.now())
             }
             let partitions = [TopicPartition::new(QUEUE, 0)];
-            process.open(&format!("* reset the queue to {to:?}"), || {
+            process.open(Need::Queue, &format!("* reset the queue to {to:?}"), || {
                 self.broker.reset_share_group_offsets(QUEUE, &partitions, to)
             });
+            if reset == Purge {
+                process.models().jobs.end_removal(process.now());
+            }
         }
-        let queue = process.open("open the queue", || self.broker.queue_with(QUEUE, self.queue_config()))?;
+        let queue =
+            process.open(Need::Queue, "open the queue", || self.broker.queue_with(QUEUE, self.queue_config()))?;
         if plan.has(Recurring) {
             let payload = process.models().jobs.declare_recurring(process.started_at);
-            process.call("declare the recurring job", || {
-                queue.recurring(ENTRY, Recurrence::cron("*/2 * * * * *"), payload)
-            });
+            let recurrence = Recurrence::cron("*/2 * * * * *").missed_runs(plan.missed_runs);
+            let recurrence = if plan.allows_overlap { recurrence.allow_overlap() } else { recurrence };
+            if process
+                .call(Need::Queue, "declare the recurring job", || queue.recurring(ENTRY, recurrence, payload))
+                .is_some()
+            {
+                process.models().jobs.recurring.confirm_declaration(process.now());
+            }
         }
         let ids = process.models().jobs.ids();
         ids.into_iter().filter(|_| one_in(2)).for_each(|job| _ = self.ask(&queue, job));
@@ -118,6 +157,10 @@ impl Actors<'_> {
                 let status = self.call_queue(format!("await job#{number}"), wait)??;
                 assert!(status.is_finished(), "job#{number} is {status} after its end");
                 process.models().jobs.check_status(number, &status, start, process.now());
+            } else if one_in(12) {
+                let status = self
+                    .call_queue(format!("ask for an id like that of job#{number}"), || queue.status(years_after(id)))?;
+                process.models().jobs.check_invented_id(number, &status);
             } else {
                 self.ask(queue, (number, id))?;
             }
@@ -136,11 +179,11 @@ impl Actors<'_> {
         let (process, plan) = (self.process, &self.process.plan);
         while plan.has(ClockJumps) && process.models().jobs.has_earlier_push_near(timestamp()) {
             // If that job is lost, and this one got its offset in the same millisecond, it would get its id too (D27).
-            thalweg::scheduler::thread::sleep(Duration::from_millis(10));
+            thread::sleep(Duration::from_millis(10));
         }
         if plan.has(Recurring) && timestamp() % RECURRENCE_MS == 0 {
             // If this job were lost, a missed occurrence could get its offset with the same time, and thus its id.
-            thalweg::scheduler::thread::sleep(Duration::from_millis(1));
+            thread::sleep(Duration::from_millis(1));
         }
         let options = JobOptions {
             key: plan.pick(&[UniqueKeys, KeyWindows, Replacement]).filter(|_| !one_in(3)).map(
@@ -156,7 +199,10 @@ impl Actors<'_> {
             } else {
                 Priority::Normal
             },
-            due: plan.sometimes(Delays, 2).then(|| timestamp() + pick(&[-3000, 0, 100, 1000, 5000])),
+            due: plan.sometimes(Delays, 2).then(|| match plan.sometimes(Purge, 8) {
+                true => timestamp() + 5 * HOUR_MS,
+                false => timestamp() + pick(&[-3000, 0, 100, 1000, 5000]),
+            }),
         };
         let number = process.models().jobs.begin_push(options, process.now());
         let mut job = queue.job(number.to_string()).priority(options.priority);
@@ -172,11 +218,24 @@ impl Actors<'_> {
             None => job,
         };
         let push = || if one_in(3) { block_on(job.push()) } else { job.push().wait() };
-        let pushed = self.call_queue(format!("push job#{number}{options}"), push)?;
+        let is_full = |error: &Error| {
+            error.to_string().contains("queue.unique.max.keys")
+                && matches!(error.kind(), ErrorKind::IllegalState { .. })
+        };
+        let is_expected = |error: &Error| {
+            let jobs = &process.models().jobs;
+            jobs.is_being_deleted() || is_full(error) && jobs.may_lack_room_for_key(number)
+        };
+        let start = process.now();
+        let pushed = match process.try_call(Need::Queue, format!("push job#{number}{options}"), is_expected, push)? {
+            Ok(pushed) => pushed,
+            Err(error) => return is_full(&error).then(|| process.models().jobs.reject_push(number)),
+        };
         if pushed.is_duplicate {
             process.models().jobs.check_duplicate_push(number, pushed.id, process.now());
         } else {
             process.models().jobs.check_stored_push(number, pushed.id, process.now());
+            process.models().replica.on_change(Span { start, end: process.now() }, 1000);
         }
         Some(())
     }
@@ -188,41 +247,74 @@ impl Actors<'_> {
             Redrive if !process.plan.has(Outage) || one_in(4) => self.redrive()?,
             Pause => self.set_paused(queue, one_in(3))?,
             Triggers if process.plan.has(Recurring) => {
-                thalweg::scheduler::thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
-                let id = process.call("trigger the recurring job", || queue.trigger_recurring(ENTRY))?;
-                process.models().jobs.identify_occurrence(id, None, process.now());
+                thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
+                let time = timestamp() | 1;
+                let id = process.call(Need::Queue, "trigger the recurring job", || queue.trigger_recurring(ENTRY))?;
+                process.models().jobs.identify_occurrence(id, time, process.now());
             }
             NewTimeouts => {
-                process.open("* raise the job timeout", || {
-                    self.broker.queue_with(QUEUE, self.queue_config().job_timeout(60 * SECOND))
+                process.models().jobs.begin_raising_timeout(process.now());
+                process.open(Need::Queue, "* raise the job timeout", || {
+                    self.broker.queue_with(QUEUE, self.queue_config().job_timeout(RAISED_JOB_TIMEOUT))
                 })?;
                 process.models().jobs.confirm_raised_timeout(process.now());
             }
             Purge if one_in(3) => {
                 let log = self.broker.partition(&TopicPartition::new(QUEUE, 0)).ok()?;
                 let before = (log.high_watermark().ok()? - below(3) as i64).max(0);
-                process.models().jobs.delete_records();
-                process.call(format!("* purge the jobs before offset {before}"), || log.delete_records(before))?;
+                process.models().jobs.delete_records(process.now());
+                process.call(Need::Queue, format!("* purge the jobs before offset {before}"), || {
+                    log.delete_records(before)
+                });
+                process.models().jobs.end_removal(process.now());
             }
-            Purge if one_in(4) => {
-                let start = process.now();
-                process.models().jobs.begin_purge();
-                let purged = process.call("* purge the queue", || queue.purge());
-                process.models().jobs.end_purge(purged.map(|_| start), process.now());
-            }
+            Purge if one_in(4) => self.purge(queue)?,
             DeletedQueue if self.has_successor && one_in(8) => {
                 process.models().jobs.begin_deletion();
-                process.call("* delete the queue", || self.delete_queue())?;
+                let deleted = process.call(Need::Queue, "* delete the queue", || self.delete_queue());
+                deleted.is_none().then(|| process.faults().add_unfinished_deletion(QUEUE, process.now()));
             }
             _ => {}
         }
         Some(())
     }
 
+    fn purge(&self, queue: &Queue) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        process.models().jobs.begin_purge(start);
+        let purged = process.call(Need::Queue, "* purge the queue", || queue.purge());
+        process.models().jobs.end_purge(purged.map(|_| start), process.now());
+        purged.map(drop)
+    }
+
+    /// Closes the workers' handle of the queue or another one, and checks that the close counts the jobs which it leaves running.
+    pub(super) fn close_queue(&self, own: &Queue) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        let is_other = one_in(4) && !process.models().jobs.is_being_deleted();
+        let other = if is_other {
+            Some(process.open(Need::Queue, "open another handle", || self.broker.queue(QUEUE))?)
+        } else {
+            None
+        };
+        let unfinished =
+            self.call_queue("* close the queue", || other.as_ref().unwrap_or(own).close(millis(&[0, 100, 5000])))?;
+        let jobs = &process.models().jobs;
+        let missed =
+            jobs.find_missed_by_close(unfinished, start, process.now()).filter(|_| !jobs.is_being_deleted())?;
+        let symptom = format!("a close neither waits for job#{missed} nor counts it");
+        assert!(is_other, "{symptom}");
+        KnownFault::CloseMissesOtherHandle.report(symptom);
+        Some(())
+    }
+
     fn set_paused(&self, queue: &Queue, is_paused: bool) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
         process.models().jobs.pauses().begin_write(is_paused, start);
-        if is_paused { process.call("pause", || queue.pause()) } else { process.call("resume", || queue.resume()) }?;
+        if is_paused {
+            process.call(Need::Queue, "pause", || queue.pause())
+        } else {
+            process.call(Need::Queue, "resume", || queue.resume())
+        }?;
         process.models().jobs.pauses().confirm_write(start, process.now());
         Some(())
     }
@@ -237,7 +329,7 @@ impl Actors<'_> {
             selected.borrow_mut().push(number);
             true
         };
-        let redriven = process.call("redrive", || self.broker.redrive(QUEUE, select, None));
+        let redriven = process.call(Need::Queue, "redrive", || self.broker.redrive(QUEUE, select, None));
         process.models().jobs.end_redrive();
         redriven?;
         process.models().jobs.confirm_redrive(&selected.borrow(), start, process.now());
@@ -253,6 +345,7 @@ impl Actors<'_> {
             self.wait_until_none(|| {
                 (!process.models().jobs.has_recurred(since..timestamp())).then(|| "the job does not recur".to_owned())
             });
+            process.models().jobs.recurring.begin_removal();
             assert!(queue.remove_recurring(ENTRY).unwrap());
         }
         self.wait_for_jobs(queue);
@@ -262,14 +355,31 @@ impl Actors<'_> {
         }
         let ids = process.models().jobs.ids();
         self.check_state_shrinks(queue);
-        let letters: Vec<_> = self.broker.dead_letters(QUEUE).unwrap().iter().filter_map(DeadLetter::job_id).collect();
+        let letters = self.broker.dead_letters(QUEUE).unwrap();
         process.models().jobs.check_settled(&letters);
-        if plan.has(ShortRetention) && !plan.has(ClockJumps) {
-            let is_remembered = |(_, id): &&(usize, JobId)| queue.status(*id).unwrap() != JobStatus::Unknown;
+        self.check_purge_frees_space(queue);
+        if plan.has(ShortRetention) && !process.clock().has_jumped_since(Moment::default()) {
+            let is_remembered = |(number, id): &&(usize, JobId)| {
+                // The schedule still has the record of a job that is not due, even if it was cancelled.
+                let is_due = process.models().jobs.due(*number) <= Some(timestamp());
+                is_due && queue.status(*id).unwrap() != JobStatus::Unknown
+            };
             self.wait_until_none(|| {
                 ids.iter().find(is_remembered).map(|job| format!("job#{} is still remembered", job.0))
             });
         }
+    }
+
+    /// Checks that jobs which are due in several hours free their space within minutes after a purge.
+    fn check_purge_frees_space(&self, queue: &Queue) -> Option<()> {
+        let due = self.process.models().jobs.last_due().filter(|due| timestamp() + 2 * HOUR_MS < *due && one_in(8))?;
+        self.purge(queue).unwrap();
+        thread::sleep(120 * SECOND);
+        self.broker.enforce_retention().unwrap();
+        let slot = TopicPartition::new("__schedule", (due / HOUR_MS % 256) as i32);
+        let size = self.broker.partition(&slot).unwrap().size().unwrap();
+        (0 < size)
+            .then(|| KnownFault::PurgeKeepsDelayedJobsOnDisk.report(format_args!("{slot} still has {size} bytes")))
     }
 
     fn wait_for_jobs(&self, queue: &Queue) {
@@ -292,8 +402,8 @@ impl Actors<'_> {
             let len = queue.len().unwrap();
             let holds_jobs = |state: &thalweg::queue::SharePartitionDescription| {
                 let log = self.broker.partition(&state.partition).unwrap();
-                // The active segment may stay. So may a job that was sent by a wrong clock, until the schedule reaches it again.
-                let may_keep_job = self.process.models().jobs.has_job_due_after(timestamp() + 60_000);
+                // The active segment may stay.
+                let may_keep_job = self.process.models().jobs.may_keep_finished_job();
                 let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap()
                     && !may_keep_job
                     && !self.process.plan.has(CompactedQueue);

@@ -1,26 +1,32 @@
 //! The threads of the simulated application. They use only the public API.
 
+pub(crate) mod batches;
 mod consumers;
 pub(crate) mod faults;
-mod jobs;
+mod inspector;
+pub(crate) mod jobs;
 mod operator;
+mod polls;
 mod producers;
-mod readers;
+pub(crate) mod readers;
 pub(crate) mod replica;
 mod schedule;
+mod transactions;
 mod workers;
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thalweg::queue::Queue;
 use thalweg::scheduler::thread::{self, Builder, Scope, ScopedJoinHandle};
 use thalweg::{Broker, Producer};
 
+use crate::models::Span;
+use crate::models::faults::Need;
+use crate::models::topics::{CHANGING, TOPICS};
 use crate::plan::Feature;
 use crate::process::{Phase, Process};
-use crate::random::{self, below, millis, one_in};
+use crate::random::{self, below, one_in};
 
 /// The virtual time in which all work must finish after the faults have stopped.
 const SETTLING_TIME: Duration = Duration::from_secs(400);
@@ -29,21 +35,28 @@ const SETTLING_TIME: Duration = Duration::from_secs(400);
 pub(crate) struct Actors<'a> {
     process: &'a Arc<Process>,
     broker: &'a Broker,
-    data: PathBuf,
     producer: Option<Producer>,
     queue: Option<Queue>,
+    /// The number of partitions that the first topic is known to have.
+    stable_partitions: Mutex<i32>,
+    /// When another machine has taken over the replica. Its end is `NEVER` until that has succeeded.
+    takeover: Mutex<Option<Span>>,
     /// Whether another process follows, so that this one may be damaged for good.
     has_successor: bool,
 }
 
 impl<'a> Actors<'a> {
     /// Creates what is missing, and audits what earlier processes have left.
-    pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, data: PathBuf, has_successor: bool) -> Self {
-        let mut actors = Actors { process, broker, data, producer: None, queue: None, has_successor };
+    pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, has_successor: bool) -> Self {
+        let (stable_partitions, takeover) = (Mutex::new(process.plan.partitions), Mutex::default());
+        let mut actors =
+            Actors { process, broker, producer: None, queue: None, stable_partitions, takeover, has_successor };
         if process.plan.has_logs {
+            actors.audit_topics();
             actors.create_topics();
             actors.audit_logs();
-            actors.producer = actors.open_producer(None);
+            actors.repeat_batch_of_earlier_process();
+            actors.producer = actors.open_producer(&[]);
         }
         if process.plan.has_jobs {
             actors.queue = actors.open_queue();
@@ -62,10 +75,14 @@ impl<'a> Actors<'a> {
         let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
         spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
         spawn("worker", 2, has_queue, Self::work);
+        spawn("inspector", 1, true, Self::inspect);
         let load = [
             spawn("producer", 4, can_send, Self::produce),
+            spawn("appender", 1, plan.has(Feature::RepeatedBatches), Self::append_batches),
             spawn("txn", 2, plan.has(Feature::Transactions), Self::transact),
-            spawn("fetcher", 2, plan.has(Feature::Fetches), Self::fetch),
+            spawn("fetcher", 3, plan.has(Feature::Fetches), Self::fetch),
+            spawn("poller", 2, plan.has(Feature::Polls), Self::poll_and_seek),
+            spawn("follower", 1, plan.has(Feature::Followers), Self::follow),
             spawn("scheduler", 2, can_send && plan.has(Feature::ScheduledRecords), Self::schedule),
             spawn("watcher", 1, plan.has(Feature::ScheduledRecords), Self::watch_deliveries),
             spawn("pusher", 3, has_queue, Self::push_and_ask),
@@ -90,8 +107,8 @@ impl<'a> Actors<'a> {
     fn pause(&self) {
         if self.process.plan.has(Feature::Contention) && !one_in(50) {
             thread::sleep(Duration::from_micros(below(3) as u64 * 100))
-        } else {
-            random::pause()
+        } else if self.process.phase() == Phase::Running {
+            random::pause(self.process.plan.pace)
         }
     }
 
@@ -111,8 +128,13 @@ impl<'a> Actors<'a> {
         if let Some(producer) = &self.producer {
             producer.flush().unwrap();
             self.check_buffer_is_freed(producer);
-            if self.broker.topic(operator::TOPICS[1]).is_err() {
-                let _ = self.broker.delete_topic(operator::TOPICS[1]); // a deletion that has failed blocks the name until it is repeated
+            if self.process.plan.has(Feature::Expiry)
+                && self.process.plan.has_any(&[Feature::Compaction, Feature::Retention])
+            {
+                thread::sleep(inspector::QUIET_TIME); // the inspector sees whether an idle log is maintained
+            }
+            if self.broker.topic(TOPICS[CHANGING]).is_err() {
+                let _ = self.broker.delete_topic(TOPICS[CHANGING]); // a deletion that has failed blocks the name until it is repeated
             }
             self.create_topics();
             self.check_appends_resume(producer);
@@ -129,9 +151,10 @@ impl<'a> Actors<'a> {
     /// Closes the broker while the actors use it. Returns whether that has succeeded.
     pub(crate) fn close(&self) -> bool {
         self.process.enter(Phase::Closing);
+        self.process.models().jobs.begin_close();
         if let Some(queue) = self.queue.as_ref().filter(|_| one_in(2)) {
-            self.process.call("* close the queue", || queue.close(millis(&[0, 100, 5000])));
+            self.close_queue(queue);
         }
-        self.process.call("* close the broker", || self.shut_down()).is_some()
+        self.process.call(Need::Everything, "* close the broker", || self.shut_down()).is_some()
     }
 }

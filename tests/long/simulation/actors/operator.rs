@@ -1,23 +1,35 @@
-//! The operator, who creates, deletes, purges, resets, compacts and backs up.
+//! The operator, who creates, alters, deletes, purges, resets, compacts and backs up.
+
+use std::sync::Mutex;
+use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
-use thalweg::{CleanupPolicy, ErrorKind, TopicConfig, TopicPartition};
+use thalweg::scheduler::thread;
+use thalweg::{CleanupPolicy, Compression, Durability, Error, ErrorKind};
 
+use super::Actors;
 use super::consumers::GROUP;
-use super::{Actors, schedule};
+use crate::history::Moment;
 use crate::models::Span;
-use crate::models::logs::{FLUSH_INTERVAL, Place};
+use crate::models::faults::Need;
+use crate::models::topics::{CHANGING, Place, SCHEDULE_TARGET, STABLE, Settings, TOPICS, partition_name};
+use crate::offline;
 use crate::plan::Feature::{self, *};
-use crate::random::{below, one_in};
+use crate::process::{Phase, lock};
+use crate::random::{below, millis, one_in, pick};
 
-pub(super) const TOPICS: [&str; 2] = ["stable", "changing"];
+/// The free time by which an open may exceed `lock.timeout.ms`.
+const LOCK_SLACK: Duration = Duration::from_millis(250);
 
 const TASKS: &[Feature] = &[
     Compaction,
     Retention,
     DeletedRecords,
     DeletedTopics,
+    AlteredTopics,
+    AddedPartitions,
     Groups,
+    Followers,
     Restores,
     Redrive,
     Pause,
@@ -28,121 +40,213 @@ const TASKS: &[Feature] = &[
     DeletedQueue,
 ];
 
-pub(super) fn partition_name((topic, number): Place) -> TopicPartition {
-    TopicPartition::new(TOPICS[topic], number)
-}
-
-/// Returns whether the deletion of a topic explains an error.
-pub(super) fn is_deleted(kind: &ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::UnknownTopicOrPartition { .. }
-            | ErrorKind::InconsistentTopicId { .. }
-            | ErrorKind::TransactionAbortable { .. }
-    )
+pub(super) fn is_missing_topic(kind: &ErrorKind) -> bool {
+    matches!(kind, ErrorKind::UnknownTopicOrPartition { .. } | ErrorKind::InconsistentTopicId { .. })
 }
 
 impl Actors<'_> {
+    fn partitions_of(&self, topic: usize) -> i32 {
+        if topic == STABLE { *lock(&self.stable_partitions) } else { self.process.plan.partitions }
+    }
+
+    /// Returns the partitions of the first two topics that are known to exist.
     pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        (0..self.process.plan.partitions).flat_map(|number| [(0, number), (1, number)])
+        self.process.plan.possible_places().filter(|(topic, number)| *number < self.partitions_of(*topic))
+    }
+
+    pub(super) fn random_place_in(&self, topic: usize) -> Place {
+        (topic, below(self.partitions_of(topic) as usize) as i32)
     }
 
     pub(super) fn random_place(&self) -> Place {
-        if self.process.plan.has(Contention) && !one_in(16) {
-            return (1, 0);
-        }
-        (below(2), below(self.process.plan.partitions as usize) as i32)
+        if self.process.plan.has(Contention) && !one_in(16) { (CHANGING, 0) } else { self.random_place_in(below(2)) }
     }
 
-    pub(super) fn topic_config(&self) -> TopicConfig {
-        TopicConfig::new()
-            .internal_segment_bytes(self.process.plan.segment_bytes)
-            .preallocate(one_in(4))
-            .flush_interval(FLUSH_INTERVAL)
+    pub(super) fn random_settings(&self, topic: usize) -> Settings {
+        let (plan, is_changing) = (&self.process.plan, topic == CHANGING);
+        let (has_retention, has_expiry) = (is_changing && plan.has(Retention), is_changing && plan.has(Expiry));
+        Settings {
+            durability: plan.topic_durability[usize::from(is_changing)],
+            flushes_each_record: one_in(3),
+            policy: match is_changing {
+                true if plan.has(Compaction) && has_retention => CleanupPolicy::CompactAndDelete,
+                true if plan.has(Compaction) => CleanupPolicy::Compact,
+                false if plan.has(StoreLimit) => CleanupPolicy::Keep,
+                _ => CleanupPolicy::Delete,
+            },
+            segment_bytes: plan.segment_bytes,
+            preallocates: one_in(4),
+            index_interval_bytes: pick(&[0, 100, 4096]),
+            compression: one_in(8).then(|| pick(&[Compression::Gzip, Compression::Lz4])),
+            max_message_bytes: pick(&[3000, 1 << 20, 1 << 20]),
+            retention_bytes: (has_retention && (!has_expiry || one_in(2))).then(|| pick(&[1500, 1500, 4000])),
+            retention: (has_retention && has_expiry).then(|| millis(&[2000, 4000])),
+            min_compaction_lag: if has_expiry { Duration::ZERO } else { millis(&[0, 0, 1000]) },
+            has_expiry,
+        }
+    }
+
+    /// Checks which topics earlier processes have left.
+    pub(super) fn audit_topics(&self) {
+        let process = self.process;
+        for (topic, name) in TOPICS.iter().enumerate() {
+            let found = self.broker.topic(name).ok();
+            process.models().logs.topics.check_found(topic, found.as_ref(), process.plan.partitions, process.now());
+            found.filter(|_| topic == STABLE).inspect(|found| *lock(&self.stable_partitions) = found.partitions());
+        }
     }
 
     pub(super) fn create_topics(&self) {
-        let plan = &self.process.plan;
-        let [stable, mut changing] = plan.topic_durability.map(|durability| self.topic_config().durability(durability));
-        if plan.has(Compaction) {
-            changing = changing.cleanup_policy(if plan.has(Retention) {
-                CleanupPolicy::CompactAndDelete
-            } else {
-                CleanupPolicy::Compact
+        let (process, plan) = (self.process, &self.process.plan);
+        let topics = (0..TOPICS.len()).filter(|topic| *topic != SCHEDULE_TARGET || plan.has(ScheduledRecords));
+        for topic in topics.filter(|topic| self.broker.topic(TOPICS[*topic]).is_err()) {
+            let (name, settings) = (TOPICS[topic], self.random_settings(topic));
+            let partitions = if topic == SCHEDULE_TARGET { 1 } else { plan.partitions };
+            process.models().fetches.forget(topic);
+            self.write_settings(topic, settings, "create", || {
+                self.broker.create_topic(name, partitions, settings.config())
             });
         }
-        if plan.has(Retention) {
-            changing = changing.retention_bytes(Some(1500));
-        }
-        let target = plan.has(ScheduledRecords).then(|| (schedule::TARGET, 1, stable.clone()));
-        let topics =
-            [(TOPICS[0], plan.partitions, stable), (TOPICS[1], plan.partitions, changing)].into_iter().chain(target);
-        for (name, partitions, config) in topics.filter(|(name, ..)| self.broker.topic(name).is_err()) {
-            self.process
-                .open(&format!("create the topic {name}"), || self.broker.create_topic(name, partitions, config));
-        }
+    }
+
+    fn write_settings<T>(
+        &self,
+        topic: usize,
+        settings: Settings,
+        verb: &str,
+        write: impl FnOnce() -> thalweg::Result<T>,
+    ) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        process.models().logs.topics.settings(topic).begin_write(Some(settings), start);
+        process.open(Need::Topic(topic), &format!("* {verb} the topic {} with {settings:?}", TOPICS[topic]), write)?;
+        process.models().logs.topics.settings(topic).confirm_write(start, process.now());
+        Some(())
     }
 
     pub(super) fn operate(&self, _: usize) {
         let (process, broker) = (self.process, self.broker);
+        // Maintenance on demand would hide that the broker does not do it by itself.
+        let maintains = one_in(2);
         self.repeat(|| {
             (0..below(4)).for_each(|_| self.pause());
             match process.plan.pick(TASKS)? {
-                Compaction | CompactedQueue => {
-                    process.call("compact", || broker.compact_now().map(|done| done.records_removed)).map(drop)
+                Compaction | Retention if !maintains => Some(()),
+                Compaction | CompactedQueue => process
+                    .call(Need::Everything, "compact", || broker.compact_now().map(|done| done.records_removed))
+                    .map(drop),
+                Retention => {
+                    process.call(Need::Everything, "enforce retention", || broker.enforce_retention()).map(drop)
                 }
-                Retention => process.call("enforce retention", || broker.enforce_retention()).map(drop),
                 DeletedRecords => self.delete_records(),
                 DeletedTopics => (0..=below(3)).try_for_each(|_| self.recreate_topic()),
+                AlteredTopics => self.alter_topic(below(2)),
+                AddedPartitions => self.add_partition(),
                 Groups => self.reset_group(),
-                Restores if process.backup().is_none() && self.has_successor || one_in(10) => self.back_up(),
+                Followers => self.open_second_broker(),
+                Restores if process.backup().is_none() && self.has_successor || one_in(3) => self.back_up(),
                 task => self.operate_queue(self.queue.as_ref()?, task),
             }
         });
     }
 
     fn delete_records(&self) -> Option<()> {
-        let (process, place) = (self.process, (0, self.random_place().1));
+        let (process, place) = (self.process, self.random_place_in(STABLE));
         let log = self.broker.partition(&partition_name(place)).ok()?;
         let (before, start) =
             ((log.high_watermark().ok()? - below(8) as i64).max(log.log_start().ok()?), process.now());
         process.models().logs.log_start(place).begin_write(before, start);
-        process
-            .call(format!("delete the records of log#{} before {before}", place.1), || log.delete_records(before))?;
+        let what = format!("delete the records of log#{} before {before}", place.1);
+        process.call(Need::Append(place), what, || log.delete_records(before))?;
         process.models().logs.log_start(place).confirm_write(start, process.now());
         Some(())
     }
 
     fn recreate_topic(&self) -> Option<()> {
-        let process = self.process;
-        process.models().logs.begin_topic_deletion(process.now());
-        process.call("* delete the second topic", || self.broker.delete_topic(TOPICS[1]))?;
-        process.models().logs.confirm_topic_deletion(process.now());
+        let (process, start) = (self.process, self.process.now());
+        let may_be_missing = process.models().logs.topics.may_lack(CHANGING, start);
+        process.models().logs.begin_topic_deletion(start);
+        let is_expected = |error: &Error| may_be_missing && is_missing_topic(error.kind());
+        let delete = || self.broker.delete_topic(TOPICS[CHANGING]);
+        match process.try_call(Need::Topic(CHANGING), "* delete the second topic", is_expected, delete)? {
+            Ok(()) => process.models().logs.confirm_topic_deletion(process.now()),
+            Err(error) if is_expected(&error) => {}
+            Err(_) => {
+                process.faults().add_unfinished_deletion(TOPICS[CHANGING], process.now());
+                return None;
+            }
+        }
         self.create_topics();
+        Some(())
+    }
+
+    fn alter_topic(&self, topic: usize) -> Option<()> {
+        self.broker.topic(TOPICS[topic]).ok()?;
+        let settings = self.random_settings(topic);
+        let durability = pick(&[settings.durability, settings.durability, Durability::Fsync, Durability::Interval]);
+        let settings = Settings { durability, segment_bytes: pick(&[1024, settings.segment_bytes]), ..settings };
+        self.write_settings(topic, settings, "alter", || self.broker.alter_topic(TOPICS[topic], settings.config()))
+    }
+
+    fn add_partition(&self) -> Option<()> {
+        let (process, start, count) = (self.process, self.process.now(), self.partitions_of(STABLE) + 1);
+        process.plan.possible_places().find(|place| *place == (STABLE, count - 1))?;
+        process.models().logs.topics.added_partitions().begin_write(count - process.plan.partitions, start);
+        process.models().group.on_change(Moment::NEVER); // until the call returns
+        let added = process
+            .open(Need::Topic(STABLE), "* add a partition", || self.broker.create_partitions(TOPICS[STABLE], count));
+        process.models().group.on_change(process.now());
+        added?;
+        process.models().logs.topics.added_partitions().confirm_write(start, process.now());
+        *lock(&self.stable_partitions) = count;
         Some(())
     }
 
     /// Moves the group back to the start of a partition, which works only while it has no members.
     fn reset_group(&self) -> Option<()> {
-        let (process, number) = (self.process, self.random_place().1);
-        let name = partition_name((0, number));
+        let (process, place @ (_, number)) = (self.process, self.random_place_in(STABLE));
+        let name = partition_name(place);
         let (to, start) = (self.broker.partition(&name).ok()?.log_start().ok()?, process.now());
         process.models().group.commits(number).begin_write(Some(to), start);
-        let is_refusal =
-            |kind: &ErrorKind| matches!(kind, ErrorKind::NonEmptyGroup { .. } | ErrorKind::UnknownMemberId { .. });
+        let is_refusal = |error: &Error| {
+            matches!(error.kind(), ErrorKind::NonEmptyGroup { .. } | ErrorKind::UnknownMemberId { .. })
+                && process.models().group.may_have_had_members(start)
+        };
         let reset = || self.broker.reset_group_offsets(GROUP, &[name], OffsetReset::To(to)).map(drop);
-        match process.try_call(format!("reset partition#{number} to {to}"), is_refusal, reset)? {
+        match process.try_call(Need::Topic(STABLE), format!("reset partition#{number} to {to}"), is_refusal, reset)? {
             Ok(()) => process.models().group.commits(number).confirm_write(start, process.now()),
-            Err(error) if is_refusal(error.kind()) => process.models().group.commits(number).cancel_write(start),
+            Err(error) if is_refusal(&error) => process.models().group.commits(number).cancel_write(start),
             Err(_) => {}
         }
         Some(())
     }
 
+    fn open_second_broker(&self) -> Option<()> {
+        let process = self.process;
+        let is_locked = |error: &Error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. });
+        let (start, timeout) = (process.now(), millis(&[0, 0, 300]));
+        let config = process.plan.broker_config(false).lock_timeout(timeout);
+        let open = || process.disk.open_broker(&process.data, config).map(drop);
+        (process.phase() == Phase::Running && !self.has_successor).then_some(())?; // a close would release the lock meanwhile
+        let opened = process.try_call(Need::Everything, "open a second broker", is_locked, open)?;
+        let (error, now) = (opened.expect_err("D18: a second broker has opened the directory"), process.now());
+        let is_punctual = start.time + timeout <= now.time && now.free_since(start) < timeout + LOCK_SLACK;
+        assert!(is_punctual || !is_locked(&error), "an open has not waited for lock.timeout.ms");
+        Some(())
+    }
+
     fn back_up(&self) -> Option<()> {
-        let (path, start) = (self.process.new_directory("backup"), self.process.now());
-        self.process.open("* back up", || self.broker.checkpoint(&path))?;
-        self.process.keep_backup(path, Span { start, end: self.process.now() });
+        let (process, is_running) = (self.process, Mutex::new(true));
+        let (path, start) = (process.new_directory("backup"), process.now());
+        let end = thread::scope(|scope| {
+            if process.plan.has_logs {
+                scope.spawn(|| self.append_in_turn(|| *lock(&is_running)));
+            }
+            let backup = process.open(Need::Everything, "* back up", || self.broker.checkpoint(&path));
+            *lock(&is_running) = false;
+            backup.map(|_| process.now())
+        })?;
+        offline::check_copy(process, &path, Span { start, end });
+        process.keep_backup(path, Span { start, end });
         Some(())
     }
 }

@@ -1,51 +1,98 @@
-//! Threads that share a producer, and threads with transactions.
+//! Threads that send records, with a shared producer or their own.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use thalweg::{
-    Ack, Acks, ConsumerConfig, Durability, ErrorKind, OffsetAndMetadata, Producer, ProducerConfig, ProducerRecord,
-    RecordMetadata,
-};
+use thalweg::scheduler::reach;
+use thalweg::{Ack, Acks, Durability, Error, ErrorKind, Producer, ProducerConfig, ProducerRecord, RecordMetadata};
 
 use super::Actors;
-use super::operator::{TOPICS, is_deleted, partition_name};
+use super::operator::is_missing_topic;
+use super::transactions::OpenTransaction;
 use crate::executor::block_on;
 use crate::history::Moment;
-use crate::models::logs::{Place, Sent, Transaction};
+use crate::models::Span;
+use crate::models::clock::timestamp;
+use crate::models::faults::Need;
+use crate::models::logs::Sent;
+use crate::models::read::NUMBER_HEADER;
+use crate::models::topics::{CHANGING, Place, TOPICS};
 use crate::plan::Feature;
 use crate::process::{Phase, Process, lock};
-use crate::random::{below, one_in, pause, pick};
+use crate::random::{below, one_in, pick};
+
+const LINGER_MAX: Duration = Duration::from_millis(200);
+const MAX_BLOCK: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The free time by which a producer may exceed its limits. It checks for expired batches once a second.
+const SLACK: Duration = Duration::from_millis(1100);
 
 /// The records of one thread whose callbacks have not run yet.
 type PendingCallbacks = Mutex<BTreeSet<(Place, usize)>>;
 
+/// How a thread sends.
+#[derive(Clone, Copy)]
+pub(super) struct Sender<'a> {
+    pub(super) producer: &'a Producer,
+    pub(super) acks: Acks,
+    /// Identifies the thread with this producer.
+    pub(super) id: Moment,
+    pub(super) transaction: Option<OpenTransaction>,
+}
+
 /// A record whose result has not been seen yet.
 #[derive(Clone, Copy)]
-struct Unconfirmed {
+pub(super) struct Unconfirmed {
     number: usize,
     place: Place,
     acks: Acks,
-    durability: Durability,
-    may_be_refused: bool,
+    requested: Durability,
+    sent_at: Moment,
+    /// When `send` has returned.
+    accepted_at: Moment,
+    is_large: bool,
+    transaction: Option<OpenTransaction>,
 }
 
 impl Unconfirmed {
-    fn confirm(self, process: &Process, result: impl FnOnce() -> thalweg::Result<RecordMetadata>) -> Option<()> {
-        let Unconfirmed { number, acks, durability, may_be_refused, .. } = self;
+    /// Returns whether something that has happened since the record was sent explains `error`.
+    fn is_expected(&self, process: &Process, error: &Error) -> bool {
+        let may_lack_topic = || process.models().logs.topics.may_lack(self.place.0, self.sent_at);
+        process.explains(error, Need::Append(self.place), self.sent_at)
+            || self.transaction.is_some_and(|transaction| transaction.is_expected(process, error))
+            || match error.kind() {
+                ErrorKind::RecordTooLarge { size, limit } => self.is_large && limit < size && *limit < 32_000,
+                ErrorKind::StoreFull { .. } => process.plan.store_bytes_max.is_some(),
+                ErrorKind::Timeout { .. } => may_lack_topic(),
+                kind => is_missing_topic(kind) && may_lack_topic(),
+            }
+    }
+
+    pub(super) fn confirm(
+        self,
+        process: &Process,
+        result: impl FnOnce() -> thalweg::Result<RecordMetadata>,
+    ) -> Option<()> {
+        let Unconfirmed { number, acks, .. } = self;
         let result = || result().map(|metadata| (metadata.offset, metadata.durability));
-        match process.try_call(format!("await record#{number}"), |kind| may_be_refused && is_deleted(kind), result)? {
+        let is_expected = |error: &Error| self.is_expected(process, error);
+        let result = process.try_call(Need::Nothing, format!("await record#{number}"), is_expected, result)?;
+        let (now, models) = (process.now(), &mut *process.models());
+        match result {
             Ok((offset, _)) if acks == Acks::None => {
                 assert!(offset == -1, "record#{number} has an offset despite acks=0")
             }
-            Ok((offset, _)) if acks == Acks::Leader => {
-                process.models().logs.confirm_write(number, offset, process.now())
-            }
+            Ok((offset, _)) if acks == Acks::Leader => models.logs.confirm_write(number, offset, now),
             Ok((offset, reported)) => {
-                assert!(durability <= reported, "D5: record#{number} is only as durable as {reported}");
-                process.models().logs.confirm(number, offset, reported == Durability::Fsync, process.now());
+                let of_topic = self.transaction.is_none().then(|| models.logs.durability_of(models.logs.sent(number)));
+                let promised = of_topic.max(Some(self.requested));
+                assert!(promised <= Some(reported), "D5: record#{number} is only as durable as {reported}");
+                models.logs.confirm(number, offset, reported == Durability::Fsync, now);
+                models.confirm_append(number, offset, Span { start: self.sent_at, end: now });
             }
-            Err(error) if means_not_written(error.kind()) => process.models().logs.reject(number),
+            Err(error) if means_not_written(error.kind()) => models.logs.reject(number),
             Err(_) => {}
         }
         Some(())
@@ -53,105 +100,128 @@ impl Unconfirmed {
 
     fn confirm_in_callback(self, process: &Arc<Process>, ack: Ack, pending: &Arc<PendingCallbacks>) {
         let (process, pending, Unconfirmed { place, number, .. }) = (Arc::clone(process), Arc::clone(pending), self);
+        let registered = process.now();
         lock(&pending).insert((place, number));
         ack.on_complete(move |result| {
             // A topic that is created again has new partitions, with an order of their own.
-            let is_in_order = self.may_be_refused || lock(&pending).range((place, 0)..(place, number)).next().is_none();
-            assert!(is_in_order, "the callback of record#{number} overtakes an earlier one");
+            let earlier = lock(&pending).range((place, 0)..(place, number)).next().map(|(_, earlier)| *earlier);
+            let may_lack_topic = |number| {
+                let logs = &process.models().logs;
+                logs.topics.may_lack(place.0, logs.sent(number).at)
+            };
+            assert!(earlier.is_none_or(may_lack_topic), "the callback of record#{number} overtakes an earlier one");
+            let is_delayed = process.is_disturbed(Need::Everything, self.sent_at) || may_lack_topic(number);
+            let limit = if is_delayed { DELIVERY_TIMEOUT + SLACK } else { LINGER_MAX + LINGER_MAX / 4 };
+            let waited = process.now().free_since(self.accepted_at.max(registered));
+            assert!(waited < limit || Phase::Closing <= process.phase(), "record#{number} has waited for {waited:?}");
             self.confirm(&process, || result);
             lock(&pending).remove(&(place, number));
         });
     }
 }
 
-fn means_not_written(kind: &ErrorKind) -> bool {
+pub(super) fn means_not_written(kind: &ErrorKind) -> bool {
+    use ErrorKind::{BufferExhausted, Closed, RecordTooLarge, StorageFull, StoreFull};
     match kind {
         ErrorKind::Timeout { what } => !what.contains("may be in the log"),
         ErrorKind::IllegalState { .. } | ErrorKind::IllegalArgument { .. } => {
             panic!("a valid record fails with {kind:?}")
         }
-        ErrorKind::StorageFull | ErrorKind::Closed | ErrorKind::BufferExhausted { .. } => true,
+        StorageFull | StoreFull { .. } | Closed | BufferExhausted { .. } | RecordTooLarge { .. } => true,
         _ => false,
     }
 }
 
+/// Returns the error of a record that has never entered a batch, and so has no place in the order of its partition's callbacks.
+fn unless_refused(ack: Ack) -> thalweg::Result<Ack> {
+    match ack.try_wait() {
+        Some(Err(error)) if matches!(error.kind(), ErrorKind::RecordTooLarge { .. } | ErrorKind::StoreFull { .. }) => {
+            Err(error)
+        }
+        _ => Ok(ack),
+    }
+}
+
 impl Actors<'_> {
-    pub(super) fn open_producer(&self, setting: Option<(&str, &str)>) -> Option<Producer> {
+    pub(super) fn open_producer(&self, settings: &[(&str, &str)]) -> Option<Producer> {
         let mut properties = vec![
-            ("linger.ms", pick(&["0", "5", "200"])),
             ("batch.size", pick(&["0", "100", "500", "500"])),
             ("buffer.memory", pick(&["2000", "1000000"])),
-            ("compression.type", pick(&["none", "none", "lz4", "snappy"])),
+            ("compression.type", pick(&["none", "none", "none", "lz4", "snappy", "gzip"])),
             ("request.timeout.ms", "5000"),
-            ("delivery.timeout.ms", "10000"),
-            ("max.block.ms", "10000"),
         ];
-        properties.extend(setting);
+        properties.extend(settings);
+        let linger = pick(&[Duration::ZERO, Duration::from_millis(5), LINGER_MAX]);
         let config = ProducerConfig::from_properties(properties.iter().copied()).unwrap();
-        self.process.open(&format!("open a producer with {properties:?}"), || self.broker.producer(config))
+        let config = config.linger(linger).max_block(MAX_BLOCK).delivery_timeout(DELIVERY_TIMEOUT);
+        let what = format!("open a producer with {properties:?} that lingers for {linger:?}");
+        self.process.open(Need::Append((CHANGING, -1)), &what, || self.broker.producer(config))
     }
 
-    /// As in Kafka, a transaction times out by the wall clock.
-    fn may_abort_transactions(&self) -> bool {
-        self.process.plan.has_any(&[Feature::DeletedTopics, Feature::ClockJumps, Feature::Suspends])
-    }
-
-    fn send(
-        &self,
-        producer: &Producer,
-        acks: Acks,
-        place: Place,
-        sender: Moment,
-        transaction: Option<usize>,
-    ) -> Option<(Unconfirmed, Ack)> {
-        let process = self.process;
-        let (key, padding) = (format!("k{}", below(4)), pick(&[0, 40, 300]));
-        let sent = Sent { place, key, padding, sender, transaction, at: process.now() };
+    pub(super) fn send(&self, sender: Sender<'_>, place: Place) -> Option<(Unconfirmed, Ack)> {
+        let (process, plan, Sender { producer, acks, transaction, .. }) = (self.process, &self.process.plan, sender);
+        let is_large =
+            transaction.is_none() && process.phase() == Phase::Running && plan.sometimes(Feature::LargeRecords, 12);
+        let padding = if is_large { pick(&[2500, 10_000]) } else { pick(&[0, 40, 300]) };
+        let sent = Sent {
+            place,
+            key: format!("k{}", below(plan.record_keys)),
+            padding: (is_large || !plan.sometimes(Feature::Tombstones, 4)).then_some(padding),
+            sender: sender.id,
+            transaction: transaction.map(|transaction| transaction.number),
+            at: process.now(),
+            timestamp: timestamp(),
+        };
         let number = process.models().logs.send(sent.clone());
 
-        let (value, requested) =
-            (sent.value(number), if acks == Acks::All && one_in(8) { Durability::Fsync } else { Durability::Os });
-        let record =
-            ProducerRecord::new(TOPICS[place.0], &value).key(&sent.key).partition(place.1).durability(requested);
-        let may_be_refused = if transaction.is_some() {
-            self.may_abort_transactions()
-        } else {
-            place.0 == 1 && process.plan.has(Feature::DeletedTopics)
+        let (value, header) = (sent.value(number), number.to_string());
+        let requested = if acks == Acks::All && one_in(8) { Durability::Fsync } else { Durability::Os };
+        let record = match &value {
+            Some(value) => ProducerRecord::new(TOPICS[place.0], value).key(&sent.key),
+            None => ProducerRecord::tombstone(TOPICS[place.0], &sent.key).header(NUMBER_HEADER, Some(&header)),
         };
-        let mut ack = None;
+        let record = record.partition(place.1).durability(requested);
+        let (sent_at, accepted_at, mut ack) = (sent.at, sent.at, None);
+        let unconfirmed = Unconfirmed { number, place, acks, requested, sent_at, accepted_at, is_large, transaction };
         let send = || if one_in(4) { block_on(producer.send_async(record)) } else { producer.send(record) };
-        let what = format!("send record#{number} with {} to {place:?}", sent.key);
-        process
-            .try_call(what, |kind| may_be_refused && is_deleted(kind), || send().map(|sent| ack = Some(sent)))?
-            .inspect_err(|_| process.models().logs.reject(number))
-            .ok()?;
-        let durability =
-            if transaction.is_some() { requested } else { requested.max(process.plan.topic_durability[place.0]) };
-        Some((Unconfirmed { number, place, acks, durability, may_be_refused }, ack?))
+        let what = format!("send record#{number} with {} and {:?} to {place:?}", sent.key, sent.padding);
+        let result = process.try_call(
+            Need::Nothing,
+            what,
+            |error| unconfirmed.is_expected(process, error),
+            || self.with_store_limit(sent.bytes_max(), || send().and_then(unless_refused).map(|sent| ack = Some(sent))),
+        )?;
+        let accepted_at = process.now();
+        assert!(accepted_at.free_since(sent.at) < MAX_BLOCK + SLACK, "record#{number} exceeds max.block.ms");
+        if let Err(error) = result {
+            matches!(error.kind(), ErrorKind::RecordTooLarge { .. }).then(|| reach("a record is too large"));
+            process.models().logs.reject(number);
+        }
+        Some((Unconfirmed { accepted_at, ..unconfirmed }, ack?))
     }
 
     pub(super) fn send_and_confirm(&self, place: Place) -> Option<()> {
-        let (record, ack) = self.send(self.producer.as_ref()?, Acks::All, place, self.process.now(), None)?;
+        let (producer, id) = (self.producer.as_ref()?, self.process.now());
+        let (record, ack) = self.send(Sender { producer, acks: Acks::All, id, transaction: None }, place)?;
         record.confirm(self.process, || ack.wait())
     }
 
     pub(super) fn produce(&self, _: usize) {
         // Other threads of a shared producer can hide a lost wake-up.
         let setting = one_in(2).then(|| pick(&[("acks", "0"), ("acks", "1"), ("enable.idempotence", "false")]));
-        let own = one_in(2).then(|| self.open_producer(setting)).flatten();
+        let own = one_in(2).then(|| self.open_producer(setting.as_slice())).flatten();
         let (process, producer) = (self.process, own.as_ref().or(self.producer.as_ref()).unwrap());
         let acks = match setting.filter(|_| own.is_some()) {
             Some(("acks", "0")) => Acks::None,
             Some(("acks", _)) => Acks::Leader,
             _ => Acks::All,
         };
-        let flushes = one_in(2);
-        let (sender, pending_callbacks) = (process.now(), Arc::<PendingCallbacks>::default());
+        let (sender, flushes) = (Sender { producer, acks, id: process.now(), transaction: None }, one_in(2));
+        let pending_callbacks = Arc::<PendingCallbacks>::default();
         self.repeat(|| {
             let common_place = one_in(2).then(|| self.random_place());
             let place = || common_place.unwrap_or_else(|| self.random_place());
-            let sent: Vec<_> =
-                (0..pick(&[1, 1, 2, 5])).filter_map(|_| self.send(producer, acks, place(), sender, None)).collect();
+            let sent: Vec<_> = (0..pick(&[1, 1, 2, 5])).filter_map(|_| self.send(sender, place())).collect();
             for (record, ack) in sent {
                 match below(6) {
                     0 => ack.detach(),
@@ -161,7 +231,7 @@ impl Actors<'_> {
                 }
             }
             if flushes && one_in(2) {
-                process.call("flush", || producer.flush())?;
+                process.call(Need::Everything, "flush", || producer.flush())?;
                 assert!(lock(&pending_callbacks).is_empty(), "flush has returned before a callback has run");
             } else if one_in(8) {
                 self.wait_for_callbacks(&pending_callbacks);
@@ -169,7 +239,7 @@ impl Actors<'_> {
             Some(())
         });
         self.wait_for_callbacks(&pending_callbacks);
-        process.call("flush", || producer.flush());
+        process.call(Need::Everything, "flush", || producer.flush());
         own.iter().filter(|_| process.phase() == Phase::Settling).for_each(|own| self.check_buffer_is_freed(own));
     }
 
@@ -177,7 +247,7 @@ impl Actors<'_> {
         self.wait_until_none(|| {
             let stats = producer.stats();
             if 0 < stats.record_retry_total {
-                thalweg::scheduler::reach("a batch is retried");
+                reach("a batch is retried");
             }
             (stats.buffer_available_bytes != stats.buffer_total_bytes)
                 .then(|| format!("buffer memory is in use: {stats:?}"))
@@ -192,76 +262,9 @@ impl Actors<'_> {
 
     pub(super) fn check_appends_resume(&self, producer: &Producer) {
         for place in self.places() {
-            let (record, ack) = self
-                .send(producer, Acks::All, place, self.process.now(), None)
-                .expect("D11: a send fails after the faults");
+            let sender = Sender { producer, acks: Acks::All, id: self.process.now(), transaction: None };
+            let (record, ack) = self.send(sender, place).expect("D11: a send fails after the faults");
             record.confirm(self.process, || Ok(ack.wait().expect("D11: an append fails after the faults")));
         }
-    }
-
-    /// Runs transactions. After an error, a new producer with the same id takes over.
-    pub(super) fn transact(&self, actor: usize) {
-        let (process, id) = (self.process, format!("txn-{actor}"));
-        let take_over = || {
-            let producer = self.open_producer(Some(("transactional.id", &id)))?;
-            process.call("initialize transactions", || producer.init_transactions()).map(|()| producer)
-        };
-        let mut current = None;
-        self.repeat(|| {
-            let producer = current.take().or_else(take_over)?;
-            self.run_transaction(&producer, &id)?;
-            current = Some(producer);
-            Some(())
-        });
-    }
-
-    fn run_transaction(&self, producer: &Producer, group: &str) -> Option<()> {
-        let (process, sender) = (self.process, self.process.now());
-        let number = process.models().logs.begin_transaction();
-        let call = |what: &str, call: &dyn Fn() -> thalweg::Result<()>| {
-            let is_expected = |kind: &ErrorKind| self.may_abort_transactions() && is_deleted(kind);
-            process.try_call(format!("{what} txn#{number}"), is_expected, call)?.ok()
-        };
-        call("begin", &|| producer.begin_transaction())?;
-        for _ in 0..=below(4) {
-            let (record, ack) = self.send(producer, Acks::All, self.random_place(), sender, Some(number))?;
-            if one_in(3) {
-                record.confirm(process, || ack.wait())?;
-                pause();
-            }
-        }
-        if one_in(2) {
-            let offsets = [(partition_name((0, 0)), OffsetAndMetadata::new(0).with_metadata(number.to_string()))];
-            process.models().logs.add_offsets(number, group);
-            call("add offsets to", &|| {
-                let group = self.broker.consumer(ConsumerConfig::new().group_id(group))?.group_metadata()?;
-                producer.send_offsets_to_transaction(&offsets, &group)
-            })?;
-        }
-        match below(8) {
-            0 => None,
-            1 | 2 => call("abort", &|| producer.abort_transaction()),
-            _ => {
-                process.models().logs.set_transaction(number, Transaction::InDoubt);
-                call("commit", &|| producer.commit_transaction())?;
-                process.models().logs.set_transaction(number, Transaction::Committed(process.now()));
-                Some(())
-            }
-        }
-    }
-
-    /// Checks that the offsets of transactions were committed together with their records.
-    pub(super) fn audit_transactional_offsets(&self) -> Option<()> {
-        for group in ["txn-0", "txn-1"] {
-            let committed = self.process.call(format!("read the offset of {group}"), || {
-                let committed = self
-                    .broker
-                    .consumer(ConsumerConfig::new().group_id(group))?
-                    .committed(&[partition_name((0, 0))])?;
-                Ok(committed[0].1.as_ref().map(|offset| offset.metadata().parse().unwrap()))
-            })?;
-            self.process.models().logs.check_transactional_offset(group, committed, self.process.now());
-        }
-        Some(())
     }
 }

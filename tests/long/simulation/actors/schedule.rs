@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use thalweg::scheduler::{move_wall_clock, wall_clock};
-use thalweg::{FetchOptions, ProducerRecord, TopicPartition};
+use thalweg::{Error, ErrorKind, FetchOptions, ProducerRecord};
 
 use super::Actors;
+use crate::models::clock::timestamp;
+use crate::models::faults::Need;
+use crate::models::topics::{Place, SCHEDULE_TARGET, TOPICS, partition_name};
 use crate::plan::Feature;
 use crate::random::{below, pick, recent_index};
 
-pub(super) const TARGET: &str = "later";
+const TARGET: Place = (SCHEDULE_TARGET, 0);
 
 const DELAY_MAX_MS: i64 = 5000;
-
-pub(super) fn timestamp() -> i64 {
-    wall_clock().as_millis() as i64
-}
 
 impl Actors<'_> {
     pub(super) fn schedule(&self, _: usize) {
@@ -25,20 +23,26 @@ impl Actors<'_> {
                 (0..4, Some(index)) => {
                     for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
                         process.models().schedule.begin_cancel(number);
-                        let is_cancelled =
-                            process.call(format!("cancel entry#{number}"), || self.broker.cancel_scheduled(id))?;
+                        let cancel = || self.broker.cancel_scheduled(id);
+                        let is_cancelled = process.call(Need::Schedule, format!("cancel entry#{number}"), cancel)?;
                         process.models().schedule.end_cancel(number, is_cancelled, process.now());
                     }
                 }
                 _ => {
                     if process.plan.sometimes(Feature::Suspends, 2) {
                         process.note("* an hour passes");
-                        move_wall_clock(3_600_000);
+                        process.clock().jump(3_600_000, process.now());
                     }
                     let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
-                    let number = process.models().schedule.add(due);
-                    let schedule = || producer.schedule(ProducerRecord::new(TARGET, &number.to_string()), due)?.wait();
-                    ids.push((number, process.call(format!("schedule entry#{number}"), schedule)?));
+                    let number = process.models().schedule.add(due, process.now());
+                    let value = number.to_string();
+                    let schedule = || producer.schedule(ProducerRecord::new(TOPICS[TARGET.0], &value), due)?.wait();
+                    let is_full =
+                        |error: &Error| matches!(error.kind(), ErrorKind::StoreFull { .. }) && self.has_store_limit();
+                    let id = process
+                        .try_call(Need::Schedule, format!("schedule entry#{number}"), is_full, schedule)?
+                        .ok()?;
+                    ids.push((number, id));
                     process.models().schedule.acknowledge(number, process.now());
                 }
             }
@@ -49,23 +53,19 @@ impl Actors<'_> {
     /// Reads each record as soon as it is delivered, so that an early one is noticed.
     pub(super) fn watch_deliveries(&self, _: usize) {
         self.repeat(|| {
-            let log = self.broker.partition(&TopicPartition::new(TARGET, 0)).ok()?;
+            let log = self.broker.partition(&partition_name(TARGET)).ok()?;
             let options = FetchOptions::new().max_wait(Duration::from_secs(2));
-            self.process.open("wait for a delivery", || log.fetch(log.high_watermark()?, &options))?;
+            self.process
+                .open(Need::Append(TARGET), "wait for a delivery", || log.fetch(log.high_watermark()?, &options))?;
             self.read_delivered().map(drop)
         });
     }
 
     fn read_delivered(&self) -> Option<Vec<usize>> {
-        let plan = &self.process.plan;
-        let delivered: Vec<_> =
-            self.read_whole_log(&TopicPartition::new(TARGET, 0), (2, 0), false)?.numbers().collect();
-        let latest_time = if plan.has(Feature::ClockJumps) { i64::MAX } else { timestamp() };
-        self.process.models().schedule.check(
-            &delivered,
-            latest_time,
-            plan.has(Feature::FullDisk) || self.process.is_faulty(),
-        );
+        let (process, read) = (self.process, self.read_whole_log(TARGET, false)?);
+        let delivered: Vec<_> = read.numbers().collect();
+        let may_be_late = self.has_store_limit() || process.is_disturbed(Need::Nothing, read.start);
+        process.models().schedule.check(&delivered, read.start, process.now(), may_be_late);
         Some(delivered)
     }
 
@@ -74,10 +74,8 @@ impl Actors<'_> {
             let last_due = timestamp() + DELAY_MAX_MS;
             self.wait_until_none(|| {
                 let delivered = self.read_delivered().unwrap();
-                Some(format!(
-                    "D20: entry#{} is not delivered",
-                    self.process.models().schedule.first_missing(&delivered, last_due)?
-                ))
+                let missing = self.process.models().schedule.first_missing(&delivered, last_due)?;
+                Some(format!("D20: entry#{missing} is not delivered"))
             });
         }
     }

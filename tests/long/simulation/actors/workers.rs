@@ -3,14 +3,16 @@
 use std::future::pending;
 use std::time::Duration;
 
-use thalweg::ErrorKind;
 use thalweg::queue::{Delivery, End, Queue};
 use thalweg::scheduler::{reach, thread};
+use thalweg::{Error, ErrorKind};
 
 use super::Actors;
-use super::jobs::{RECURRENCE_MS, trace_of};
+use super::jobs::trace_of;
 use crate::executor::{block_on, timeout};
 use crate::history::Moment;
+use crate::models::faults::Need;
+use crate::models::jobs::answers::failure_reason;
 use crate::models::jobs::{Ending, JOB_TIMEOUT};
 use crate::plan::Feature::*;
 use crate::process::{Phase, Process};
@@ -46,36 +48,49 @@ impl Actors<'_> {
             !process.plan.has(Overruns) && one_in(3),
         );
         while process.phase() < Phase::Closing {
+            let count = if takes { 1 } else { 1 + below(3) };
+            self.add_workers(count as isize);
             let worked = if takes {
                 self.take(queue)
             } else if is_async {
                 self.call_queue("work_async", || {
-                    block_on(queue.work_async(1 + below(3), async |job| self.handle(job).await))
+                    block_on(queue.work_async(count, async |job| self.handle(job, true).await))
                 })
             } else {
-                self.call_queue("work", || queue.work(1 + below(3), |job| block_on(self.handle(job))))
+                self.call_queue("work", || queue.work(count, |job| block_on(self.handle(job, false))))
             };
+            self.add_workers(-(count as isize));
             if worked.is_none() || !takes {
                 thread::sleep(Duration::from_millis(500));
             }
         }
     }
 
+    fn add_workers(&self, count: isize) {
+        if self.process.phase() != Phase::Dead {
+            self.process.models().jobs.add_workers(count, self.process.now());
+        }
+    }
+
     fn take(&self, queue: &Queue) -> Option<()> {
-        let (process, mut job) = (self.process, None);
+        let (process, start, mut job) = (self.process, self.process.now(), None);
         self.call_queue("take", || queue.take(Duration::from_secs(20)).map(|taken| job = taken))?;
         let job = job?;
-        let (id, end) = (job.id(), block_on(self.handle(&job)));
+        let (id, end) = (job.id(), block_on(self.handle(&job, false)));
         let number = process.models().jobs.number_of(id)?;
         // A close, also that by a failed `work`, releases the job. Its acknowledgement is then ignored (D22).
-        let may_be_released = job.is_cancelled() && (process.is_faulty() || process.phase() == Phase::Closing);
+        let may_be_released = job.is_cancelled() && process.is_disturbed(Need::Queue, start);
         let is_success = end == End::Accept && !may_be_released;
-        let is_expected = |kind: &ErrorKind| {
-            matches!(kind, ErrorKind::InvalidRecordState { .. })
-                && (process.plan.has(Purge) || process.phase() == Phase::Closing)
-                || process.models().jobs.is_being_deleted()
+        let is_expected = |error: &Error| {
+            let jobs = &process.models().jobs;
+            let may_be_taken_away = jobs.may_be_purged(number) || process.phase() == Phase::Closing;
+            matches!(error.kind(), ErrorKind::InvalidRecordState { .. }) && may_be_taken_away
+                || jobs.is_being_deleted()
+                || process.explains(error, Need::Queue, start)
         };
-        process.try_call(format!("acknowledge job#{number}"), is_expected, || job.end(end).wait())?.ok()?;
+        process
+            .try_call(Need::Queue, format!("acknowledge job#{number}"), is_expected, || job.end(end).wait())?
+            .ok()?;
         if is_success {
             process.models().jobs.confirm_success(number, process.now());
         }
@@ -92,8 +107,7 @@ impl Actors<'_> {
             assert!(trace == Some(&trace_of(number)), "job#{number} has the trace context of another job");
             number
         } else {
-            let due = Some(timestamp).filter(|due| due % RECURRENCE_MS == 0);
-            let number = jobs.identify_occurrence(id, due, start);
+            let number = jobs.identify_occurrence(id, timestamp, start);
             jobs.check_recurring_payload(number, timestamp, &payload);
             number
         };
@@ -102,7 +116,7 @@ impl Actors<'_> {
         Some(Execution { process, number, start, ending: Ending::Interrupted })
     }
 
-    async fn handle(&self, job: &Delivery) -> End {
+    async fn handle(&self, job: &Delivery, is_async: bool) -> End {
         let (process, plan) = (self.process, &self.process.plan);
         let Some(mut execution) = self.begin_execution(job) else { return End::Postpone(JOB_TIMEOUT) };
         let is_settling = process.phase() == Phase::Settling;
@@ -114,19 +128,25 @@ impl Actors<'_> {
         let obeys = plan.has(StopSignal);
         let is_stopped =
             timeout(time, async { if obeys { job.cancelled().await } else { pending().await } }).await.is_some();
-        if job.is_cancelled() && process.phase() < Phase::Closing {
-            process.models().jobs.check_signal(execution.number, execution.start, process.now());
+        let (asked, is_signalled) = (process.now(), job.is_cancelled());
+        if process.phase() < Phase::Closing {
+            let jobs = &process.models().jobs;
+            is_signalled.then(|| jobs.check_signal(execution.number, execution.start, process.now()));
+            jobs.check_may_continue(execution.number, execution.start, is_signalled, is_async, asked);
         }
+        let postponed = Ending::Postponed(millis(&[0, 500, 500, 5000]));
         execution.ending = if is_stopped {
-            pick(&[if process.phase() == Phase::Closing { Ending::Closed } else { Ending::Failed }, Ending::Postponed])
+            pick(&[if process.phase() == Phase::Closing { Ending::Closed } else { Ending::Failed }, postponed])
         } else if !is_settling && plan.has(Outage) && plan.has(Redrive) {
             Ending::Rejected
+        } else if !is_settling && plan.has(Outage) && execution.number % 2 == 0 && time < JOB_TIMEOUT {
+            Ending::Postponed(Duration::from_secs(5))
         } else if !is_settling && plan.has_any(&[Failures, Redrive]) && one_in(2) {
             pick(&[
                 Ending::Failed,
                 Ending::Failed,
                 Ending::Rejected,
-                if time < JOB_TIMEOUT { Ending::Postponed } else { Ending::Failed },
+                if time < JOB_TIMEOUT { postponed } else { Ending::Failed },
             ])
         } else {
             Ending::Succeeded {
@@ -136,8 +156,8 @@ impl Actors<'_> {
         match execution.ending {
             Ending::Succeeded { .. } => End::Accept,
             Ending::Rejected => End::Reject("rejected".to_owned()),
-            Ending::Postponed => End::Postpone(millis(&[0, 500])),
-            _ => End::Fail("failed".to_owned()),
+            Ending::Postponed(time) => End::Postpone(time),
+            _ => End::Fail(failure_reason(execution.number)),
         }
     }
 }

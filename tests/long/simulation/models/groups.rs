@@ -1,20 +1,61 @@
-//! The consumer group on the first topic: who owns a partition, what is committed, and what has been consumed.
+//! The consumer group on the first topic: its members, who owns a partition, what is committed, and what has been consumed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::Restart;
+use thalweg::ErrorKind;
+use thalweg::scheduler::reach;
+
+use super::faults::Need;
 use super::register::Register;
+use super::{Environment, Restart};
 use crate::history::Moment;
+use crate::plan::Feature;
 
-#[derive(Default)]
+/// The session timeout and `max.poll.interval.ms` in runs that expel members.
+pub(crate) const SHORT_SESSION: Duration = Duration::from_millis(2500);
+pub(crate) const SHORT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
 pub(crate) struct Group {
+    environment: Arc<Environment>,
     commits: BTreeMap<i32, Register<Option<i64>>>,
     /// The member that was last given each partition, and whether it still has it.
     owners: BTreeMap<i32, (usize, bool)>,
+    members: BTreeMap<usize, Member>,
+    /// When a member last joined, left or gave up a partition, or the topic grew.
+    last_change: Moment,
     consumed: BTreeSet<usize>,
+    /// Whether a member may have ended without leaving the group.
+    may_have_stale_members: bool,
+}
+
+#[derive(Default)]
+struct Member {
+    /// The start of its last poll, and the end unless that poll still runs.
+    poll: (Moment, Option<Moment>),
+    /// The start of the poll in which it last got an assignment, or `None` while it joins.
+    assigned: Option<Moment>,
+    /// Whether it may have missed its heartbeats or its poll interval since then.
+    was_late: bool,
+    /// When it has stopped its heartbeats or its polls on purpose.
+    silent_since: Option<Moment>,
 }
 
 impl Group {
+    pub(super) fn new(environment: &Arc<Environment>) -> Self {
+        let (commits, owners, members, consumed) = Default::default();
+        Group {
+            environment: Arc::clone(environment),
+            commits,
+            owners,
+            members,
+            last_change: Moment::default(),
+            consumed,
+            may_have_stale_members: false,
+        }
+    }
+
     pub(crate) fn commits(&mut self, partition: i32) -> &mut Register<Option<i64>> {
         self.commits.entry(partition).or_default()
     }
@@ -29,18 +70,98 @@ impl Group {
         );
     }
 
+    pub(crate) fn on_change(&mut self, now: Moment) {
+        self.last_change = now;
+    }
+
+    pub(crate) fn begin_poll(&mut self, member: usize, now: Moment) {
+        let was_late = self.members.get(&member).is_some_and(|known| self.is_late(known, now));
+        let member = self.members.entry(member).or_default();
+        (member.poll, member.was_late) = ((now, None), was_late);
+    }
+
+    pub(crate) fn end_poll(&mut self, member: usize, now: Moment) {
+        self.members.get_mut(&member).unwrap().poll.1 = Some(now);
+    }
+
+    pub(crate) fn fall_silent(&mut self, member: usize, now: Moment) {
+        self.members.get_mut(&member).unwrap().silent_since = Some(now);
+    }
+
+    pub(crate) fn leave(&mut self, member: usize, now: Moment) {
+        self.revoke(member, |_| true, now);
+        self.may_have_stale_members |= self.members.remove(&member).is_some_and(|it| self.may_be_expelled(&it, now));
+    }
+
+    fn is_late(&self, member: &Member, now: Moment) -> bool {
+        let absence = member.poll.1.map_or(Duration::ZERO, |end| now.time - end.time);
+        let can_be_late = self.environment.plan.has(Feature::ExpelledMembers);
+        member.was_late || can_be_late && SHORT_SESSION < absence + 2 * SHORT_HEARTBEAT_INTERVAL
+    }
+
+    fn may_be_expelled(&self, member: &Member, now: Moment) -> bool {
+        self.is_late(member, now)
+            || self.environment.faults.disturbs(Need::Offsets, member.assigned.unwrap_or_default())
+    }
+
     /// Records an assignment. A member that has been expelled may not know that yet.
-    pub(crate) fn assign(&mut self, partition: i32, member: usize, may_expel: bool) {
-        if let Some((other, is_owner)) = self.owners.insert(partition, (member, true)).filter(|old| old.0 != member) {
-            assert!(!is_owner || may_expel, "member#{member} and member#{other} both own partition {partition}");
-            thalweg::scheduler::reach("a partition moves to another consumer");
+    pub(crate) fn assign(&mut self, partitions: impl Iterator<Item = i32>, member: usize, now: Moment) {
+        for partition in partitions {
+            let previous = self.owners.insert(partition, (member, true)).filter(|old| old.0 != member);
+            let Some((other, is_owner)) = previous else { continue };
+            assert!(
+                !is_owner || self.may_be_expelled(&self.members[&other], now),
+                "member#{member} and member#{other} both own partition {partition}"
+            );
+            reach("a partition moves to another consumer");
+        }
+        let owners = self.owners.values().filter(|(_, is_owner)| *is_owner).map(|(owner, _)| owner);
+        let owners: BTreeSet<_> = owners.filter(|owner| !self.may_be_expelled(&self.members[owner], now)).collect();
+        assert!(owners.len() <= self.environment.plan.group_size_max, "the members {owners:?} exceed group.max.size");
+        let member = self.members.get_mut(&member).unwrap();
+        if member.assigned.replace(member.poll.0).is_none() || std::mem::take(&mut member.was_late) {
+            self.last_change = now;
         }
     }
 
-    pub(crate) fn revoke(&mut self, member: usize, is_revoked: impl Fn(i32) -> bool) {
+    pub(crate) fn revoke(&mut self, member: usize, is_revoked: impl Fn(i32) -> bool, now: Moment) {
+        self.last_change = now;
         for (partition, (owner, is_owner)) in &mut self.owners {
             *is_owner &= *owner != member || !is_revoked(*partition);
         }
+    }
+
+    /// Returns whether the state of the group explains that it has refused a commit of `member`.
+    pub(crate) fn explains_refusal(&self, member: usize, kind: &ErrorKind, now: Moment) -> bool {
+        let member = &self.members[&member];
+        let is_changing = |other: &Member| other.assigned.is_none() || self.may_be_expelled(other, now);
+        match kind {
+            ErrorKind::CommitFailed { .. } => self.may_be_expelled(member, now),
+            ErrorKind::RebalanceInProgress { .. } | ErrorKind::RetriableCommitFailed => {
+                member.assigned < Some(self.last_change) || self.members.values().any(is_changing)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the group may have had a member at any time since `since`. After a crash, it has the stored ones for a session.
+    pub(crate) fn may_have_had_members(&self, since: Moment) -> bool {
+        !self.members.is_empty() || since < self.last_change || self.may_have_stale_members
+    }
+
+    /// Returns whether the group may have had no room for another member at any time since `since`.
+    pub(crate) fn may_be_full(&self, since: Moment) -> bool {
+        let size_max = self.environment.plan.group_size_max;
+        let may_have_others = self.may_have_stale_members || since < self.last_change;
+        size_max < self.members.len() || size_max == 2 && may_have_others
+    }
+
+    /// Returns whether `member` has been silent for so long that the group must refuse its commits.
+    pub(crate) fn is_expelled(&self, member: usize, now: Moment) -> bool {
+        self.members[&member].silent_since.is_some_and(|since| {
+            SHORT_SESSION + SHORT_HEARTBEAT_INTERVAL < now.free_since(since)
+                && !self.environment.faults.disturbs(Need::Offsets, since)
+        })
     }
 
     pub(crate) fn consume(&mut self, record: usize) {
@@ -53,6 +174,8 @@ impl Group {
 
     pub(super) fn restart(&mut self, restart: &Restart) {
         self.owners.clear();
+        self.members.clear();
+        self.may_have_stale_members = true;
         self.commits.values_mut().for_each(|commits| commits.restart(restart));
     }
 }

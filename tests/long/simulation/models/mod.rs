@@ -3,16 +3,34 @@
 //! The models share no code with the engine. Calls that overlap may take effect in either order, and a call that failed or was
 //! interrupted may or may not have taken effect. So each model keeps apart what is certain and what is possible.
 
+pub(crate) mod clock;
+pub(crate) mod faults;
+pub(crate) mod fetches;
 pub(crate) mod groups;
 pub(crate) mod jobs;
 pub(crate) mod logs;
+pub(crate) mod read;
 pub(crate) mod register;
+pub(crate) mod replica;
 pub(crate) mod schedule;
+pub(crate) mod space;
+pub(crate) mod topics;
 
 use std::sync::Arc;
 
+use thalweg::Offset;
+
+use self::clock::WallClock;
+use self::faults::{Faults, Need};
 use crate::history::Moment;
 use crate::plan::Plan;
+
+/// What the run does to the engine. Every allowance of a model names its cause in here.
+pub(crate) struct Environment {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) faults: Faults,
+    pub(crate) clock: WallClock,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
@@ -30,19 +48,20 @@ pub(crate) struct Restart {
     /// The start and the end of the backup that was restored, if there is one.
     pub(crate) keeps_changes_before: Moment,
     pub(crate) undoes_changes_after: Moment,
-    pub(crate) may_lose_unsynced: bool,
+    pub(crate) is_power_cut: bool,
     /// Whether `close` has succeeded.
     pub(crate) is_after_close: bool,
-    /// Whether a fault was injected into the process that has ended.
-    pub(crate) was_faulty: bool,
-    /// Whether one of its partitions was unreadable.
-    pub(crate) lacked_partition: bool,
 }
 
 impl Restart {
     /// Returns `confirmed` if a durable change that was confirmed then is still certain.
     fn keep(&self, confirmed: Option<Moment>) -> Option<Moment> {
         confirmed.filter(|confirmed| *confirmed < self.keeps_changes_before)
+    }
+
+    /// Returns whether unsynced data in the parts that `need` includes may have been lost.
+    fn may_lose_unsynced(&self, need: Need, faults: &Faults) -> bool {
+        self.is_power_cut && !self.is_after_close || faults.may_have_dropped_cache(need)
     }
 
     fn is_restore(&self) -> bool {
@@ -52,21 +71,46 @@ impl Restart {
 
 pub(crate) struct Models {
     pub(crate) logs: logs::Logs,
+    pub(crate) fetches: fetches::Fetches,
+    pub(crate) space: space::Space,
     pub(crate) group: groups::Group,
     pub(crate) schedule: schedule::Schedule,
     pub(crate) jobs: jobs::Jobs,
+    pub(crate) replica: replica::Replica,
 }
 
 impl Models {
-    pub(crate) fn new(plan: &Arc<Plan>) -> Self {
-        let (logs, jobs) = (logs::Logs::new(plan), jobs::Jobs::new(plan));
-        Models { logs, group: groups::Group::default(), schedule: schedule::Schedule::default(), jobs }
+    pub(crate) fn new(environment: &Arc<Environment>) -> Self {
+        Models {
+            logs: logs::Logs::new(environment),
+            fetches: fetches::Fetches::default(),
+            space: space::Space::new(environment),
+            group: groups::Group::new(environment),
+            schedule: schedule::Schedule::new(environment),
+            jobs: jobs::Jobs::new(environment),
+            replica: replica::Replica::new(environment),
+        }
+    }
+
+    /// Records that `call` has appended a record, and has waited until it was visible.
+    pub(crate) fn confirm_append(&mut self, number: usize, offset: Offset, call: Span) {
+        let sent = self.logs.sent(number);
+        self.replica.on_change(call, sent.bytes_max());
+        if !self.logs.topics.may_lack(sent.place.0, call.start) {
+            self.fetches.see_end(sent.place, false, offset + 1, call.end);
+            if !self.logs.has_transactions() {
+                self.fetches.see_end(sent.place, true, offset + 1, call.end);
+            }
+        }
     }
 
     pub(crate) fn restart(&mut self, restart: &Restart) {
         self.logs.restart(restart);
+        self.fetches = fetches::Fetches::default();
+        self.space.restart(restart);
         self.group.restart(restart);
         self.schedule.restart(restart);
         self.jobs.restart(restart);
+        self.replica.restart(restart);
     }
 }

@@ -33,6 +33,12 @@ impl<T: Copy> Register<T> {
         self.0.iter_mut().rfind(|write| write.start == start).unwrap().confirmed = Some(end);
     }
 
+    /// Records a value that is certain from `now` on.
+    pub(crate) fn write(&mut self, value: T, now: Moment) {
+        self.begin_write(value, now);
+        self.confirm_write(now, now);
+    }
+
     pub(crate) fn cancel_write(&mut self, start: Moment) {
         self.0.retain(|write| write.start != start);
     }

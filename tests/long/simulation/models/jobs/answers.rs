@@ -1,11 +1,21 @@
 //! The rules for the results of pushes, cancellations and questions about a status.
 
-use thalweg::queue::{JobId, JobStatus};
+use std::collections::BTreeSet;
+
+use thalweg::queue::{DeadLetter, JobId, JobStatus};
 use thalweg::scheduler::reach;
 
-use super::{Ending, Job, JobKey, Jobs, Run};
+use super::recurring::RECURRENCE_MS;
+use super::{Ending, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
 use crate::history::Moment;
+use crate::known_faults::KnownFault;
+use crate::models::faults::Need;
 use crate::plan::Feature;
+
+/// Returns the error of a handler. Its end says what has gone wrong, as in a chain of causes.
+pub(crate) fn failure_reason(number: usize) -> String {
+    format!("job {number} has failed{}: the connection was refused", ": another layer".repeat(15))
+}
 
 impl Jobs {
     pub(crate) fn check_stored_push(&mut self, number: usize, id: JobId, now: Moment) {
@@ -14,21 +24,69 @@ impl Jobs {
         }
         self.confirm(number, id, now);
         let (Some(key), pushed) = (self.jobs[number].options.key, self.jobs[number].pushed) else { return };
-        for (other, job) in self.jobs.iter_mut().enumerate() {
-            if job.options.key != Some(key) || !job.is_stored_before(pushed) {
+        for other in (0..self.jobs.len()).filter(|other| *other != number) {
+            let (job, new) = (&self.jobs[other], &self.jobs[number]);
+            if job.options.key != Some(key) || !job.is_stored_before(now) {
                 continue;
             }
-            let may_have_ended =
-                0 < job.disruptions || job.runs.iter().any(|run| run.end.is_some() || run.may_have_timed_out(now));
+            // Pushes that overlap can have been stored in either order.
+            let overlaps = !job.is_stored_before(pushed);
+            let may_have_ended = self.may_have_freed_key(job, now) || overlaps && self.may_have_freed_key(new, now);
             match key {
+                JobKey::Replace(_) if overlaps => self.rivals.push((other, number, now)),
                 JobKey::Replace(_) if may_have_ended || job.cancelled.is_some() => {}
-                JobKey::Replace(_) => (job.cancelled, job.is_only_replaced) = (Some(now), true),
+                JobKey::Replace(_) => {
+                    (self.jobs[other].cancelled, self.jobs[other].is_only_replaced) = (Some(now), true)
+                }
                 JobKey::Window(_) if job.status_before(pushed) == Some("done") && !job.may_be_cancelled => {
                     panic!("job#{number} is stored during the window of job#{other}")
                 }
-                _ => assert!(may_have_ended || job.may_be_cancelled, "D30: job#{number} has the key of job#{other}"),
+                _ => {
+                    let may_be_removed =
+                        job.may_be_cancelled || overlaps && (new.may_be_cancelled || new.may_be_purged);
+                    assert!(may_have_ended || may_be_removed, "D30: job#{number} has the key of job#{other}");
+                }
             }
         }
+        let holds_key =
+            |job: &&Job| job.is_stored_before(pushed) && !job.may_be_cancelled && !self.may_have_freed_key(job, now);
+        let held: BTreeSet<_> =
+            self.jobs.iter().filter(holds_key).filter_map(|job| job.options.key).chain([key]).collect();
+        assert!(
+            held.len() <= self.environment.plan.unique_keys_max || pushed < self.rewound,
+            "job#{number} exceeds queue.unique.max.keys"
+        );
+    }
+
+    /// Returns whether a job may have died, or may have succeeded without a window.
+    fn may_have_freed_key(&self, job: &Job, now: Moment) -> bool {
+        let has_window =
+            matches!(job.options.key, Some(JobKey::Window(_))) && job.crashes == 0 && !self.is_disturbed(job);
+        self.may_be_dead(job, now) || !has_window && job.runs.iter().any(Run::has_succeeded)
+    }
+
+    /// Returns whether the jobs of the queue may have held as many keys as they are allowed since `since`.
+    pub(crate) fn may_lack_room_for_key(&self, number: usize) -> bool {
+        let (key, since) = (self.jobs[number].options.key, self.jobs[number].pushed);
+        let may_hold = |job: &&Job| {
+            let has_window = matches!(job.options.key, Some(JobKey::Window(_)));
+            job.absence.is_none()
+                && job.options.key != key
+                && (has_window || job.running().is_some() || job.status_before(since).is_none())
+        };
+        let keys: BTreeSet<_> = self.jobs.iter().filter(may_hold).filter_map(|job| job.options.key).collect();
+        // While a job ends, both the job and its window can count.
+        let is_ending = |job: &&Job| {
+            matches!(job.options.key, Some(JobKey::Window(_)))
+                && !job.runs.is_empty()
+                && job.status_before(since).is_none()
+        };
+        self.environment.plan.unique_keys_max <= keys.len() + self.jobs.iter().filter(is_ending).count()
+    }
+
+    pub(crate) fn reject_push(&mut self, number: usize) {
+        reach("a push finds no room for its key");
+        self.jobs[number].absence = Some("its push was refused");
     }
 
     pub(crate) fn check_duplicate_push(&mut self, number: usize, id: JobId, now: Moment) {
@@ -81,9 +139,13 @@ impl Jobs {
         }
         match status {
             JobStatus::Unknown => return self.check_may_be_unknown(number, start, now),
-            JobStatus::Done { result } => self.check_result(number, result.as_deref()),
+            JobStatus::Done { result } => self.check_result(number, result.as_deref(), now),
             JobStatus::Cancelled => assert!(job.may_be_cancelled, "job#{number} is cancelled without a request"),
-            JobStatus::Dead { .. } => assert!(self.may_be_dead(job, now), "job#{number} is dead with attempts left"),
+            JobStatus::Dead { last_failure, .. } => {
+                assert!(self.may_be_dead(job, now), "job#{number} is dead with attempts left");
+                self.check_failure_reason(number, last_failure);
+            }
+            JobStatus::Retrying { last_failure: Some(reason), .. } => self.check_failure_reason(number, reason),
             _ => {}
         }
         assert!(job.absence.is_none(), "job#{number} is {status}, but {}", job.absence.unwrap());
@@ -104,20 +166,63 @@ impl Jobs {
         }
     }
 
-    fn check_result(&self, number: usize, result: Option<&[u8]>) {
+    fn check_result(&self, number: usize, result: Option<&[u8]>, now: Moment) {
         assert!(
             result.is_none_or(|result| result == number.to_string().as_bytes()),
             "job#{number} has another's result"
         );
         let ending = Some(Ending::Succeeded { has_result: result.is_some() });
         let is_explained = self.jobs[number].runs.iter().any(|run| run.ending() == ending);
-        assert!(is_explained || self.plan.has(Feature::ShortRetention), "D29: job#{number} is done without its result");
+        let may_have_expired = || self.may_have_expired(&self.jobs[number], now);
+        assert!(is_explained || may_have_expired(), "D29: job#{number} is done without its result");
     }
 
-    fn may_be_dead(&self, job: &Job, now: Moment) -> bool {
-        let has_failed = |run: &&Run| run.ending() == Some(Ending::Failed) || run.may_have_timed_out(now);
+    fn check_failure_reason(&self, number: usize, reason: &str) {
+        let whole = failure_reason(number);
+        if reason.starts_with("job ") && reason != whole {
+            let symptom = format!("job#{number} has the reason {reason:?}");
+            let failed = self.jobs.iter().filter(|job| job.runs.iter().any(|run| !run.has_succeeded())).count();
+            assert!(self.environment.plan.may_lower_caps() && 2 <= failed && whole.starts_with(reason), "{symptom}");
+            KnownFault::OutageCutsFailureReasons.report(symptom);
+        }
+    }
+
+    /// Checks the status of an id that differs from that of a job in its time.
+    pub(crate) fn check_invented_id(&self, number: usize, status: &JobStatus) {
+        let symptom = format!("D27: an invented id at the offset of job#{number} is {status}");
+        if *status != JobStatus::Unknown {
+            assert!(*status == JobStatus::Done { result: None }, "{symptom}");
+            KnownFault::InventedIdReportedDone.report(symptom);
+        }
+    }
+
+    /// Returns whether `queue.outcome.retention.ms` may have passed since a job has ended.
+    fn may_have_expired(&self, job: &Job, now: Moment) -> bool {
+        let may_have_ended_unseen = job.may_be_cancelled || 0 < self.attempts_without_run(job);
+        let earliest_end = job.runs.first().filter(|_| !may_have_ended_unseen).map_or(job.pushed, |run| run.start);
+        let is_old =
+            earliest_end.time + SHORT_OUTCOME_RETENTION <= now.time || job.recurs_at.is_some() && may_have_ended_unseen;
+        // An open measures the downtime by the wall clock.
+        let may_seem_old = earliest_end < self.process_start && self.environment.clock.has_jumped_since(earliest_end);
+        self.environment.plan.has(Feature::ShortRetention) && (is_old || may_seem_old)
+    }
+
+    fn attempts_without_run(&self, job: &Job) -> usize {
+        job.crashes + self.environment.faults.count(Need::Deliveries, job.pushed)
+    }
+
+    pub(super) fn may_be_dead(&self, job: &Job, now: Moment) -> bool {
+        // A success whose outcome cannot be stored counts as a failure.
+        let may_lack_outcome =
+            |run: &Run| job.was_disturbed || self.environment.faults.disturbs(Need::Queue, run.start);
+        let has_failed = |run: &&Run| {
+            run.ending() == Some(Ending::Failed)
+                || run.may_have_timed_out(now)
+                || run.has_succeeded() && may_lack_outcome(run)
+        };
         job.runs.iter().any(|run| run.ending() == Some(Ending::Rejected))
-            || self.plan.max_attempts <= job.runs.iter().filter(has_failed).count() + job.disruptions
+            || self.environment.plan.max_attempts
+                <= job.runs.iter().filter(has_failed).count() + self.attempts_without_run(job)
     }
 
     fn check_may_be_unknown(&self, number: usize, start: Moment, now: Moment) {
@@ -127,26 +232,29 @@ impl Jobs {
         let has_result = job.status_before(start) == Some("done")
             && job.runs.iter().all(|run| run.ending() == Some(Ending::Succeeded { has_result: true }));
         // A job that is older than its push may need a stored outcome, which a failed store cannot give it.
-        let may_lack_outcome = (job.is_recurring || job.options.due.is_some()) && self.plan.has(Feature::IoErrors);
-        let has_disk_faults = self.plan.has_any(&[Feature::FullDisk, Feature::IoErrors, Feature::TransientErrors]);
+        let may_lack_outcome = (job.recurs_at.is_some() || job.options.due.is_some()) && self.is_disturbed(job);
         // Without the store, a purge can record only its time.
-        let may_be_before_purge =
-            self.plan.has(Feature::Purge) && (has_disk_faults || self.plan.has(Feature::UnavailablePartitions));
+        let is_disturbed = |since| self.has_disturbed_purge || self.environment.faults.disturbs(Need::Queue, since);
+        let may_be_before_purge = self.purges.is_some_and(|purges| is_disturbed(purges.start));
         // A full disk is freed even if the times that tell jobs from lost ones cannot be stored.
-        let may_lack_push_time = self.first_loss < job.pushed && 100 <= job.disruptions;
-        let may_be_forgotten = self.plan.has(Feature::ShortRetention)
-            || !has_result
-                && (may_lack_outcome
-                    || may_be_before_purge
-                    || may_lack_push_time
-                    || self.plan.has(Feature::ClockJumps));
+        let may_lack_push_time = self.first_loss < job.pushed && self.is_disturbed(job);
+        // The time in its id can be one that the queue has already forgotten.
+        let may_have_wrong_time =
+            self.environment.clock.has_jumped_since(job.pushed) || self.environment.clock.is_near_jump(job.pushed_at);
+        let may_be_forgotten = self.may_have_expired(job, now)
+            || !has_result && (may_lack_outcome || may_be_before_purge || may_lack_push_time || may_have_wrong_time);
         assert!(!job.is_stored_before(start) || may_have_ended && may_be_forgotten, "D21: job#{number} is unknown");
     }
 
     /// Checks the queue after all jobs have ended.
-    pub(crate) fn check_settled(&self, dead_letters: &[JobId]) {
-        let lacks_letter =
-            |job: &Job| job.status_before(Moment::NEVER) == Some("dead") && !dead_letters.contains(&job.id.unwrap());
+    pub(crate) fn check_settled(&self, dead_letters: &[DeadLetter]) {
+        for letter in dead_letters {
+            let number = self.number_of(letter.job_id().unwrap());
+            number.inspect(|number| self.check_failure_reason(*number, &letter.message));
+        }
+        self.check_no_occurrence_is_omitted(dead_letters);
+        let has_letter = |job: &Job| dead_letters.iter().any(|letter| letter.job_id() == job.id);
+        let lacks_letter = |job: &Job| job.status_before(Moment::NEVER) == Some("dead") && !has_letter(job);
         let lost = self.find(|job| lacks_letter(job) && job.is_stored_before(Moment::NEVER));
         assert!(lost.is_none(), "D24: job#{} is dead, but has no dead letter", lost.unwrap());
         for &(old, new, redriven) in &self.redriven_versions {
@@ -155,6 +263,30 @@ impl Jobs {
             let may_have_ended = self.jobs[new].may_be_cancelled || self.jobs[new].runs.iter().any(Run::has_succeeded);
             let is_overtaken = has_run(&self.jobs[old]) && !has_run(&self.jobs[new]) && !may_have_ended;
             assert!(!is_overtaken, "a redrive has run job#{old} instead of its newer version job#{new}");
+        }
+    }
+
+    fn check_no_occurrence_is_omitted(&self, dead_letters: &[DeadLetter]) {
+        let unseen_letters = || dead_letters.iter().filter(|letter| self.number_of(letter.job_id().unwrap()).is_none());
+        for (due, decided) in &self.recurring.required {
+            let has_job = self.find(|job| job.recurs_at == Some(*due)).is_some()
+                || unseen_letters().any(|it| it.timestamp == *due);
+            let may_be_unfinished = |job: &Job| {
+                let last_run =
+                    job.runs.last().filter(|run| run.has_succeeded() && job.crashes == 0 && !self.is_disturbed(job));
+                let end = last_run.and_then(|run| run.end).or(job.ended.map(|(at, _)| (at, Ending::Failed)));
+                // Only a clock that was set back can give an earlier job a later time.
+                let is_earlier = job.recurs_at.is_some_and(|at| at < due + RECURRENCE_MS || job.pushed < decided.end);
+                is_earlier && end.is_none_or(|(end, _)| decided.start.time < end.time + SLACK / 5)
+            };
+            let may_overlap = self.find(may_be_unfinished).is_some() || unseen_letters().next().is_some();
+            let may_be_purged = self.purges.is_some_and(|purges| decided.start.time < purges.end.time + SLACK);
+            assert!(
+                has_job || may_be_purged || may_overlap && !self.environment.plan.allows_overlap,
+                "D31: the occurrence at {due} has no job, although it was due between {:?} and {:?}",
+                decided.start.time,
+                decided.end.time
+            );
         }
     }
 }

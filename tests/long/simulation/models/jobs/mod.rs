@@ -1,6 +1,8 @@
-//! The jobs of one queue. This file keeps the facts; [`starts`] and [`answers`] have the rules.
+//! The jobs of one queue. This file keeps the facts; the others have the rules.
 
-mod answers;
+pub(crate) mod answers;
+mod progress;
+pub(crate) mod recurring;
 mod starts;
 
 use std::collections::BTreeMap;
@@ -11,21 +13,32 @@ use std::time::Duration;
 
 use thalweg::Durability;
 use thalweg::queue::{JobId, Priority};
-use thalweg::scheduler::{reach, wall_clock};
+use thalweg::scheduler::reach;
 
-use super::Restart;
+use self::progress::Wait;
+use self::recurring::Recurring;
+use super::clock::timestamp;
+use super::faults::Need;
 use super::register::Register;
+use super::{Environment, Restart, Span};
 use crate::history::Moment;
-use crate::plan::{Feature, Plan};
 
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const RAISED_JOB_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
+pub(crate) const CANCEL_GRACE: Duration = Duration::from_millis(500);
+pub(crate) const SHORT_OUTCOME_RETENTION: Duration = Duration::from_secs(3);
 pub(crate) const RATE_BURST: usize = 8;
 pub(crate) const STARTS_PER_SECOND: usize = 2;
 
 /// The longest time between the acquisition of a job and the start of its handler, or between its end and the queue's reaction.
 const SLACK: Duration = Duration::from_millis(1500);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The same in free time.
+const FREE_SLACK: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobKey {
     Unique(usize),
     /// A unique key with a window that is longer than any run.
@@ -58,7 +71,7 @@ pub(crate) enum Ending {
     },
     Failed,
     Rejected,
-    Postponed,
+    Postponed(Duration),
     /// It has failed because the queue is closing.
     Closed,
     /// A crash has ended it, or it was dropped.
@@ -74,7 +87,8 @@ struct Run {
 #[derive(Default)]
 struct Job {
     options: JobOptions,
-    is_recurring: bool,
+    /// The time at which it was due or triggered, if the recurring entry has pushed it.
+    recurs_at: Option<i64>,
     id: Option<JobId>,
     pushed: Moment,
     /// The wall clock at its push, in milliseconds.
@@ -99,12 +113,15 @@ struct Job {
     is_end_durable: bool,
     /// When its dead letter was last selected for a redrive.
     redriven: Option<Moment>,
-    /// The crashes, closes and faults that may have used an attempt without a failed run.
-    disruptions: usize,
+    /// The crashes, and the failed writes of deliveries in earlier processes, each of which may have used an attempt without a run.
+    crashes: usize,
+    /// Whether a fault has hit the queue since its push, in an earlier process.
+    was_disturbed: bool,
+    wait: Wait,
 }
 
 pub(crate) struct Jobs {
-    plan: Arc<Plan>,
+    environment: Arc<Environment>,
     jobs: Vec<Job>,
     is_paused: Register<bool>,
     /// The job of each occurrence of the recurring entry, by its due time.
@@ -118,14 +135,27 @@ pub(crate) struct Jobs {
     is_purging: bool,
     /// The jobs that were dead when the last purge began.
     dead_before_purge: Vec<usize>,
-    /// When the job timeout was raised beyond any handler's time.
-    timeout_raised: Option<Moment>,
+    /// When the job timeout was raised beyond any handler's time. Its end is `NEVER` until that has succeeded.
+    timeout_change: Option<Span>,
     /// The end of the last reset to the start of the queue, which makes finished jobs run again.
     rewound: Moment,
     process_start: Moment,
     /// The first restart after which new jobs may have got the offsets of lost ones.
     first_loss: Moment,
-    is_faulty: bool,
+    /// The latest time that the wall clock had shown at each event that counts in [`Job::crashes`].
+    crash_times: Vec<i64>,
+    /// The start of the first purge, and the end of the last.
+    purges: Option<Span>,
+    /// Whether a fault in an earlier process may have kept the queue from recording which jobs a purge has removed.
+    has_disturbed_purge: bool,
+    /// The pairs of jobs with one `replace` key whose pushes have overlapped, and when both had returned.
+    rivals: Vec<(usize, usize, Moment)>,
+    /// The number of handlers that can run at a time.
+    workers: usize,
+    /// When progress was last checked, and the wall clock then.
+    last_progress_check: (Moment, i64),
+    pub(crate) recurring: Recurring,
+    is_closing: bool,
     is_being_deleted: bool,
 }
 
@@ -162,9 +192,9 @@ impl Job {
 }
 
 impl Jobs {
-    pub(super) fn new(plan: &Arc<Plan>) -> Self {
+    pub(super) fn new(environment: &Arc<Environment>) -> Self {
         Jobs {
-            plan: Arc::clone(plan),
+            environment: Arc::clone(environment),
             jobs: Vec::new(),
             is_paused: Register::default(),
             occurrences: BTreeMap::new(),
@@ -174,18 +204,25 @@ impl Jobs {
             is_redriving: false,
             is_purging: false,
             dead_before_purge: Vec::new(),
-            timeout_raised: None,
+            timeout_change: None,
             rewound: Moment::default(),
             process_start: Moment::default(),
             first_loss: Moment::NEVER,
-            is_faulty: false,
+            crash_times: Vec::new(),
+            purges: None,
+            has_disturbed_purge: false,
+            rivals: Vec::new(),
+            workers: 0,
+            last_progress_check: Default::default(),
+            recurring: Recurring::new(environment),
+            is_closing: false,
             is_being_deleted: false,
         }
     }
 
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
-        let mut new = Job { options, pushed: now, disruptions: usize::from(self.is_faulty) * 100, ..Job::default() };
-        (new.may_be_purged, new.pushed_at) = (self.is_purging, wall_clock().as_millis() as i64);
+        let mut new = Job { options, pushed: now, ..Job::default() };
+        (new.may_be_purged, new.pushed_at) = (self.is_purging, timestamp());
         if matches!(options.key, Some(JobKey::Replace(_))) {
             for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
                 other.may_be_cancelled = true;
@@ -201,8 +238,42 @@ impl Jobs {
         self.jobs.iter().enumerate().filter_map(|(number, job)| Some((number, job.id?))).collect()
     }
 
-    pub(crate) fn has_job_due_after(&self, time: i64) -> bool {
-        self.jobs.iter().any(|job| Some(time) < job.options.due)
+    pub(crate) fn due(&self, number: usize) -> Option<i64> {
+        self.jobs[number].options.due
+    }
+
+    pub(crate) fn pushed(&self, number: usize) -> Moment {
+        self.jobs[number].pushed
+    }
+
+    /// Returns whether the queue may keep a job that was sent by a wrong clock, until the schedule reaches it again.
+    pub(crate) fn may_keep_finished_job(&self) -> bool {
+        let (clock, now) = (&self.environment.clock, timestamp());
+        self.jobs
+            .iter()
+            .any(|job| job.options.due.is_some_and(|due| now < due && due <= clock.latest_since(job.pushed)))
+    }
+
+    pub(crate) fn may_be_purged(&self, number: usize) -> bool {
+        self.jobs[number].may_be_purged
+    }
+
+    /// Returns the latest time at which a job is due.
+    pub(crate) fn last_due(&self) -> Option<i64> {
+        self.jobs.iter().filter(|job| job.stored.is_some()).filter_map(|job| job.options.due).max()
+    }
+
+    /// Returns whether a fault may have hit the queue since the push of `job`.
+    fn is_disturbed(&self, job: &Job) -> bool {
+        job.was_disturbed || self.environment.faults.disturbs(Need::Queue, job.pushed)
+    }
+
+    /// Returns the runs of `job` in this process since its last redrive, whose outcomes no fault can have undone.
+    fn undisturbed_runs<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Run> {
+        let since = self.process_start.max(job.redriven.unwrap_or_default());
+        job.runs
+            .iter()
+            .filter(move |run| since < run.start && !self.environment.faults.disturbs(Need::Queue, run.start))
     }
 
     /// Returns whether an earlier process has pushed a job at about this time by the wall clock.
@@ -224,6 +295,7 @@ impl Jobs {
     }
 
     pub(crate) fn end_run(&mut self, number: usize, start: Moment, ending: Ending, now: Moment) {
+        self.check_progress(now);
         self.jobs[number].runs.iter_mut().find(|run| run.start == start).unwrap().end = Some((now, ending));
     }
 
@@ -267,25 +339,33 @@ impl Jobs {
     }
 
     /// Records that the jobs which have been pushed so far may be removed without running.
-    pub(crate) fn purge(&mut self) {
+    pub(crate) fn purge(&mut self, now: Moment) {
+        self.purges.get_or_insert(Span { start: now, end: now }).end = Moment::NEVER;
         self.jobs.iter_mut().for_each(|job| job.may_be_purged = true);
     }
 
-    pub(crate) fn delete_records(&mut self) {
-        self.jobs.iter_mut().for_each(|job| (job.may_be_purged, job.may_be_deleted) = (true, true));
+    /// Records that a call which [`purge`](Self::purge) or [`delete_records`](Self::delete_records) has announced has returned.
+    pub(crate) fn end_removal(&mut self, now: Moment) {
+        self.purges.iter_mut().for_each(|purges| purges.end = now);
     }
 
-    pub(crate) fn begin_purge(&mut self) {
+    pub(crate) fn delete_records(&mut self, now: Moment) {
+        self.purge(now);
+        self.jobs.iter_mut().for_each(|job| job.may_be_deleted = true);
+    }
+
+    pub(crate) fn begin_purge(&mut self, now: Moment) {
         self.is_purging = true;
         let is_dead = |job: &Job| !job.may_be_purged && job.status_before(Moment::NEVER) == Some("dead");
         self.dead_before_purge = (0..self.jobs.len()).filter(|number| is_dead(&self.jobs[*number])).collect();
-        self.purge();
+        self.purge(now);
     }
 
     /// `start` is that of the call, if it has succeeded.
     pub(crate) fn end_purge(&mut self, start: Option<Moment>, now: Moment) {
         self.is_purging = false;
-        if start.is_some() && !self.is_faulty {
+        self.end_removal(now);
+        if start.is_some_and(|start| !self.environment.faults.disturbs(Need::Queue, start)) {
             self.dead_before_purge.iter().for_each(|number| self.jobs[*number].may_be_purged = false);
         }
         for job in self.jobs.iter_mut().filter(|job| job.stored.is_some() && job.stored < start) {
@@ -295,6 +375,7 @@ impl Jobs {
 
     pub(crate) fn rewind(&mut self, now: Moment) {
         self.rewound = now;
+        self.rivals.clear();
         for job in &mut self.jobs {
             job.purged = None;
             job.ended.take_if(|(_, status)| *status != "cancelled");
@@ -302,8 +383,12 @@ impl Jobs {
         }
     }
 
+    pub(crate) fn begin_raising_timeout(&mut self, now: Moment) {
+        self.timeout_change.get_or_insert(Span { start: now, end: Moment::NEVER });
+    }
+
     pub(crate) fn confirm_raised_timeout(&mut self, now: Moment) {
-        self.timeout_raised.get_or_insert(now);
+        self.timeout_change.iter_mut().for_each(|change| change.end = change.end.min(now));
     }
 
     /// Suspends most rules, until the next process has completed the deletion of the queue.
@@ -318,25 +403,28 @@ impl Jobs {
     pub(crate) fn confirm_deletion(&mut self) {
         let deleted = |_| Job { absence: Some("its queue was deleted"), ..Job::default() };
         let jobs = self.jobs.iter().map(deleted).collect();
-        let Jobs { process_start, first_loss, is_faulty, .. } = *self;
-        *self = Jobs { jobs, process_start, first_loss, is_faulty, ..Jobs::new(&self.plan) };
+        let Jobs { process_start, first_loss, .. } = *self;
+        *self = Jobs { jobs, process_start, first_loss, ..Jobs::new(&self.environment) };
     }
 
-    pub(crate) fn on_fault(&mut self) {
-        self.is_faulty = true;
-        self.jobs.iter_mut().for_each(|job| job.disruptions += 100);
+    pub(crate) fn begin_close(&mut self) {
+        self.is_closing = true;
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
-        let may_lose_jobs = restart.may_lose_unsynced && self.plan.queue_durability != Durability::Fsync;
-        let may_lack_space = self.is_faulty && self.plan.has(Feature::FullDisk);
+        let Environment { plan, faults, clock } = &*self.environment;
+        let (may_lose_unsynced, is_synced) =
+            (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
+        let (may_lose_jobs, may_lack_space) = (may_lose_unsynced && !is_synced, faults.has_lacked_space());
+        let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);
         for job in &mut self.jobs {
             for run in &mut job.runs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
             }
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
-            let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
+            let is_disturbed = faults.disturbs(Need::Queue, job.runs.last().map_or(job.pushed, |run| run.start));
+            let is_end_kept = job.is_end_durable || !may_lose_unsynced && !is_disturbed;
             // The schedule sends a job again if its record was lost or deleted, even if it had run by then (D20).
             let is_end_kept =
                 is_end_kept && !((may_lose_jobs || may_lack_space || job.may_be_deleted) && job.options.due.is_some());
@@ -345,23 +433,29 @@ impl Jobs {
                 .keep(job.purged)
                 .filter(|_| !((may_lack_space || job.may_be_deleted) && job.options.due.is_some()));
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
-            job.disruptions += usize::from(!restart.is_after_close);
-            if restart.undoes_changes_after < job.pushed && !job.is_recurring {
+            job.crashes += if job.ended.is_none() { crashes(job.pushed) } else { 0 };
+            job.was_disturbed |= faults.disturbs(Need::Queue, job.pushed);
+            job.wait = Wait::default();
+            if restart.undoes_changes_after < job.pushed && job.recurs_at.is_none() {
                 job.absence = Some("it was pushed after the backup (D17)");
             }
         }
         if restart.is_restore() || may_lose_jobs {
             self.occurrences.clear();
+            self.rivals.clear();
         }
         // A disk error can keep a process from leaving the files that tell its end from a power cut.
-        let looks_like_loss = self.is_faulty && self.plan.queue_durability != Durability::Fsync;
+        let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
         if restart.is_restore() || may_lose_jobs || looks_like_loss {
             self.first_loss = self.first_loss.min(restart.at);
         }
         self.is_paused.restart(restart);
         self.redriven_versions.clear();
-        self.is_purging = false;
-        self.last_process_end = wall_clock().as_millis() as i64;
-        (self.process_start, self.timeout_raised, self.is_redriving, self.is_faulty) = (restart.at, None, false, false);
+        self.recurring.restart(restart);
+        self.crash_times.extend(vec![clock.latest_since(self.process_start); crashes(self.process_start)]);
+        self.has_disturbed_purge |= self.purges.is_some_and(|purges| faults.disturbs(Need::Queue, purges.start));
+        self.purges.iter_mut().for_each(|purges| purges.end = purges.end.min(restart.at));
+        (self.process_start, self.last_process_end, self.timeout_change) = (restart.at, timestamp(), None);
+        (self.is_purging, self.is_redriving, self.is_closing, self.workers) = (false, false, false, 0);
     }
 }

@@ -1,0 +1,212 @@
+//! A thread that checks progress and cost while the load and the faults go on. Its calls are not part of the history.
+
+use std::path::Path;
+use std::time::Duration;
+
+use thalweg::scheduler::{reach, thread};
+use thalweg::{ErrorKind, FetchOptions, TopicPartition};
+
+use super::Actors;
+use super::jobs::QUEUE;
+use super::readers::read_to_end;
+use crate::known_faults::KnownFault;
+use crate::models::faults::Need;
+use crate::models::read::Read;
+use crate::models::space::Waste;
+use crate::models::topics::{CHANGING, Place, TOPICS, partition_name};
+use crate::offline::{entries, segments};
+use crate::plan::Feature;
+use crate::process::Phase;
+
+/// The free time in which the broker must run a periodic task of any kind, with the longest intervals of a plan.
+const MAINTENANCE_TIME: Duration = Duration::from_secs(35);
+
+/// The time after the end of the load in which all timers of a log with expiry have run.
+pub(super) const QUIET_TIME: Duration = Duration::from_secs(12);
+
+/// The most that an internal partition needs for the state of a run, if its segments are small.
+const INTERNAL_BYTES_MAX: u64 = 12_000;
+
+/// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
+const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
+
+/// Returns the size of the files in a directory, at any depth.
+fn size_of(path: &Path) -> u64 {
+    let of_file = || path.metadata().map_or(0, |metadata| metadata.len());
+    if path.is_dir() { entries(path).iter().map(|entry| size_of(entry)).sum() } else { of_file() }
+}
+
+impl Actors<'_> {
+    pub(super) fn inspect(&self, _: usize) {
+        let process = self.process;
+        for round in (0_u32..).take_while(|_| process.phase() < Phase::Closing) {
+            self.inspect_replica();
+            if round % 2 == 0 && process.plan.has_any(&[Feature::Retention, Feature::Compaction, Feature::StoreLimit]) {
+                self.inspect_retention();
+            }
+            if self.queue.is_some() && process.phase() < Phase::Closing {
+                process.models().jobs.check_progress(process.now());
+            }
+            if round % 8 == 4 {
+                self.inspect_queue_space();
+            }
+            if round % 32 == 12 {
+                self.inspect_directory();
+            }
+            // Settling can take minutes, in which little changes.
+            let is_quiet =
+                process.phase() == Phase::Settling && process.phase_start().time + QUIET_TIME < process.now().time;
+            thread::sleep(if is_quiet { QUIET_TIME } else { Duration::from_millis(250) });
+        }
+    }
+
+    fn inspect_replica(&self) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        let lag = self.broker.replica().ok()?.stats().lag;
+        let replica = &mut Some(process.models()).filter(|_| process.phase() < Phase::Closing)?.replica;
+        replica.check_reported_lag(lag, start);
+        replica.check_lag(process.now());
+        Some(())
+    }
+
+    pub(super) fn inspect_retention(&self) {
+        self.places().filter(|place| place.0 == CHANGING).for_each(|place| _ = self.inspect_log(place));
+    }
+
+    /// Returns a whole log, and its size while it had that start.
+    fn measure_log(&self, place: Place) -> Option<(Read, u64)> {
+        let empty = Read::new(place, self.process.now(), false, 0);
+        let log = self.broker.partition(&partition_name(place)).ok()?;
+        let (read, size) = (read_to_end(&log, empty).ok()?, log.size().ok()?);
+        (log.log_start().ok()? == read.offsets.start && self.process.phase() < Phase::Closing).then_some((read, size))
+    }
+
+    fn inspect_log(&self, place: Place) -> Option<()> {
+        let ((read, size), now) = (self.measure_log(place)?, self.process.now());
+        let models = &mut *self.process.models();
+        models.logs.check_read(&read, now);
+        models.space.check_log(&models.logs, &read, size, now);
+        Some(())
+    }
+
+    fn is_overdue(&self, waste: Waste, oldest: Option<i64>, need: Need, bound: Duration) -> bool {
+        let process = self.process;
+        process.phase() < Phase::Closing && process.models().space.is_overdue(waste, oldest, need, bound, process.now())
+    }
+
+    /// Checks that the queue frees the segments whose jobs have all finished.
+    fn inspect_queue_space(&self) -> Option<()> {
+        let (plan, name) = (&self.process.plan, TopicPartition::new(QUEUE, 0));
+        let queue = self.queue.as_ref().filter(|_| !plan.has(Feature::CompactedQueue))?;
+        let finished_below = queue.describe().ok()?.partitions.into_iter().find(|state| state.partition == name)?.start;
+        let log = self.broker.partition(&name).ok()?;
+        let start = log.log_start().ok()?;
+        let oldest = log.fetch(start, &FetchOptions::new().max_bytes(plan.segment_bytes as usize + 1000)).ok()?;
+        let has_waste = plan.segment_bytes < oldest.len() as u64 && oldest.next_offset() <= finished_below;
+        let may_keep_job = self.process.models().jobs.may_keep_finished_job();
+        let (oldest, bound) =
+            ((has_waste && !may_keep_job).then_some(start), plan.retention_interval + Duration::from_secs(3));
+        assert!(!self.is_overdue(Waste::FinishedJobs, oldest, Need::Queue, bound), "finished jobs keep their space");
+        Some(())
+    }
+
+    /// Checks the limits on files, and that the directory is not much larger than what its topics keep.
+    fn inspect_directory(&self) {
+        let (process, plan) = (self.process, &self.process.plan);
+        let journal_bytes = size_of(&process.data.join("thalweg.journal"));
+        assert!(
+            journal_bytes <= plan.journal_bytes_max + 4096,
+            "a journal of {journal_bytes} bytes exceeds journal.max.bytes"
+        );
+        let open_files = self.broker.stats().open_files as i64;
+        let surplus = (plan.open_files_max < open_files as usize).then_some(0);
+        assert!(
+            !self.is_overdue(Waste::OpenFiles, surplus, Need::Everything, Duration::from_secs(2)),
+            "max.open.files is exceeded"
+        );
+
+        for dir in entries(&process.data) {
+            let name = dir.file_name().unwrap().to_str().unwrap();
+            let partition = name
+                .rsplit_once('-')
+                .and_then(|(topic, number)| Some(TopicPartition::new(topic, number.parse().ok()?)));
+            let size = partition.as_ref().and_then(|it| self.broker.partition(it).and_then(|log| log.size()).ok());
+            // A directory without a partition is the rest of a deleted topic.
+            let allowed = size.map_or(0, |size| 3 * size + plan.segment_bytes + PARTITION_OVERHEAD_BYTES);
+            let is_too_large = dir.is_dir() && name != "thalweg.journal" && allowed < size_of(&dir);
+            let waste = Waste::Files(name.to_owned());
+            assert!(
+                !self.is_overdue(waste, is_too_large.then_some(0), Need::Everything, MAINTENANCE_TIME),
+                "{name} is too large"
+            );
+
+            if partition.is_some_and(|it| it.topic() == QUEUE || TOPICS.contains(&it.topic())) {
+                let largest = segments(&dir).map(|path| size_of(&path)).max();
+                assert!(largest <= Some(plan.segment_bytes), "{name} has a segment of {largest:?} bytes");
+            }
+
+            let is_compacted = ["__consumer_offsets", "__transaction_state", "__share_group_state"]
+                .iter()
+                .any(|it| name.starts_with(it));
+            let is_too_large = is_compacted && plan.lowers_all_caps() && Some(INTERNAL_BYTES_MAX) < size;
+            let waste = Waste::Internal(name.to_owned());
+            assert!(
+                !self.is_overdue(waste, is_too_large.then_some(0), Need::Everything, MAINTENANCE_TIME),
+                "{name} is not compacted"
+            );
+        }
+    }
+
+    pub(super) fn has_store_limit(&self) -> bool {
+        self.has_successor && self.process.plan.store_bytes_max.is_some()
+    }
+
+    /// Makes a call that sends at most `bytes` bytes, and checks that `store.max.bytes` refuses it if and only if it must.
+    pub(super) fn with_store_limit(
+        &self,
+        bytes: usize,
+        send: impl FnOnce() -> thalweg::Result<()>,
+    ) -> thalweg::Result<()> {
+        let Some(limit) = self.process.plan.store_bytes_max.filter(|_| self.has_successor) else { return send() };
+        let before = self.broker.stats();
+        let is_nearly_full = limit < before.bytes + bytes as u64 + limit / 2;
+        is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
+        let [deleted, expired] = if is_nearly_full { self.bytes_given_up() } else { [0, 0] };
+        let (result, after) = (send(), self.broker.stats());
+        match result.as_ref().map_err(thalweg::Error::kind) {
+            Ok(()) => {
+                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                assert!(
+                    before.bytes <= limit || has_freed,
+                    "a record is accepted at {} bytes of store.max.bytes",
+                    before.bytes
+                );
+            }
+            Err(ErrorKind::StoreFull { used, .. }) => {
+                reach("a full store refuses a record");
+                let symptom =
+                    |given_up| format!("a record is refused although {given_up} of {used} bytes are given up");
+                if limit / 3 + bytes as u64 <= deleted {
+                    KnownFault::DeletedRecordsFillStore.report(symptom(deleted));
+                } else if limit / 3 + bytes as u64 <= expired {
+                    KnownFault::FullStoreWaitsForRetentionCheck.report(symptom(expired));
+                }
+            }
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Returns the bytes that are below the start of their log, and those that `retention.bytes` gives up.
+    fn bytes_given_up(&self) -> [u64; 2] {
+        let (process, mut given_up) = (self.process, [0, 0]);
+        for (read, size) in self.places().filter_map(|place| self.measure_log(place)) {
+            let settings: Vec<_> = process.models().logs.topics.settings_since(read.place.0, read.start).collect();
+            let kept =
+                settings.iter().map(|it| it.retention_bytes.map_or(size, |limit| limit + it.segment_bytes)).max();
+            given_up[0] += if 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
+            given_up[1] += size.saturating_sub(kept.unwrap_or(size));
+        }
+        given_up
+    }
+}

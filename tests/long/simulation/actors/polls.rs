@@ -1,0 +1,160 @@
+//! Polls of the first topic, and a consumer outside any group that seeks between them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thalweg::scheduler::reach;
+use thalweg::{Consumer, ConsumerConfig, Error, ErrorKind, Offset, OffsetAndMetadata, TopicPartition};
+
+use super::Actors;
+use super::readers::{isolation_level, read_to_end};
+use crate::executor::block_on;
+use crate::history::Moment;
+use crate::models::Span;
+use crate::models::faults::Need;
+use crate::models::fetches::{Answer, Limits};
+use crate::models::read::{Read, Seen};
+use crate::models::topics::{STABLE, partition_name};
+use crate::process::{Phase, lock};
+use crate::random::{below, millis, one_in, pick};
+
+pub(super) const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The assigned partitions of a consumer, each with the offset from which it must continue if that is known.
+pub(super) type Positions = Arc<Mutex<BTreeMap<i32, Option<Offset>>>>;
+
+pub(super) struct Poller {
+    pub(super) consumer: Consumer,
+    pub(super) positions: Positions,
+    limits: Limits,
+    is_committed_only: bool,
+    records_max: usize,
+    opened: Moment,
+    /// When the last poll that returned records has ended, unless it may have left some in the consumer's buffer.
+    drained_at: Option<Moment>,
+}
+
+/// The records of a poll, and the offsets that a commit of them needs.
+type Polled = (Vec<Read>, Vec<(TopicPartition, OffsetAndMetadata)>);
+
+impl Actors<'_> {
+    pub(super) fn open_poller(&self, need: Need, settings: &[(&str, &str)]) -> Option<Poller> {
+        let (limits, is_committed_only, records_max) = (self.random_limits(), one_in(2), pick(&[2, 500, 500]));
+        let common = [("auto.offset.reset", "earliest"), ("enable.auto.commit", "false")];
+        let config = ConsumerConfig::from_properties(common.iter().chain(settings).copied())
+            .unwrap()
+            .isolation_level(isolation_level(is_committed_only))
+            .default_api_timeout(API_TIMEOUT)
+            .max_poll_records(records_max)
+            .fetch_min_bytes(limits.min_bytes)
+            .fetch_max_bytes(limits.max_bytes)
+            .max_partition_fetch_bytes(limits.max_partition_bytes)
+            .fetch_max_wait(limits.max_wait);
+        let what = format!("open a consumer of {records_max} records with {limits:?}");
+        let consumer = self.process.open(need, &what, || self.broker.consumer(config))?;
+        let (limits, positions, opened) = (self.with_limit_of_broker(limits), Positions::default(), self.process.now());
+        Some(Poller { consumer, positions, limits, is_committed_only, records_max, opened, drained_at: Some(opened) })
+    }
+
+    /// Polls, and checks the records, their size and the time that the call has taken.
+    pub(super) fn poll(&self, poller: &mut Poller, need: Need, timeout: Duration) -> Option<Polled> {
+        let (process, consumer, before) = (self.process, &mut poller.consumer, lock(&poller.positions).clone());
+        let (mut call, mut offsets) = (Span { start: process.now(), end: Moment::NEVER }, Vec::new());
+        let is_expected = |error: &Error| {
+            if matches!(error.kind(), ErrorKind::GroupMaxSizeReached { .. }) {
+                reach("a full group refuses a member");
+                return process.models().group.may_be_full(poller.opened);
+            }
+            self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), call.start))
+        };
+        let mut end = Moment::NEVER;
+        let reads = process.try_call(need, format!("poll for {timeout:?}"), is_expected, || {
+            let polled = if one_in(3) { block_on(consumer.poll_async(timeout)) } else { consumer.poll(timeout) }?;
+            (end, offsets) = (process.now(), polled.next_offsets());
+            let reads = polled.partitions().filter_map(|(name, records)| {
+                let records: Vec<_> = records.iter().map(|record| Seen::new(&record)).collect();
+                let offsets = records.first()?.offset..records.last()?.offset + 1;
+                let empty = Read::new((STABLE, name.partition()), call.start, poller.is_committed_only, 0);
+                Some(Read { offsets, records, ..empty })
+            });
+            Ok(reads.collect::<Vec<_>>())
+        });
+        let (mut reads, known) = (reads?.ok()?, lock(&poller.positions).clone());
+        call.end = end;
+        let count = reads.iter().map(|read| read.records.len()).sum::<usize>();
+        assert!(count <= poller.records_max, "a poll of {reads:?} exceeds max.poll.records");
+        for read in &mut reads {
+            let logs = &mut process.models().logs;
+            let position =
+                *known.get(&read.place.1).expect("a poll returns records of a partition that is not assigned");
+            assert!(position <= Some(read.offsets.start), "a poll returns {read:?} below its position {position:?}");
+            let deleted_below = logs.log_start(read.place).possible_values(|at| at < call.start).max();
+            read.offsets.start =
+                position.map_or(read.offsets.start, |it| it.max(deleted_below.unwrap()).min(read.offsets.start));
+            logs.check_read(read, process.now());
+            lock(&poller.positions).insert(read.place.1, Some(read.offsets.end));
+        }
+
+        let kept = known.iter().filter(|(number, position)| before.get(number) == Some(position));
+        let answers: Vec<_> = kept
+            .filter_map(|(number, position)| self.find_answer(poller, &reads, *number, (*position)?, call.start))
+            .collect();
+        let is_complete = answers.len() == known.len() && before == known && !known.is_empty();
+        let is_disturbed = process.is_disturbed(need, call.start)
+            || known.keys().any(|number| process.is_disturbed(Need::Append((STABLE, *number)), call.start));
+        let waiting_since = poller.drained_at.filter(|_| is_complete);
+        process.models().fetches.check_poll(&poller.limits, &answers, call, timeout, waiting_since, is_disturbed);
+        if 0 < count {
+            poller.drained_at = (count < poller.records_max).then_some(call.end);
+        }
+        Some((reads, offsets))
+    }
+
+    /// Finds the batches from which a poll has returned the records of one partition, and those that follow them.
+    fn find_answer(
+        &self,
+        poller: &Poller,
+        reads: &[Read],
+        number: i32,
+        position: Offset,
+        start: Moment,
+    ) -> Option<Answer> {
+        let (place, log) = ((STABLE, number), self.broker.partition(&partition_name((STABLE, number))).ok()?);
+        let empty = Read::new(place, start, poller.is_committed_only, position);
+        let mut following = read_to_end(&log, empty.clone()).ok().filter(|read| read.offsets.start == position)?;
+        let mut returned = reads.iter().find(|read| read.place == place).cloned().unwrap_or(empty);
+        let is_returned =
+            |offsets: &std::ops::Range<Offset>| returned.records.iter().any(|it| offsets.contains(&it.offset));
+        let batches = following.batches.extract_if(.., |batch| is_returned(&batch.offsets)).collect();
+        returned.batches = batches;
+        following.records.retain(|record| returned.offsets.end <= record.offset);
+        Some(Answer { returned, following, may_have_shrunk: false })
+    }
+
+    pub(super) fn poll_and_seek(&self, _: usize) {
+        self.repeat(|| {
+            let (process, mut poller) = (self.process, self.open_poller(Need::Nothing, &[])?);
+            let places: Vec<_> =
+                self.places().filter(|place| place.0 == STABLE && (place.1 == 0 || one_in(2))).collect();
+            let names: Vec<_> = places.iter().map(|place| partition_name(*place)).collect();
+            process.call(Need::Everything, "assign partitions", || poller.consumer.assign(&names))?;
+            lock(&poller.positions).extend(places.iter().map(|place| (place.1, Some(0))));
+            while process.phase() == Phase::Running && !one_in(20) {
+                if one_in(4) {
+                    let (place, consumer) = (pick(&places), &mut poller.consumer);
+                    let end =
+                        self.broker.partition(&partition_name(place)).and_then(|log| log.high_watermark()).ok()?;
+                    let to = (end - below(6) as i64).max(0);
+                    process.call(Need::Nothing, format!("seek to {to} in {place:?}"), || {
+                        consumer.seek(&partition_name(place), to)
+                    })?;
+                    lock(&poller.positions).insert(place.1, Some(to));
+                }
+                self.poll(&mut poller, Need::Nothing, millis(&[0, 300, 2000]))?;
+                self.pause();
+            }
+            Some(())
+        });
+    }
+}

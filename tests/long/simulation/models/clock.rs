@@ -1,0 +1,71 @@
+//! The wall clock, and the times that it has shown.
+
+use std::sync::Mutex;
+
+use thalweg::scheduler::{move_wall_clock, wall_clock};
+
+use crate::history::Moment;
+use crate::process::lock;
+
+/// A larger jump forward pauses expiry for a day.
+const ROUTINE_CORRECTION_MS: i64 = 60_000;
+
+/// The longest time for which the clock is wrong, plus the interval of the recurring job.
+const NEAR_MS: u64 = 5100;
+
+/// Reads the wall clock, in milliseconds.
+pub(crate) fn timestamp() -> i64 {
+    wall_clock().as_millis() as i64
+}
+
+#[derive(Default)]
+pub(crate) struct WallClock(Mutex<Vec<Jump>>);
+
+struct Jump {
+    at: Moment,
+    from: i64,
+    to: i64,
+}
+
+impl WallClock {
+    pub(crate) fn jump(&self, by_ms: i64, now: Moment) {
+        let from = timestamp();
+        move_wall_clock(by_ms);
+        lock(&self.0).push(Jump { at: now, from, to: from + by_ms });
+    }
+
+    fn any_jump(&self, matches: impl Fn(&Jump) -> bool) -> bool {
+        lock(&self.0).iter().any(matches)
+    }
+
+    pub(crate) fn has_jumped_since(&self, since: Moment) -> bool {
+        self.any_jump(|jump| since < jump.at)
+    }
+
+    pub(crate) fn has_jumped_forward_since(&self, since: Moment) -> bool {
+        self.any_jump(|jump| since < jump.at && jump.from < jump.to)
+    }
+
+    pub(crate) fn has_jumped_back_since(&self, since: Moment) -> bool {
+        self.any_jump(|jump| since < jump.at && jump.to < jump.from)
+    }
+
+    pub(crate) fn may_have_paused_expiry(&self) -> bool {
+        self.any_jump(|jump| jump.from + ROUTINE_CORRECTION_MS < jump.to)
+    }
+
+    /// Returns the time of the last jump, or the start of the run.
+    pub(crate) fn last_jump(&self) -> Moment {
+        lock(&self.0).last().map_or(Moment::default(), |jump| jump.at)
+    }
+
+    /// Returns the latest time that the clock has shown since `since`.
+    pub(crate) fn latest_since(&self, since: Moment) -> i64 {
+        lock(&self.0).iter().filter(|jump| since < jump.at).map(|jump| jump.from).fold(timestamp(), i64::max)
+    }
+
+    /// Returns whether the clock may have shown `time` while it was wrong, or have been wrong at that time.
+    pub(crate) fn is_near_jump(&self, time: i64) -> bool {
+        self.any_jump(|jump| jump.from.abs_diff(time).min(jump.to.abs_diff(time)) < NEAR_MS)
+    }
+}

@@ -1,0 +1,229 @@
+//! The disk operations that have failed in the current process, and the errors and delays that each of them excuses.
+//!
+//! A failure excuses only calls that need the part of the directory which it has hit. It does so while those calls overlap it, unless
+//! it is of a kind after which the manual lets a partition stay read-only.
+
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use thalweg::simulation::{OperationKind, SyncPoint};
+use thalweg::{Error, ErrorKind};
+
+use super::topics::{Place, SCHEDULE_TARGET, TOPICS};
+use crate::history::Moment;
+use crate::process::lock;
+
+pub(crate) const EIO: i32 = 5;
+pub(crate) const EMFILE: i32 = 24;
+pub(crate) const ENOSPC: i32 = 28;
+pub(crate) const EDQUOT: i32 = 122;
+
+/// How long the broker may still take the disk for full after the last write that has failed for lack of space.
+const FULL_DISK_MEMORY: Duration = Duration::from_millis(1100);
+
+/// A part of the data directory that fails on its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    Partition(String, i32),
+    /// The file with the settings of a topic.
+    Topic(String),
+    Journal,
+    /// The data directory itself, and its other files.
+    Directory,
+    /// A backup.
+    Outside,
+}
+
+/// The parts of the directory that a call needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Nothing,
+    /// It only reads a partition, so a log that has become read-only does not affect it (D10).
+    Read(Place),
+    Append(Place),
+    /// It changes a topic, including the offsets that are committed for it.
+    Topic(usize),
+    Offsets,
+    Transactions,
+    Schedule,
+    Queue,
+    /// The log in which a queue counts its deliveries.
+    Deliveries,
+    Everything,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub(crate) at: Moment,
+    pub(crate) part: Part,
+    pub(crate) kind: OperationKind,
+    pub(crate) errno: i32,
+    /// The reason for the sync, if a sync of a segment has failed.
+    pub(crate) segment_sync: Option<SyncPoint>,
+}
+
+#[derive(Default)]
+pub(crate) struct Faults(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    failures: Vec<Failure>,
+    unreadable: Vec<Part>,
+    /// The failures of earlier processes since the last boot, after which the page cache may have lost data.
+    since_boot: Vec<Failure>,
+}
+
+impl Part {
+    /// Returns the part of the directory `data` to which `path` belongs.
+    pub(crate) fn of(path: &Path, data: &Path) -> Part {
+        let Ok(relative) = path.strip_prefix(data) else { return Part::Outside };
+        let name = relative.iter().next().map_or("", |name| name.to_str().unwrap());
+        let live_name = if name.ends_with("-delete") { name.rsplit_once('.').unwrap().0 } else { name };
+        let partition = live_name.rsplit_once('-').and_then(|(topic, number)| Some((topic, number.parse().ok()?)));
+        match (name.strip_suffix(".topic"), partition) {
+            (Some(topic), _) => Part::Topic(topic.to_owned()),
+            _ if name.starts_with("thalweg.journal") => Part::Journal,
+            (_, Some((topic, number))) => Part::Partition(topic.to_owned(), number),
+            _ => Part::Directory,
+        }
+    }
+
+    fn is(&self, (topic, number): Place) -> bool {
+        matches!(self, Part::Partition(name, other) if name == TOPICS[topic] && *other == number)
+    }
+}
+
+impl Need {
+    fn includes(self, part: &Part) -> bool {
+        let topic = match (self, part) {
+            (Need::Everything, _) => return true,
+            (Need::Nothing, _) | (_, Part::Outside) => return false,
+            (Need::Read(place), _) => return part.is(place),
+            (_, Part::Journal | Part::Directory) => return true,
+            (_, Part::Partition(topic, _) | Part::Topic(topic)) => topic.as_str(),
+        };
+        let has_offsets = topic == "__consumer_offsets";
+        match self {
+            Need::Append(place) => part.is(place),
+            Need::Topic(number) => topic == TOPICS[number] || has_offsets,
+            Need::Offsets => has_offsets,
+            Need::Transactions => TOPICS[..2].contains(&topic) || topic == "__transaction_state" || has_offsets,
+            Need::Schedule => topic == TOPICS[SCHEDULE_TARGET] || topic == "__schedule" || has_offsets,
+            Need::Deliveries => topic == "__share_group_state",
+            _ => !TOPICS.contains(&topic) && topic != "__transaction_state",
+        }
+    }
+}
+
+impl Failure {
+    fn is_lack_of_space(&self) -> bool {
+        [ENOSPC, EDQUOT].contains(&self.errno)
+    }
+
+    /// Returns whether its partition may be read-only from then on. A lack of space or of handles must pass (D11).
+    fn may_last(&self) -> bool {
+        use OperationKind::{Create, Open, Reserve, Write};
+        let passes = match self.kind {
+            Write | Create | Reserve => self.errno != EIO,
+            Open => self.errno == EMFILE,
+            _ => false,
+        };
+        !passes && self.part != Part::Outside
+    }
+
+    fn affects(&self, need: Need, since: Moment) -> bool {
+        let writes = !matches!(need, Need::Nothing | Need::Read(_));
+        let is_disk_full = self.is_lack_of_space() && since.time < self.at.time + FULL_DISK_MEMORY;
+        writes && is_disk_full || need.includes(&self.part) && (since < self.at || writes && self.may_last())
+    }
+}
+
+impl Faults {
+    pub(crate) fn add(&self, failure: Failure) {
+        lock(&self.0).failures.push(failure);
+    }
+
+    /// Records that the deletion of a topic has failed, which blocks its name, backups and the replica until it is repeated.
+    pub(crate) fn add_unfinished_deletion(&self, topic: &str, now: Moment) {
+        let (part, kind) = (Part::Topic(topic.to_owned()), OperationKind::Remove);
+        self.add(Failure { at: now, part, kind, errno: 0, segment_sync: None });
+    }
+
+    pub(crate) fn set_unreadable(&self, part: Part) {
+        let unreadable = &mut lock(&self.0).unreadable;
+        // Without its state, a transaction with offsets cannot be ended, so the offsets of its partition are unknown (D35).
+        if matches!(&part, Part::Partition(topic, _) if topic == "__transaction_state") {
+            unreadable.push(Part::Topic("__consumer_offsets".to_owned()));
+        }
+        unreadable.push(part);
+    }
+
+    /// Returns whether a fault may have failed or delayed work with `need` that has begun at `since`.
+    pub(crate) fn disturbs(&self, need: Need, since: Moment) -> bool {
+        self.disturbs_within(need, since, |_| true)
+    }
+
+    /// Like [`disturbs`](Self::disturbs). If `error` names a file in a partition of the directory `data`, a failure in another
+    /// partition does not explain it.
+    pub(crate) fn explains(&self, error: &Error, data: &Path, need: Need, since: Moment) -> bool {
+        match (error.kind(), error.file().map(|file| Part::of(file, data))) {
+            // The batches for any partition can fill the buffer of a producer.
+            (ErrorKind::BufferExhausted { .. }, _) => self.disturbs(Need::Everything, since),
+            (ErrorKind::Storage { .. } | ErrorKind::Io { .. }, Some(named @ Part::Partition(..))) => {
+                self.disturbs_within(need, since, |part| *part == named || !matches!(part, Part::Partition(..)))
+            }
+            _ => self.disturbs(need, since),
+        }
+    }
+
+    fn disturbs_within(&self, need: Need, since: Moment, is_considered: impl Fn(&Part) -> bool) -> bool {
+        let state = lock(&self.0);
+        state.unreadable.iter().any(|part| need.includes(part) && is_considered(part))
+            || state.failures.iter().any(|failure| is_considered(&failure.part) && failure.affects(need, since))
+    }
+
+    /// Returns the number of operations that have failed since `since` in the partitions that `need` includes, or in the journal.
+    pub(crate) fn count(&self, need: Need, since: Moment) -> usize {
+        let is_counted =
+            |it: &&Failure| it.part != Part::Directory && need.includes(&it.part) && (since < it.at || it.may_last());
+        lock(&self.0).failures.iter().filter(is_counted).count()
+    }
+
+    /// Returns the number of operations that `need` includes and that have failed within `time` before `now`.
+    pub(crate) fn count_within(&self, need: Need, time: Duration, now: Moment) -> usize {
+        lock(&self.0).failures.iter().filter(|it| need.includes(&it.part) && now.time < it.at.time + time).count()
+    }
+
+    /// Returns whether a write has failed for lack of space in this process.
+    pub(crate) fn has_lacked_space(&self) -> bool {
+        lock(&self.0).failures.iter().any(Failure::is_lack_of_space)
+    }
+
+    /// Returns when a sync of a partition has failed in such a way that it must reject appends (D10).
+    pub(crate) fn failed_sync_of(&self, place: Place) -> Option<Moment> {
+        use SyncPoint::{CheckpointedSegment, Commit, EvictedSegment, JournaledSegment, SealedSegment};
+        let stops_log = |failure: &&Failure| {
+            let point = failure.segment_sync.filter(|_| failure.part.is(place) && failure.errno != EMFILE);
+            matches!(point, Some(Commit | SealedSegment | CheckpointedSegment | EvictedSegment | JournaledSegment))
+        };
+        lock(&self.0).failures.iter().find(stops_log).map(|failure| failure.at)
+    }
+
+    /// Returns whether the disk has failed in a way after which unsynced data that `need` includes may not survive a kill (D3).
+    pub(crate) fn may_have_dropped_cache(&self, need: Need) -> bool {
+        let state = lock(&self.0);
+        state
+            .since_boot
+            .iter()
+            .chain(&state.failures)
+            .any(|failure| failure.errno != 0 && failure.may_last() && need.includes(&failure.part))
+    }
+
+    pub(crate) fn end_process(&self, reboots: bool) {
+        let state = &mut *lock(&self.0);
+        state.since_boot.append(&mut state.failures);
+        state.since_boot.retain(|_| !reboots);
+        state.unreadable.clear();
+    }
+}

@@ -1,0 +1,183 @@
+//! The lag of the replica: how long an acknowledged change may wait for a point, and what the writer must report meanwhile.
+//!
+//! The model sees only the requests to the store. It assumes that a point has every change that began before the point's own object
+//! was created, so it underestimates the lag. A restore checks the content of a point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::faults::Need;
+use super::{Environment, Restart, Span};
+use crate::history::Moment;
+use crate::known_faults::KnownFault;
+use crate::plan::Feature;
+
+/// The free time that two points may take beyond the interval and their own transfer.
+const SLACK: Duration = Duration::from_secs(1);
+
+pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the store has spent time on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    /// The object of a point, or a pack with new bytes.
+    NewData,
+    /// A pack, until the next point shows what it was for.
+    Pack,
+    /// A pack with bytes that the replica already had.
+    Housekeeping,
+    /// Any request before the first point of a process.
+    Start,
+    /// A request without an answer.
+    Stall,
+}
+
+/// A change that no point has yet.
+struct Change {
+    began: Moment,
+    acknowledged: Moment,
+    bytes: usize,
+    /// The free time for which it has waited in earlier processes.
+    in_earlier_processes: Duration,
+    /// The time that the store has spent on each kind of [`Work`] meanwhile.
+    spent: [Duration; 5],
+}
+
+pub(crate) struct Replica {
+    environment: Arc<Environment>,
+    changes: Vec<Change>,
+    /// When the writer began to upload the newest point, and the one after it.
+    newest_point: Moment,
+    next_point: Moment,
+    published: Moment,
+    /// The first and the last of the failures that no point has interrupted.
+    failures: Option<Span>,
+    /// When the store last delayed a request.
+    last_delay: Moment,
+    /// When the writer's process was opened. It is `NEVER` while there is no writer.
+    opened: Moment,
+    last_check: Moment,
+}
+
+impl Replica {
+    pub(super) fn new(environment: &Arc<Environment>) -> Self {
+        Replica {
+            environment: Arc::clone(environment),
+            changes: Vec::new(),
+            newest_point: Moment::default(),
+            next_point: Moment::default(),
+            published: Moment::default(),
+            failures: None,
+            last_delay: Moment::default(),
+            opened: Moment::NEVER,
+            last_check: Moment::default(),
+        }
+    }
+
+    pub(crate) fn on_open(&mut self, now: Moment) {
+        if self.environment.plan.has(Feature::Replica) {
+            (self.opened, self.last_check) = (now, now);
+        }
+    }
+
+    pub(crate) fn on_takeover(&mut self) {
+        self.changes.clear();
+        self.opened = Moment::NEVER;
+    }
+
+    pub(crate) fn on_change(&mut self, call: Span, bytes: usize) {
+        if self.newest_point.max(self.opened) < call.start {
+            let (in_earlier_processes, spent) = Default::default();
+            self.changes.push(Change { began: call.start, acknowledged: call.end, bytes, in_earlier_processes, spent });
+        }
+    }
+
+    pub(crate) fn spend(&mut self, work: Work, time: Duration, now: Moment) {
+        self.last_delay = now;
+        let work = if work != Work::Stall && self.newest_point < self.opened { Work::Start } else { work };
+        self.changes.iter_mut().for_each(|change| change.spent[work as usize] += time);
+    }
+
+    pub(crate) fn on_failure(&mut self, now: Moment) {
+        self.failures.get_or_insert(Span { start: now, end: now }).end = now;
+    }
+
+    pub(crate) fn has_failed_since(&self, since: Moment) -> bool {
+        self.failures.is_some_and(|failures| since < failures.end)
+    }
+
+    /// Returns whether the store or the directory may have kept a flush that began at `since` from succeeding.
+    pub(crate) fn hinders_flush(&self, since: Moment) -> bool {
+        self.has_failed_since(since)
+            || since < self.last_delay
+            || self.environment.faults.disturbs(Need::Everything, since)
+    }
+
+    pub(crate) fn begin_point(&mut self, is_manifest: bool, now: Moment) {
+        self.next_point = now;
+        self.failures.take_if(|failures| failures.end < self.published);
+        // Packs before an increment have new bytes only. A generous estimate of those is deducted from the packs of a manifest.
+        let new_bytes = self.changes.iter().map(|change| 2 * change.bytes).sum::<usize>() + 2000;
+        let new_time = if is_manifest { self.environment.plan.link.time_for(new_bytes) } else { Duration::MAX };
+        for Change { spent, .. } in &mut self.changes {
+            let packs = std::mem::take(&mut spent[Work::Pack as usize]);
+            spent[Work::NewData as usize] += packs.min(new_time);
+            spent[Work::Housekeeping as usize] += packs.saturating_sub(new_time);
+        }
+    }
+
+    pub(crate) fn publish_point(&mut self, now: Moment) {
+        self.check_lag(now);
+        (self.newest_point, self.published) = (self.next_point, now);
+        self.changes.retain(|change| self.newest_point < change.began);
+    }
+
+    /// Checks that the oldest change has not waited for too long.
+    pub(crate) fn check_lag(&mut self, now: Moment) {
+        if self.environment.faults.disturbs(Need::Everything, std::mem::replace(&mut self.last_check, now)) {
+            self.on_failure(now); // the directory cannot be copied
+        }
+        let Some(change) = self.changes.first() else { return };
+        let mut waited = change.in_earlier_processes + now.free_since(change.acknowledged.max(self.opened));
+        if let Some(Span { start, end }) = self.failures {
+            // The backoff doubles, so it is at most as long as the failures have lasted.
+            waited = waited.min(now.free_since(end).saturating_sub(end.time - start.time));
+        }
+        let [new_data, packs, housekeeping, start, stall] = change.spent;
+        let (waited, bound) = (waited.saturating_sub(new_data + packs), self.environment.plan.replica_interval + SLACK);
+        if bound < waited {
+            let symptom = format!("a change has waited {waited:.1?} for a point, not counting its transfer");
+            assert!(waited <= bound + housekeeping + start + stall, "{symptom}");
+            let causes = [
+                (housekeeping, KnownFault::ReplicaManifestDelaysPoints),
+                (start, KnownFault::ReplicaRestartHasNoPoints),
+                (stall, KnownFault::ReplicaOneStalledRequest),
+            ];
+            causes.iter().max_by_key(|(time, _)| time).unwrap().1.report(symptom);
+        }
+    }
+
+    /// Checks the lag that the writer has reported in a call that began at `start`.
+    pub(crate) fn check_reported_lag(&self, reported: Duration, start: Moment) {
+        let Some(change) = self.changes.first().filter(|change| change.acknowledged < start) else { return };
+        let symptom = || format!("the replica reports a lag of {reported:?} for a change at {:?}", change.began.time);
+        assert!(start.time.saturating_sub(change.acknowledged.max(self.opened).time) <= reported, "{}", symptom());
+        if reported + SLACK < start.time - change.acknowledged.time {
+            KnownFault::ReplicaLagRestartsAtZero.report(symptom());
+        }
+    }
+
+    pub(super) fn restart(&mut self, restart: &Restart) {
+        let may_be_lost = restart.is_restore() || restart.may_lose_unsynced(Need::Everything, &self.environment.faults);
+        self.changes.retain(|_| !may_be_lost);
+        let has_failed =
+            self.failures.take().is_some() || self.environment.faults.disturbs(Need::Everything, self.last_check);
+        for change in &mut self.changes {
+            change.in_earlier_processes += restart.stopped.free_since(change.acknowledged.max(self.opened));
+            if has_failed {
+                (change.in_earlier_processes, change.spent) = Default::default();
+            }
+        }
+        self.opened = Moment::NEVER;
+    }
+}

@@ -1,0 +1,221 @@
+//! Disk space: what retention must keep, and how soon retention and compaction must remove what the settings give up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::Offset;
+use thalweg::scheduler::reach;
+
+use super::clock::timestamp;
+use super::faults::Need;
+use super::logs::Logs;
+use super::read::{Read, Seen};
+use super::topics::{CHANGING, EXPIRY_STEP, Place, Settings};
+use super::{Environment, Restart};
+use crate::history::Moment;
+use crate::known_faults::KnownFault;
+use crate::plan::Feature;
+
+/// The free time that maintenance may take beyond its interval.
+const SLACK: Duration = Duration::from_millis(1500);
+
+/// The most by which a record can be younger than one at a higher offset, because it has lingered.
+const LINGER_MAX: Duration = Duration::from_millis(500);
+
+/// The free time within which a segment must roll, become due and be compacted, if records expire.
+const COMPACTION_TIME: Duration = Duration::from_secs(4);
+
+/// Data that the settings have given up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Waste {
+    BeyondSize(Place),
+    BeyondAge(Place),
+    Superseded(Place),
+    Tombstone(Place),
+    FinishedJobs,
+    /// The old records of an internal partition.
+    Internal(String),
+    /// Files that are larger than their logs explain.
+    Files(String),
+    /// More open files than their limit.
+    OpenFiles,
+}
+
+/// The time for which some waste has stayed.
+struct Overdue {
+    /// Identifies the oldest piece, so that removing it counts as progress.
+    oldest: Offset,
+    /// The free time in earlier processes, all of which were closed.
+    in_earlier_processes: Duration,
+    since: Option<Moment>,
+}
+
+/// The start of a log of the second topic.
+#[derive(Clone, Copy, Default)]
+struct Start {
+    offset: Offset,
+    first_seen: Moment,
+    last_seen: Moment,
+}
+
+pub(crate) struct Space {
+    environment: Arc<Environment>,
+    starts: BTreeMap<Place, Start>,
+    overdue: BTreeMap<Waste, Overdue>,
+    process_start: Moment,
+    /// Whether the store may have come close to `store.max.bytes`.
+    may_have_been_full: bool,
+}
+
+impl Space {
+    pub(super) fn new(environment: &Arc<Environment>) -> Self {
+        let (environment, starts, overdue) = (Arc::clone(environment), BTreeMap::new(), BTreeMap::new());
+        Space { environment, starts, overdue, process_start: Moment::default(), may_have_been_full: false }
+    }
+
+    pub(crate) fn on_nearly_full_store(&mut self) {
+        self.may_have_been_full = true;
+    }
+
+    /// Checks a whole log of the second topic. `size` is its size at a time when it had the same start.
+    pub(crate) fn check_log(&mut self, logs: &Logs, read: &Read, size: u64, now: Moment) {
+        let place = read.place;
+        let mut previous = self.starts.get(&place).copied().unwrap_or_default();
+        if logs.topics.may_lack(CHANGING, previous.last_seen) {
+            previous = Start { offset: 0, ..previous };
+            self.overdue.retain(|waste, _| !waste.is_in(place));
+        }
+        if logs.topics.may_lack(CHANGING, read.start) {
+            return;
+        }
+        let offset = read.offsets.start;
+        assert!(
+            previous.offset <= offset,
+            "D9: the start of {place:?} has fallen from {} to {offset}",
+            previous.offset
+        );
+        if previous.offset < offset {
+            self.check_deletion_is_allowed(logs, read, size, previous);
+        }
+        let first_seen = if previous.offset == offset { previous.first_seen } else { read.start };
+        self.starts.insert(place, Start { offset, first_seen, last_seen: read.start });
+
+        let settings: Vec<_> = logs.topics.settings_since(CHANGING, previous.last_seen).collect();
+        self.check_retention_keeps_up(logs, read, size, &settings, now);
+        if self.environment.plan.has(Feature::Compaction) && self.environment.plan.has(Feature::Expiry) {
+            self.check_compaction_keeps_up(logs, read, now);
+        }
+    }
+
+    fn check_deletion_is_allowed(&self, logs: &Logs, read: &Read, size: u64, previous: Start) {
+        let (place, start, plan) = (read.place, read.offsets.start, &self.environment.plan);
+        let Some(number) = logs.last_record_below(place, start) else { return };
+        let (sent, settings) = (logs.sent(number), || logs.topics.settings_since(CHANGING, previous.first_seen));
+        // Compaction and a crash can make a log smaller than retention has left it.
+        let has_only_grown = !plan.has(Feature::Compaction) && self.process_start < previous.last_seen;
+        let kept = if has_only_grown { size } else { logs.bytes_from(place, start) };
+        let has_waited_for_disk = self.environment.faults.disturbs(Need::Everything, sent.at);
+        let is_old = |limit: Duration| has_waited_for_disk || limit <= logs.age_of(sent).saturating_add(LINGER_MAX);
+        if settings().filter_map(|it| it.retention_bytes).any(|limit| limit <= kept) {
+            reach("retention deletes by size");
+        } else if settings().filter_map(|it| it.retention).any(is_old) {
+            reach("retention deletes by age");
+        } else {
+            let is_evicted = plan.store_full_policy == "drop-oldest" && self.may_have_been_full;
+            assert!(is_evicted, "retention has deleted record#{number} and kept only {kept} bytes: {read:?}");
+            reach("a full store drops a segment");
+        }
+    }
+
+    fn check_retention_keeps_up(&mut self, logs: &Logs, read: &Read, size: u64, settings: &[Settings], now: Moment) {
+        let (place, plan) = (read.place, Arc::clone(&self.environment.plan));
+        let is_too_large = |it: &Settings| it.retention_bytes.is_some_and(|limit| limit + plan.segment_bytes <= size);
+        let oversized = settings.iter().all(is_too_large).then_some(read.offsets.start);
+        let bound = plan.retention_interval + SLACK;
+        if self.is_overdue(Waste::BeyondSize(place), oversized, Need::Append(place), bound, now) {
+            panic!("retention.bytes is exceeded for more than {bound:?}: {read:?}");
+        }
+        let has_expired = |first: &&Seen| {
+            let limits = settings.iter().map(|it| it.retention.map_or(Duration::MAX, |age| age + 2 * EXPIRY_STEP));
+            limits.max().is_some_and(|limit| self.is_older_than(logs, first, limit))
+        };
+        let expired = read.records.first().filter(has_expired);
+        if self.is_overdue(Waste::BeyondAge(place), expired.map(|it| it.offset), Need::Append(place), bound, now) {
+            let symptom = format!("record#{} has outlived retention.ms by {bound:?}", expired.unwrap().number);
+            assert!(plan.has(Feature::Compaction), "{symptom}");
+            KnownFault::CompactedStateNeverExpires.report(symptom);
+        }
+    }
+
+    fn check_compaction_keeps_up(&mut self, logs: &Logs, read: &Read, now: Moment) {
+        let place = read.place;
+        // An open transaction holds back the compaction of its segment and all later ones.
+        let has_transactions = self.environment.plan.has(Feature::Transactions);
+        let is_due = |seen: &Seen| !has_transactions && self.is_older_than(logs, seen, EXPIRY_STEP);
+        let has_successor =
+            |old: &&Seen| read.records.iter().any(|new| new.key == old.key && old.offset < new.offset && is_due(new));
+        let superseded = read.records.iter().find(has_successor);
+        let tombstone = read.records.iter().find(|seen| seen.value.is_none() && is_due(seen));
+        let oldest = superseded.map(|it| it.offset);
+        if self.is_overdue(Waste::Superseded(place), oldest, Need::Append(place), COMPACTION_TIME, now) {
+            panic!("record#{} has outlived max.compaction.lag.ms", superseded.unwrap().number);
+        }
+        let (oldest, bound) = (tombstone.map(|it| it.offset), 2 * COMPACTION_TIME + EXPIRY_STEP);
+        if self.is_overdue(Waste::Tombstone(place), oldest, Need::Append(place), bound, now) {
+            let symptom =
+                format!("the tombstone record#{} has outlived delete.retention.ms", tombstone.unwrap().number);
+            let is_idle = !logs.was_written(place, COMPACTION_TIME..COMPACTION_TIME + EXPIRY_STEP, now);
+            assert!(is_idle, "{symptom}");
+            KnownFault::IdleTopicKeepsTombstones.report(symptom);
+        }
+    }
+
+    /// Returns whether a record is older than `age` by every clock that the engine may use.
+    fn is_older_than(&self, logs: &Logs, seen: &Seen, age: Duration) -> bool {
+        let clock = &self.environment.clock;
+        let is_clock_steady = !clock.may_have_paused_expiry() && !clock.has_jumped_since(logs.sent(seen.number).at);
+        is_clock_steady && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
+    }
+
+    /// Notes whether there is `waste`, and returns whether its `oldest` piece has stayed for more than `bound` of free time in this
+    /// process. A fault that disturbs its removal starts that time again.
+    pub(crate) fn is_overdue(
+        &mut self,
+        waste: Waste,
+        oldest: Option<Offset>,
+        need: Need,
+        bound: Duration,
+        now: Moment,
+    ) -> bool {
+        let known = self.overdue.remove(&waste).filter(|known| Some(known.oldest) == oldest);
+        let Some(oldest) = oldest else { return false };
+        let known = known.filter(|known| !self.environment.faults.disturbs(need, known.since.unwrap_or_default()));
+        let mut overdue = known.unwrap_or(Overdue { oldest, in_earlier_processes: Duration::ZERO, since: None });
+        let time = now.free_since(*overdue.since.get_or_insert(now));
+        if bound < time + overdue.in_earlier_processes && time < bound {
+            KnownFault::ShortRunsNeverApplyRetention
+                .report(format_args!("{waste:?} has stayed through several closes"));
+        }
+        self.overdue.insert(waste, overdue);
+        bound < time
+    }
+
+    pub(super) fn restart(&mut self, restart: &Restart) {
+        let faults = &self.environment.faults;
+        let can_be_caught_up = |since| restart.is_after_close && !faults.disturbs(Need::Everything, since);
+        self.overdue.retain(|_, overdue| overdue.since.is_some_and(can_be_caught_up));
+        for overdue in self.overdue.values_mut() {
+            overdue.in_earlier_processes += restart.stopped.free_since(overdue.since.take().unwrap());
+        }
+        self.starts.retain(|_, _| !restart.is_restore());
+        self.process_start = restart.at;
+    }
+}
+
+impl Waste {
+    fn is_in(&self, place: Place) -> bool {
+        use Waste::{BeyondAge, BeyondSize, Superseded, Tombstone};
+        [BeyondSize, BeyondAge, Superseded, Tombstone].iter().any(|waste| *self == waste(place))
+    }
+}

@@ -1,0 +1,139 @@
+//! Which topics exist, with which settings and how many partitions (D8).
+
+use std::time::Duration;
+
+use thalweg::admin::TopicDescription;
+use thalweg::{CleanupPolicy, Compression, Durability, TopicConfig, TopicPartition};
+
+use super::Restart;
+use super::register::Register;
+use crate::history::Moment;
+
+/// Records of the first topic are removed only by `delete_records`, and it gets more partitions. The second is compacted, has a
+/// retention, and is deleted.
+pub(crate) const TOPICS: [&str; 3] = ["stable", "changing", "later"];
+pub(crate) const STABLE: usize = 0;
+pub(crate) const CHANGING: usize = 1;
+pub(crate) const SCHEDULE_TARGET: usize = 2;
+
+pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The values of `segment.ms`, `max.compaction.lag.ms` and `delete.retention.ms` in a topic whose records expire.
+pub(crate) const EXPIRY_STEP: Duration = Duration::from_millis(500);
+
+/// The index of a topic, and the number of a partition.
+pub(crate) type Place = (usize, i32);
+
+pub(crate) fn partition_name((topic, number): Place) -> TopicPartition {
+    TopicPartition::new(TOPICS[topic], number)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) durability: Durability,
+    /// Whether `flush.messages` is 1 in mode `Interval`.
+    pub(crate) flushes_each_record: bool,
+    pub(crate) policy: CleanupPolicy,
+    pub(crate) segment_bytes: u64,
+    pub(crate) preallocates: bool,
+    pub(crate) index_interval_bytes: u64,
+    pub(crate) compression: Option<Compression>,
+    pub(crate) max_message_bytes: usize,
+    pub(crate) retention_bytes: Option<u64>,
+    pub(crate) retention: Option<Duration>,
+    pub(crate) min_compaction_lag: Duration,
+    /// Whether segments roll, are compacted and lose their tombstones after [`EXPIRY_STEP`].
+    pub(crate) has_expiry: bool,
+}
+
+impl Settings {
+    pub(crate) fn config(&self) -> TopicConfig {
+        let mut config = TopicConfig::new()
+            .durability(self.durability)
+            .flush_interval(FLUSH_INTERVAL)
+            .cleanup_policy(self.policy)
+            .internal_segment_bytes(self.segment_bytes)
+            .preallocate(self.preallocates)
+            .index_interval_bytes(self.index_interval_bytes)
+            .max_message_bytes(self.max_message_bytes)
+            .retention_bytes(self.retention_bytes)
+            .retention(self.retention)
+            .min_compaction_lag(self.min_compaction_lag);
+        if self.flushes_each_record && self.durability == Durability::Interval {
+            config = config.flush_messages(1);
+        }
+        if self.has_expiry {
+            config = config.segment_age(EXPIRY_STEP).segment_roll_timer(true);
+            config = config.max_compaction_lag(EXPIRY_STEP).delete_retention(EXPIRY_STEP);
+        }
+        self.compression.into_iter().fold(config, TopicConfig::compression_type)
+    }
+
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        self.max_message_bytes.min(self.segment_bytes as usize)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Topics {
+    /// The settings of each topic, or `None` while it does not exist.
+    settings: [Register<Option<Settings>>; TOPICS.len()],
+    /// The number of partitions that were added to the first topic.
+    added_partitions: Register<i32>,
+}
+
+impl Topics {
+    pub(crate) fn settings(&mut self, topic: usize) -> &mut Register<Option<Settings>> {
+        &mut self.settings[topic]
+    }
+
+    pub(crate) fn added_partitions(&mut self) -> &mut Register<i32> {
+        &mut self.added_partitions
+    }
+
+    /// Returns all settings that a topic may have had at any time since `since`.
+    pub(crate) fn settings_since(&self, topic: usize, since: Moment) -> impl Iterator<Item = Settings> {
+        self.settings[topic].possible_values(move |at| at < since).flatten()
+    }
+
+    /// Returns whether a topic may have been missing at any time since `since`.
+    pub(crate) fn may_lack(&self, topic: usize, since: Moment) -> bool {
+        self.settings[topic].possible_values(|at| at < since).any(|settings| settings.is_none())
+    }
+
+    /// Returns the lowest durability that a topic may have had since `since`.
+    pub(crate) fn durability_since(&self, topic: usize, since: Moment) -> Durability {
+        self.settings_since(topic, since).map(|settings| settings.durability).min().unwrap_or(Durability::Os)
+    }
+
+    /// Returns the free time within which a topic must sync a record that was sent at `since` (D2).
+    pub(crate) fn sync_delay_since(&self, topic: usize, since: Moment) -> Duration {
+        let is_eager = |it: Settings| it.flushes_each_record && it.durability == Durability::Interval;
+        match self.durability_since(topic, since) {
+            Durability::Os => Duration::MAX,
+            _ if self.settings_since(topic, since).all(is_eager) => FLUSH_INTERVAL / 4,
+            _ => 2 * FLUSH_INTERVAL,
+        }
+    }
+
+    /// Checks what a new process finds of a topic. Afterwards, no earlier change of it is in doubt.
+    pub(crate) fn check_found(&mut self, topic: usize, found: Option<&TopicDescription>, initial: i32, now: Moment) {
+        let possible: Vec<_> = self.settings[topic].possible_values(|at| at < now).collect();
+        let config = found.map(TopicDescription::config);
+        let Some(settings) = possible.iter().find(|it| it.map(|it| it.config()).as_ref() == config) else {
+            panic!("D8: the topic {} has the settings {config:?}, not one of {possible:?}", TOPICS[topic]);
+        };
+        self.settings[topic].write(*settings, now);
+        if topic == STABLE {
+            let added = found.map_or(0, |found| found.partitions() - initial);
+            let possible: Vec<_> = self.added_partitions.possible_values(|at| at < now).collect();
+            assert!(possible.contains(&added), "D8: {added} partitions were added, not one of {possible:?}");
+            self.added_partitions.write(added, now);
+        }
+    }
+
+    pub(super) fn restart(&mut self, restart: &Restart) {
+        self.settings.iter_mut().for_each(|settings| settings.restart(restart));
+        self.added_partitions.restart(restart);
+    }
+}

@@ -1,0 +1,144 @@
+//! Checks and changes of directories that no broker has open.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use thalweg::scheduler::reach;
+use thalweg::simulation::{Cut, SimulatedDisk, Survival};
+use thalweg::{BrokerConfig, ErrorKind, FetchOptions, RepairOptions, Severity, TopicPartition};
+
+use crate::actors::jobs::QUEUE;
+use crate::actors::readers::read_to_end;
+use crate::history::Moment;
+use crate::models::Span;
+use crate::models::read::{Batch, Read};
+use crate::models::topics::{STABLE, partition_name};
+use crate::process::Process;
+use crate::random::below;
+
+/// Returns the entries of a directory in a fixed order, or none if it is missing.
+pub(crate) fn entries(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+pub(crate) fn segments(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(dir).into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "log"))
+}
+
+/// Checks the records of a backup or a restored point. Returns the moment before which it must have every change.
+pub(crate) fn check_copy(process: &Process, copy: &Path, taken: Span) -> Moment {
+    // The reader's syncs must not make the copy durable, so it gets a disk of its own.
+    let reader = SimulatedDisk::new().open_read_only(copy, &BrokerConfig::new()).expect("D17: a copy does not open");
+    let find = |name: &TopicPartition| match reader.partition(name) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => None,
+        found => Some(found.expect("D17: a partition of a copy does not open")),
+    };
+    let read = |place| {
+        let empty = Read::new(place, taken.start, false, 0);
+        find(&partition_name(place)).map_or(Ok(empty.clone()), |log| read_to_end(&log, empty)).unwrap()
+    };
+    let reads: Vec<_> = process.plan.possible_places().map(read).collect();
+    let last_job = find(&TopicPartition::new(QUEUE, 0)).and_then(|log| {
+        let jobs = log.fetch(log.log_start().unwrap(), &FetchOptions::new()).unwrap().decode(true).unwrap();
+        jobs.iter().filter_map(|job| job.text().parse().ok()).max()
+    });
+    let models = process.models();
+    let start = last_job.map_or(taken.start, |number| models.jobs.pushed(number).max(taken.start));
+    models.logs.check_copy(&reads, Span { start, ..taken })
+}
+
+/// Checks that a power cut at this instant would keep all durable records in their segments, without ending the process.
+pub(crate) fn check_durable_records(process: &Process, disk: &SimulatedDisk, data: &Path) {
+    let (start, copy) = (process.now(), process.new_directory("state after a power cut"));
+    let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
+    assert!(disk.cut(&cut).write(data, &copy).unwrap(), "the directory would not survive a power cut");
+    let reader = SimulatedDisk::new().open_read_only(&copy, &BrokerConfig::new()).unwrap();
+    for place in process.plan.possible_places() {
+        let empty = Read::new(place, start, false, 0);
+        let read = match reader.partition(&partition_name(place)).and_then(|log| read_to_end(&log, empty.clone())) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => empty,
+            // Recovery can have appended markers, which only the journal has stored.
+            Err(error) if error.to_string().contains("journal") => continue,
+            read => read.expect("D1, D15: a power cut would damage a log"),
+        };
+        process.models().logs.check_has_durable_records(&read);
+    }
+}
+
+/// Checks that `verify` reports no error after a close or a crash alone.
+pub(crate) fn check_needs_no_repair(disk: &SimulatedDisk, data: &Path) {
+    let verification = disk.verify(data).unwrap();
+    assert!(verification.count(Severity::Error) == 0, "D14: {verification}");
+}
+
+/// Flips a bit in a batch of the first topic, and repairs the directory. Returns false if there is no such batch.
+pub(crate) fn damage_and_repair(process: &Process, disk: &SimulatedDisk, data: &Path) -> bool {
+    let place = (STABLE, below(process.plan.partitions as usize) as i32);
+    let mut candidates = Vec::new();
+    for path in segments(&data.join(partition_name(place).to_string())) {
+        let mut end = 0;
+        for batch in Batch::parse_all(&fs::read(&path).unwrap()) {
+            end += batch.len;
+            candidates.extend((!batch.is_transactional).then(|| (path.clone(), end, batch)));
+        }
+    }
+    let Some((path, end, batch)) = (!candidates.is_empty()).then(|| &candidates[below(candidates.len())]) else {
+        return false;
+    };
+    process.note(format!("* a bit flips in {batch:?} of {place:?}"));
+    let mut content = fs::read(path).unwrap();
+    content[end - 2] ^= 1 << below(8);
+    fs::write(path, content).unwrap();
+
+    let verification = disk.verify(data).unwrap();
+    assert!(0 < verification.count(Severity::Error), "D6: a damaged batch is not reported: {verification}");
+    let [preview, report] = [true, false]
+        .map(|dry_run| disk.repair(data, &RepairOptions::new().drop_damaged(true).dry_run(dry_run)).unwrap());
+    assert!(
+        report.left.is_empty() && preview.lost == report.lost,
+        "D14: the preview is {preview}, and the repair {report}"
+    );
+    for lost in &report.lost {
+        let is_within = batch.offsets.start <= lost.offsets.start && lost.offsets.end <= batch.offsets.end;
+        assert!(lost.partition == partition_name(place) && is_within, "a repair loses more than {batch:?}: {report}");
+        process.models().logs.drop_records(place, &lost.offsets);
+    }
+    reach("a damaged batch is dropped");
+    true
+}
+
+/// Hard links to all segments of a closed directory, as `cp -al` makes them, with the content that they must keep.
+pub(crate) struct LinkedCopy(Vec<(PathBuf, Vec<u8>)>);
+
+#[cfg(unix)]
+fn link_count(path: &Path) -> u64 {
+    std::os::unix::fs::MetadataExt::nlink(&path.metadata().unwrap())
+}
+
+#[cfg(not(unix))]
+fn link_count(_: &Path) -> u64 {
+    1
+}
+
+impl LinkedCopy {
+    pub(crate) fn new(data: &Path, copy: &Path) -> Self {
+        fs::create_dir(copy).unwrap();
+        let link = |(number, segment): (usize, PathBuf)| {
+            let link = copy.join(number.to_string());
+            fs::hard_link(&segment, &link).unwrap();
+            (link, fs::read(segment).unwrap())
+        };
+        LinkedCopy(entries(data).iter().flat_map(|dir| segments(dir)).enumerate().map(link).collect())
+    }
+
+    pub(crate) fn check_is_unchanged(&self) {
+        for (link, content) in &self.0 {
+            // The simulated disk does not know the link, so it lets the broker shorten the file after deleting its own name.
+            let (found, is_deleted) = (fs::read(link).unwrap(), link_count(link) == 1);
+            let is_unchanged = found == *content || is_deleted && content.starts_with(&found);
+            assert!(is_unchanged, "D17: the broker has changed a segment that a copy shares");
+        }
+    }
+}
