@@ -98,8 +98,13 @@ impl SegmentSalvage<'_> {
                 chains.last().is_some_and(|last| last.is_known_not_inside_record && last.bytes.end == damage);
             let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
             let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
-            let enclosing =
-                end_of_record_containing_batch(self.file, records, start..start.saturating_add(size), self.len)?;
+            // Compressed bytes can contain the start of a record with its uncompressed length, which reaches into later batches.
+            let is_compressed = self.header_at(damage)?.compression().is_ok_and(|codec| codec != Compression::None);
+            let enclosing = if is_header && is_compressed && framed.is_some() {
+                None
+            } else {
+                end_of_record_containing_batch(self.file, records, start..start.saturating_add(size), self.len)?
+            };
             // If the batch lies inside a record, continue the search at the end of that record, where a real batch can
             // start. The next search skips the byte at `damage`, so set `damage` to the record's last byte.
             damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);

@@ -145,6 +145,20 @@ fn repair_does_not_mistake_batch_bytes_inside_record_value_for_real_batch() {
 }
 
 #[test]
+fn repair_keeps_batches_that_the_uncompressed_length_of_a_damaged_record_would_cover() {
+    for len in (200..300).step_by(7) {
+        let (store, values) = (TestDir::new(), vec![vec![b'.'; len]; 8]);
+        let broker = store.open_with_topic(1, no_fsync().compression_type(thalweg::Compression::Lz4));
+        send_each(&broker, &values);
+        broker.close().unwrap();
+        let (log, bytes) = &batches(&store)[1];
+        assert!(bytes.len() < len);
+        flip(log, bytes.end - 2);
+        check_repair(&store, &values, &[1]);
+    }
+}
+
+#[test]
 fn repair_preserves_offsets_of_records_after_dropped_batch() {
     let values: Vec<_> = (0..10).map(value).collect();
     let store = store_of(&values[..2]);
