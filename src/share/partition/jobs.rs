@@ -269,6 +269,7 @@ impl SharePartition {
                 (state.in_flight.unfinished_ranges(to), state.handlers_outliving_delivery.offsets());
             queue.controls.push_event(QueueEvent::Skipped { partition: queue.location(0), ranges, handlers });
         }
+        state.must_wake_handlers |= state.in_flight.acquired_offset_runs().any(|(offset, _)| offset < to);
         let count = state.in_flight.advance_start(to);
         self.release_poison_permit_if_unused(state);
         state.must_wake_members = true; // records may have waited for their keys; the timer also dispatches the event

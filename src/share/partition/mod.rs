@@ -98,6 +98,8 @@ pub(super) struct SharePartitionState {
     pub(super) is_closing: bool,
     /// Whether the timer must wake the members because records have become available.
     must_wake_members: bool,
+    /// Whether the timer must also wake the handlers, because the records of some have been deleted.
+    must_wake_handlers: bool,
     /// When the timer must wake the members because the rate limit allows another delivery.
     rate_limited_until: Option<Micros>,
     /// The earliest time at which the timer runs again after a failed write.

@@ -52,6 +52,7 @@ impl SharePartition {
 impl TimerTask for SharePartition {
     fn run(&self, instant: Instant) -> Option<Instant> {
         let now = self.group.context.micros_since_open(instant);
+        let has_lost_deliveries;
         let needs_wake = {
             let Ok(mut state) = self.lock_state_if_open() else { return None };
             let late = now.saturating_sub(self.timer_deadline.swap(Micros::MAX, Ordering::Relaxed));
@@ -64,6 +65,7 @@ impl TimerTask for SharePartition {
                 self.group.context.poison_record_isolation.request_wake_of_all_groups();
             }
             let has_permit = state.rate_limited_until.take_if(|until| *until <= now).is_some();
+            has_lost_deliveries = std::mem::take(&mut state.must_wake_handlers);
             self.queue_due_retries(&mut state)
                 | std::mem::take(&mut state.must_wake_members)
                 | has_pause_ended
@@ -74,6 +76,9 @@ impl TimerTask for SharePartition {
         }
         if needs_wake {
             self.group.notify_available();
+        }
+        if has_lost_deliveries {
+            self.group.delivery_watchers().wake_all();
         }
         // Errors can be ignored here. A failed write stores the time of its retry, and the timer is rescheduled for
         // that time below.

@@ -254,6 +254,26 @@ fn purge_leaves_a_job_that_waits_for_its_dead_letter() {
 }
 
 #[test]
+fn handler_whose_record_was_deleted_is_woken_by_a_cancellation() {
+    crate::support::in_virtual_time(|| {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let broker = disk.open_broker_with_threads(dir.path(), super::world::broker_config()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        let id = queue.job("job").push().wait().unwrap().id;
+        let (job, waker) = (queue.take(SECOND).unwrap().unwrap(), crate::support::WakeCounter::new());
+        let mut signal = Box::pin(job.cancelled());
+        assert!(waker.poll(&mut signal).is_pending());
+        broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+        queue.cancel(id).unwrap();
+        thread::sleep(Duration::from_millis(10));
+        assert!(0 < waker.count() && waker.poll(&mut signal).is_ready());
+        drop(signal);
+        drop(job);
+        broker.close().unwrap();
+    });
+}
+
+#[test]
 fn purge_does_not_wait_for_workers_to_reject_the_backlog() {
     crate::support::in_virtual_time(|| {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
