@@ -91,21 +91,25 @@ impl SimulatedDisk {
     /// Like [`ReadOnlyBroker::open_with`](crate::ReadOnlyBroker::open_with), on this disk.
     #[cfg(feature = "_scheduler")]
     #[doc(hidden)]
-    pub fn open_read_only(&self, directory: &Path, config: &BrokerConfig) -> Result<crate::ReadOnlyBroker> {
-        crate::ReadOnlyBroker::open_on(Arc::new(self.clone()), directory, config)
+    pub fn open_read_only(&self, directory: &Path, config: &BrokerConfig) -> Result<broker::ReadOnlyBroker> {
+        broker::ReadOnlyBroker::open_on(Arc::new(self.clone()), directory, config)
     }
 
     /// Like [`verify`](crate::verify()), on this disk.
     #[cfg(feature = "_scheduler")]
     #[doc(hidden)]
-    pub fn verify(&self, directory: &Path) -> Result<crate::Verification> {
+    pub fn verify(&self, directory: &Path) -> Result<crate::check::Verification> {
         crate::check::verify_with_disk(directory, Arc::new(self.clone()))
     }
 
     /// Like [`repair`](crate::repair()), on this disk.
     #[cfg(feature = "_scheduler")]
     #[doc(hidden)]
-    pub fn repair(&self, directory: &Path, options: &crate::RepairOptions) -> Result<crate::RepairReport> {
+    pub fn repair(
+        &self,
+        directory: &Path,
+        options: &crate::check::RepairOptions,
+    ) -> Result<crate::check::RepairReport> {
         crate::check::repair_with_disk(directory, Arc::new(self.clone()), options)
     }
 
