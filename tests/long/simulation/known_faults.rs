@@ -41,6 +41,8 @@ known_faults! {
     CloseMissesOtherHandle,
     /// Delayed jobs that were purged or cancelled keep their disk space until their hour.
     PurgeKeepsDelayedJobsOnDisk,
+    /// Due records wait while the schedule's index is full of records that a wrong clock has passed, and that are not due yet.
+    WrongClockFillsScheduleIndex,
     /// The replica gets no point while a manifest uploads old bytes again.
     ReplicaManifestDelaysPoints,
     /// The replica gets no point until a new process has made many requests, one after another.

@@ -116,7 +116,7 @@ pub(crate) fn make_partition_unreadable(process: &Process) {
     let parts = partitions(process);
     if let Some(part @ Part::Partition(topic, number)) = parts.get(below(parts.len().max(1))) {
         process.note(format!("* {topic}-{number} is unreadable"));
-        process.faults().set_unreadable(part.clone());
+        process.faults().set_unreadable(part.clone(), process.models().logs.has_transactional_offsets());
         process.disk.make_unreadable(process.data.join(format!("{topic}-{number}"))).unwrap();
     }
 }

@@ -13,7 +13,7 @@ use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
 use crate::models::read::Read;
 use crate::models::space::Waste;
-use crate::models::topics::{CHANGING, Place, TOPICS, partition_name};
+use crate::models::topics::{CHANGING, Place, STABLE, TOPICS, partition_name};
 use crate::offline::{entries, segments};
 use crate::plan::Feature;
 use crate::process::Phase;
@@ -140,7 +140,10 @@ impl Actors<'_> {
                 "{name} is too large"
             );
 
-            if partition.is_some_and(|it| it.topic() == QUEUE || TOPICS.contains(&it.topic())) {
+            // As in Kafka, a batch can grow in a compaction, which adds the time at which its tombstones expire.
+            let is_never_compacted =
+                |topic| topic == TOPICS[STABLE] || topic == QUEUE && !plan.has(Feature::CompactedQueue);
+            if partition.as_ref().is_some_and(|it| is_never_compacted(it.topic())) {
                 let largest = segments(&dir).map(|path| size_of(&path)).max();
                 assert!(largest <= Some(plan.segment_bytes), "{name} has a segment of {largest:?} bytes");
             }

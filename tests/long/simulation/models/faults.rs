@@ -42,7 +42,7 @@ pub(crate) enum Need {
     /// It only reads a partition, so a log that has become read-only does not affect it (D10).
     Read(Place),
     Append(Place),
-    /// It changes a topic, including the offsets that are committed for it.
+    /// It changes a topic, including the offsets and the scheduled records that it has.
     Topic(usize),
     Offsets,
     Transactions,
@@ -106,7 +106,7 @@ impl Need {
         let has_offsets = topic == "__consumer_offsets";
         match self {
             Need::Append(place) => part.is(place),
-            Need::Topic(number) => topic == TOPICS[number] || has_offsets,
+            Need::Topic(number) => topic == TOPICS[number] || topic == "__schedule" || has_offsets,
             Need::Offsets => has_offsets,
             Need::Transactions => TOPICS[..2].contains(&topic) || topic == "__transaction_state" || has_offsets,
             Need::Schedule => topic == TOPICS[SCHEDULE_TARGET] || topic == "__schedule" || has_offsets,
@@ -150,10 +150,10 @@ impl Faults {
         self.add(Failure { at: now, part, kind, errno: 0, segment_sync: None });
     }
 
-    pub(crate) fn set_unreadable(&self, part: Part) {
+    pub(crate) fn set_unreadable(&self, part: Part, has_transactional_offsets: bool) {
         let unreadable = &mut lock(&self.0).unreadable;
-        // Without its state, a transaction with offsets cannot be ended, so the offsets of its partition are unknown (D35).
-        if matches!(&part, Part::Partition(topic, _) if topic == "__transaction_state") {
+        // A transaction that cannot be ended leaves the offsets of its partition unknown (D35).
+        if has_transactional_offsets && Need::Transactions.includes(&part) {
             unreadable.push(Part::Topic("__consumer_offsets".to_owned()));
         }
         unreadable.push(part);
@@ -193,6 +193,13 @@ impl Faults {
     /// Returns the number of operations that `need` includes and that have failed within `time` before `now`.
     pub(crate) fn count_within(&self, need: Need, time: Duration, now: Moment) -> usize {
         lock(&self.0).failures.iter().filter(|it| need.includes(&it.part) && now.time < it.at.time + time).count()
+    }
+
+    /// Returns for how long failures have hit the parts that `need` includes, if there was one in this process.
+    pub(crate) fn duration_of_failures(&self, need: Need) -> Option<Duration> {
+        let state = lock(&self.0);
+        let times = || state.failures.iter().filter(|it| it.affects(need, Moment::default())).map(|it| it.at.time);
+        Some(times().max()? - times().min()?)
     }
 
     /// Returns whether a write has failed for lack of space in this process.

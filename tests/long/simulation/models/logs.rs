@@ -178,6 +178,10 @@ impl Logs {
         !self.transactions.is_empty()
     }
 
+    pub(crate) fn has_transactional_offsets(&self) -> bool {
+        !self.offset_groups.is_empty()
+    }
+
     pub(crate) fn add_offsets(&mut self, transaction: usize, group: &str) {
         self.offset_groups.insert(transaction, group.to_owned());
     }

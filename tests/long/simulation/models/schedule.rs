@@ -7,6 +7,7 @@ use super::clock::timestamp;
 use super::faults::Need;
 use super::{Environment, Restart};
 use crate::history::Moment;
+use crate::known_faults::KnownFault;
 
 /// The most records that one crash repeats. It is 1,000 unless the run lowers it.
 const REPEATS_MAX_IF_LOWERED: usize = 3;
@@ -93,7 +94,11 @@ impl Schedule {
                 .filter(|since| !faults.disturbs(Need::Schedule, *since) && !clock.has_jumped_since(*since));
             entry.overdue_since = (count == 0 && entry.is_awaited(timestamp())).then(|| since.unwrap_or(now));
             let is_late = entry.overdue_since.is_some_and(|since| DELIVERY_TIME < start.free_since(since));
-            assert!(!is_late || may_be_late, "D20: entry#{number} is due, but is not delivered");
+            if is_late && !may_be_late {
+                let symptom = format!("D20: entry#{number} is due, but is not delivered");
+                assert!(plan.may_lower_caps() && clock.was_slightly_ahead(), "{symptom}");
+                KnownFault::WrongClockFillsScheduleIndex.report(symptom);
+            }
         }
         assert!(
             !plan.lowers_all_caps() || self.has_had_failure || repeats <= REPEATS_MAX_IF_LOWERED * self.interruptions,

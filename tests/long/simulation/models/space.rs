@@ -158,10 +158,13 @@ impl Space {
         let superseded = read.records.iter().find(has_successor);
         let tombstone = read.records.iter().find(|seen| seen.value.is_none() && is_due(seen));
         let oldest = superseded.map(|it| it.offset);
-        if self.is_overdue(Waste::Superseded(place), oldest, Need::Append(place), COMPACTION_TIME, now) {
+        // The cleaner's backoff doubles, so it is at most about as long as the failures have lasted.
+        let failures = self.environment.faults.duration_of_failures(Need::Append(place));
+        let compaction_time = COMPACTION_TIME + failures.map_or(Duration::ZERO, |time| time + Duration::from_secs(2));
+        if self.is_overdue(Waste::Superseded(place), oldest, Need::Append(place), compaction_time, now) {
             panic!("record#{} has outlived max.compaction.lag.ms", superseded.unwrap().number);
         }
-        let (oldest, bound) = (tombstone.map(|it| it.offset), 2 * COMPACTION_TIME + EXPIRY_STEP);
+        let (oldest, bound) = (tombstone.map(|it| it.offset), COMPACTION_TIME + compaction_time + EXPIRY_STEP);
         if self.is_overdue(Waste::Tombstone(place), oldest, Need::Append(place), bound, now) {
             let symptom =
                 format!("the tombstone record#{} has outlived delete.retention.ms", tombstone.unwrap().number);

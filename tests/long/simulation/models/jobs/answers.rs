@@ -6,7 +6,7 @@ use thalweg::queue::{DeadLetter, JobId, JobStatus};
 use thalweg::scheduler::reach;
 
 use super::recurring::RECURRENCE_MS;
-use super::{Ending, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
+use super::{Ending, FREE_SLACK, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
 use crate::history::Moment;
 use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
@@ -70,9 +70,13 @@ impl Jobs {
         let (key, since) = (self.jobs[number].options.key, self.jobs[number].pushed);
         let may_hold = |job: &&Job| {
             let has_window = matches!(job.options.key, Some(JobKey::Window(_)));
+            // A dead job keeps its key until its letter is durable.
+            let may_await_letter = job.ended.is_some_and(|(seen, status)| {
+                status == "dead" && (since.free_since(seen) < FREE_SLACK || self.is_disturbed(job))
+            });
             job.absence.is_none()
                 && job.options.key != key
-                && (has_window || job.running().is_some() || job.status_before(since).is_none())
+                && (has_window || may_await_letter || job.running().is_some() || job.status_before(since).is_none())
         };
         let keys: BTreeSet<_> = self.jobs.iter().filter(may_hold).filter_map(|job| job.options.key).collect();
         // While a job ends, both the job and its window can count.

@@ -137,8 +137,10 @@ impl Jobs {
     /// Checks that no other version of a `replace` key should have run instead.
     fn check_is_newest_version(&self, number: usize, now: Moment) {
         let job = &self.jobs[number];
-        let starts_after =
-            |job: &Job, at| job.runs.first().is_some_and(|run| self.is_before_acquisition(at, run.start));
+        let starts_after = |job: &Job, at: Moment| {
+            let slack = if self.is_disturbed(job) { SLACK } else { FREE_SLACK };
+            job.runs.first().is_some_and(|run| slack < run.start.free_since(at))
+        };
         for &(first, second, stored) in
             self.rivals.iter().filter(|(first, second, _)| [first, second].contains(&&number))
         {
