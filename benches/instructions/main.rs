@@ -31,14 +31,19 @@ const LIMIT: f64 = 1.05;
 /// The number of times that a path is measured for the table.
 const RENEWAL_RUNS: usize = 5;
 
-/// The file with the stored counts, relative to the package's root.
-const TABLE: &str = "counts.txt";
+/// The file with the stored counts, relative to the package's root. The gate's build has assertions and the seeded scheduler, and
+/// so its own counts.
+const TABLE: &str = if cfg!(debug_assertions) { "counts-gate.txt" } else { "counts.txt" };
 
 /// Stops glibc's allocator from merging and splitting small chunks. That work depends on neighbouring allocations, and
 /// so for example on the length of the directory's name, which made counts vary by 6 %.
 const ALLOCATOR: &str = "glibc.malloc.mxfast=0:glibc.malloc.tcache_count=60000";
 
-const RENEW: &str = "cargo bench -p thalweg-instructions -- --renew";
+const RENEW: &str = if cfg!(debug_assertions) {
+    "THALWEG_RENEW=1 .ci/run instructions"
+} else {
+    "cargo bench -p thalweg-instructions -- --renew"
+};
 
 /// Instructions per operation, by path name.
 type Counts = BTreeMap<String, f64>;
