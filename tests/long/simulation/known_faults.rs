@@ -37,6 +37,8 @@ known_faults! {
     RedriveRunsOutdatedVersion,
     /// An id that no job ever had is reported as done.
     InventedIdReportedDone,
+    /// A job is forgotten as soon as it ends, because too many ranges of finished jobs were forgotten around it.
+    ScatteredJobsAreForgottenEarly,
     /// Closing a queue neither stops nor counts the jobs of another handle of it.
     CloseMissesOtherHandle,
     /// Delayed jobs that were purged or cancelled keep their disk space until their hour.

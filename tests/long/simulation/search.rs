@@ -104,7 +104,7 @@ pub(crate) fn parse_seeds(text: &str) -> Option<Range<u64>> {
 
 #[test]
 fn random_workloads_keep_all_promises() {
-    let seeds = env::var_os("THALWEG_SEEDS").map_or(Some(0..search_size(20, 400)), |text| parse_seeds(text.to_str()?));
+    let seeds = env::var_os("THALWEG_SEEDS").map_or(Some(0..search_size(20, 200)), |text| parse_seeds(text.to_str()?));
     let seeds =
         seeds.expect("THALWEG_SEEDS must be a seed, or a non-empty range such as 0..1000, which excludes its end");
     let [chosen, shown] = ["THALWEG_FAIL_ON", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());

@@ -173,7 +173,10 @@ impl Actors<'_> {
             let place = self.random_place();
             let (opened, known) = logs.remove(&place).map_or((process.now(), None), |(opened, it)| (opened, Some(it)));
             let (start, mut log) = (process.now(), None);
-            let is_expected = |error: &Error| self.is_explained_by_deletion(error, place, opened);
+            let is_expected = |error: &Error| {
+                self.is_explained_by_deletion(error, place, opened)
+                    || process.explains(error, Need::Topic(place.0), start)
+            };
             let read = process.try_call(Need::Append(place), "follow", is_expected, || {
                 let (opened, from) =
                     known.map_or_else(|| reader.partition(&partition_name(place)).map(|it| (it, 0)), Ok)?;

@@ -138,7 +138,9 @@ impl Group {
         match kind {
             ErrorKind::CommitFailed { .. } => self.may_be_expelled(member, now),
             ErrorKind::RebalanceInProgress { .. } | ErrorKind::RetriableCommitFailed => {
-                member.assigned < Some(self.last_change) || self.members.values().any(is_changing)
+                // A cooperative rebalance assigns a revoked partition in a second round.
+                let has_free_partition = self.owners.values().any(|(_, is_owner)| !is_owner);
+                has_free_partition || member.assigned < Some(self.last_change) || self.members.values().any(is_changing)
             }
             _ => false,
         }

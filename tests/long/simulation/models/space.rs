@@ -130,7 +130,9 @@ impl Space {
 
     fn check_retention_keeps_up(&mut self, logs: &Logs, read: &Read, size: u64, settings: &[Settings], now: Moment) {
         let (place, plan) = (read.place, Arc::clone(&self.environment.plan));
-        let is_too_large = |it: &Settings| it.retention_bytes.is_some_and(|limit| limit + plan.segment_bytes <= size);
+        // A segment can grow a little in a compaction.
+        let segment_bytes = plan.segment_bytes * if plan.has(Feature::Compaction) { 3 } else { 2 } / 2;
+        let is_too_large = |it: &Settings| it.retention_bytes.is_some_and(|limit| limit + segment_bytes <= size);
         let oversized = settings.iter().all(is_too_large).then_some(read.offsets.start);
         let bound = plan.retention_interval + SLACK;
         if self.is_overdue(Waste::BeyondSize(place), oversized, Need::Append(place), bound, now) {

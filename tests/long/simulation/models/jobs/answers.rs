@@ -48,14 +48,16 @@ impl Jobs {
                 }
             }
         }
-        let holds_key =
-            |job: &&Job| job.is_stored_before(pushed) && !job.may_be_cancelled && !self.may_have_freed_key(job, now);
+        // A reset gives finished jobs their keys back, even beyond the limit.
+        let holds_key = |job: &&Job| {
+            self.rewound < job.pushed
+                && job.is_stored_before(pushed)
+                && !job.may_be_cancelled
+                && !self.may_have_freed_key(job, now)
+        };
         let held: BTreeSet<_> =
             self.jobs.iter().filter(holds_key).filter_map(|job| job.options.key).chain([key]).collect();
-        assert!(
-            held.len() <= self.environment.plan.unique_keys_max || pushed < self.rewound,
-            "job#{number} exceeds queue.unique.max.keys"
-        );
+        assert!(held.len() <= self.environment.plan.unique_keys_max, "job#{number} exceeds queue.unique.max.keys");
     }
 
     /// Returns whether a job may have died, or may have succeeded without a window.
@@ -247,7 +249,12 @@ impl Jobs {
             self.environment.clock.has_jumped_since(job.pushed) || self.environment.clock.is_near_jump(job.pushed_at);
         let may_be_forgotten = self.may_have_expired(job, now)
             || !has_result && (may_lack_outcome || may_be_before_purge || may_lack_push_time || may_have_wrong_time);
-        assert!(!job.is_stored_before(start) || may_have_ended && may_be_forgotten, "D21: job#{number} is unknown");
+        if job.is_stored_before(start) && !(may_have_ended && may_be_forgotten) {
+            let symptom = format!("D21: job#{number} is unknown");
+            let is_in_gap = self.jobs[number + 1..].iter().any(|later| self.may_have_expired(later, now));
+            assert!(may_have_ended && !has_result && is_in_gap && self.environment.plan.may_lower_caps(), "{symptom}");
+            KnownFault::ScatteredJobsAreForgottenEarly.report(symptom);
+        }
     }
 
     /// Checks the queue after all jobs have ended.
