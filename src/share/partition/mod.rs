@@ -462,6 +462,7 @@ impl SharePartition {
         if held_poison_slot || was_isolated {
             self.group.notify_available();
         }
+        self.group.delivery_watchers().wake_all(); // their deliveries are lost
     }
 
     #[cold]

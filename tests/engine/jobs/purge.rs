@@ -274,6 +274,21 @@ fn handler_whose_record_was_deleted_is_woken_by_a_cancellation() {
 }
 
 #[test]
+fn handler_is_woken_by_the_deletion_of_its_topic() {
+    let store = crate::support::TestDir::new();
+    let broker = store.open_with_topic(1, TopicConfig::new());
+    crate::support::send_each(&broker, ["job"]);
+    let mut consumer = broker.share_consumer(crate::share::delivery::config()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    let deliveries = consumer.into_deliveries();
+    let (job, waker) = (crate::share::delivery::take(&deliveries), crate::support::WakeCounter::new());
+    let mut signal = Box::pin(job.cancelled());
+    assert!(waker.poll(&mut signal).is_pending());
+    broker.delete_topic("t").unwrap();
+    assert!(0 < waker.count() && waker.poll(&mut signal).is_ready());
+}
+
+#[test]
 fn purge_does_not_wait_for_workers_to_reject_the_backlog() {
     crate::support::in_virtual_time(|| {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
