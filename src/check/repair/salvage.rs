@@ -99,8 +99,9 @@ impl SegmentSalvage<'_> {
             let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
             let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
             // Compressed bytes can contain the start of a record with its uncompressed length, which reaches into later batches.
-            let is_compressed = self.header_at(damage)?.compression().is_ok_and(|codec| codec != Compression::None);
-            let enclosing = if is_header && is_compressed && framed.is_some() {
+            let damaged = self.header_at(damage)?;
+            let is_compressed = damaged.compression().is_ok_and(|codec| codec != Compression::None);
+            let enclosing = if is_compressed && u64::from(damage) + damaged.size() as u64 == u64::from(start) {
                 None
             } else {
                 end_of_record_containing_batch(self.file, records, start..start.saturating_add(size), self.len)?

@@ -151,10 +151,11 @@ fn repair_keeps_batches_that_the_uncompressed_length_of_a_damaged_record_would_c
         let broker = store.open_with_topic(1, no_fsync().compression_type(thalweg::Compression::Lz4));
         send_each(&broker, &values);
         broker.close().unwrap();
-        let (log, bytes) = &batches(&store)[1];
-        assert!(bytes.len() < len);
-        flip(log, bytes.end - 2);
-        check_repair(&store, &values, &[1]);
+        for (log, bytes) in [1, 3].map(|offset| batches(&store).swap_remove(offset)) {
+            assert!(bytes.len() < len);
+            flip(&log, bytes.end - 2);
+        }
+        check_repair(&store, &values, &[1, 3]);
     }
 }
 
