@@ -134,9 +134,10 @@ impl SegmentFollower {
                 Err(error) if is_sync_denied(&error) && scanned.next_offset <= self.durable_offset => {}
                 synced => synced?,
             }
-            let unconfirmed_from = self.durable_end.map_or(0, |end| end.file_pos).max(from.file_pos);
-            check_reached_device(self.file.file(), unconfirmed_from..scanned.valid_end)?;
             if !self.is_dir_entry_synced {
+                // Only the first sync needs this check, because the handle reports every failure since it was opened.
+                let unconfirmed_from = self.durable_end.map_or(0, |end| end.file_pos).max(from.file_pos);
+                check_reached_device(self.file.file(), unconfirmed_from..scanned.valid_end)?;
                 context.disk.sync_dir(&context.dir, SyncPoint::FollowedSegmentName)?;
                 self.is_dir_entry_synced = true;
             }

@@ -196,10 +196,10 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// remain cached: mapped pages always do, and some file systems ignore the request.
     fn drop_cache(&self) -> io::Result<bool>;
 
-    /// Returns whether reads of `range` match the bytes on the device, or `None` if that is unknown. This reads the
-    /// range twice, through the page cache and with direct I/O.
-    fn page_cache_matches_disk(&self, _range: Range<u64>) -> Option<bool> {
-        None
+    /// Returns whether reads of `range` match the bytes on the device. This reads the range twice, through the page
+    /// cache and with direct I/O. It fails with `Unsupported` where that is impossible.
+    fn page_cache_matches_disk(&self, _range: Range<u64>) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns whether the page cache is known to hold less than half of the file, so that reading it would evict

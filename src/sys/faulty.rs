@@ -304,7 +304,7 @@ impl DiskFile for FaultyFile {
         self.file.drop_cache()
     }
 
-    fn page_cache_matches_disk(&self, range: std::ops::Range<u64>) -> Option<bool> {
+    fn page_cache_matches_disk(&self, range: std::ops::Range<u64>) -> io::Result<bool> {
         self.file.page_cache_matches_disk(range)
     }
 

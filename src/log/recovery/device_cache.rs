@@ -27,7 +27,7 @@ pub(in crate::log) fn open_with_cache_matching_device(
     // then save them.
     let is_synced = erase_stale_bytes_past_eof(disk, &*file, path).is_ok() && file.sync(file_point).is_ok();
     // The first comparison saves reading a cached file from the device twice.
-    let matches_device = || file.page_cache_matches_disk(unverified.clone()) == Some(true);
+    let matches_device = || file.page_cache_matches_disk(unverified.clone()).unwrap_or(false);
     if is_synced && (matches_device() || file.drop_cache()? || matches_device()) {
         return Ok(file);
     }

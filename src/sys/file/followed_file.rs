@@ -78,10 +78,15 @@ impl FollowedFile {
 /// Checks that the bytes of a synced file in `range` are on the device. A sync does not show that: if it has failed in the
 /// writing process, the pages stay cached, and a sync through a handle that was opened later succeeds without writing them.
 pub(crate) fn check_reached_device(file: &dyn DiskFile, range: Range<FilePos>) -> io::Result<()> {
-    if range.is_empty() || file.page_cache_matches_disk(range.start.into()..range.end.into()) != Some(false) {
+    let reason = "the newest records have not reached the device; restart the process that writes them";
+    if range.is_empty() {
         return Ok(());
     }
-    Err(io::Error::other("the newest records have not reached the device; restart the process that writes them"))
+    match file.page_cache_matches_disk(range.start.into()..range.end.into()) {
+        Ok(false) => Err(io::Error::other(reason)),
+        Err(error) if error.kind() != io::ErrorKind::Unsupported => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether a sync was denied before it started, so that no data was lost. Windows denies syncs on a handle

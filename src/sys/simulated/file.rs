@@ -272,13 +272,14 @@ impl DiskFile for SimulatedFile {
     }
 
     /// Confirms no match, so that recovery always takes its longer path, which evicts the pages.
-    fn page_cache_matches_disk(&self, range: Range<u64>) -> Option<bool> {
+    fn page_cache_matches_disk(&self, range: Range<u64>) -> io::Result<bool> {
         let mut state = self.state.lock();
-        let stored = state.device.file(self.inode).filter(|it| it.has_lost_writes())?.content_after_write_back();
-        let stored = stored.get(range.start as usize..range.end as usize)?;
+        let content = state.device.file(self.inode).filter(|content| content.has_lost_writes());
+        let stored = content.map(|content| content.content_after_write_back()).unwrap_or_default();
+        let stored = stored.get(range.start as usize..range.end as usize).ok_or(io::ErrorKind::Unsupported)?;
         let mut cached = vec![0; stored.len()];
-        let len = self.file.read_at(&mut cached, range.start).ok()?;
-        (len == stored.len() && cached != stored).then_some(false)
+        self.file.read_at(&mut cached, range.start)?;
+        if cached == stored { Err(io::ErrorKind::Unsupported.into()) } else { Ok(false) }
     }
 
     fn as_file(&self) -> &File {

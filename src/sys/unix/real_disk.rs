@@ -454,8 +454,12 @@ impl DiskFile for RealFile {
     }
 
     #[cfg(target_os = "linux")]
-    fn page_cache_matches_disk(&self, range: Range<u64>) -> Option<bool> {
-        page_cache::page_cache_matches_disk(&self.file, range).ok()
+    fn page_cache_matches_disk(&self, range: Range<u64>) -> io::Result<bool> {
+        use io::ErrorKind::{InvalidInput, NotFound, PermissionDenied, Unsupported};
+        // The file system lacks direct I/O, or /proc cannot reopen the file.
+        let is_unsupported = |error: &io::Error| matches!(error.kind(), InvalidInput | NotFound | PermissionDenied);
+        page_cache::page_cache_matches_disk(&self.file, range)
+            .map_err(|error| if is_unsupported(&error) { Unsupported.into() } else { error })
     }
 
     #[cfg(not(target_os = "linux"))]
