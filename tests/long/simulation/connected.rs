@@ -13,8 +13,8 @@ use thalweg::{Broker, BrokerConfig, Connection, ConnectionConfig, Durability};
 
 use crate::process::lock;
 use crate::random::{below, millis, one_in, pick};
-use crate::search::parse_seeds;
 use crate::search_size::search_size;
+use crate::variables::Variables;
 
 const JOBS: usize = 24;
 const LONG: Duration = Duration::from_secs(1800);
@@ -42,10 +42,10 @@ struct Runs {
     overlaps: usize,
 }
 
-/// Prints an event if `THALWEG_SHOW` is set.
+/// Prints an event if `THALWEG_SHOW` asks for the history.
 #[expect(clippy::print_stdout, reason = "it was asked for")]
 fn show(event: std::fmt::Arguments<'_>) {
-    if env::var_os("THALWEG_SHOW").is_some() {
+    if env::var_os("THALWEG_SHOW").is_some_and(|shown| shown == "history") {
         println!("{:11.6} {event}", scheduler::elapsed().as_secs_f64());
     }
 }
@@ -196,12 +196,11 @@ fn run(seed: u64, worst: Event, promised: Event) -> Outcome {
 /// Defends D34.
 #[test]
 fn connected_workers_keep_their_jobs_and_keys_across_owners() {
-    let seeds = env::var("THALWEG_SEEDS").map_or(0..search_size(8, 200), |text| parse_seeds(&text).unwrap());
+    let Variables { seeds, failures_max, .. } = Variables::read(search_size(8, 200));
     let failures = seeds.filter_map(|seed| {
         let worst = EVENTS[seed as usize % EVENTS.len()];
         Some(format!("seed {seed} failed: {}", run(seed, worst, worst).failure?.replace('\n', " ")))
     });
-    let failures_max = env::var("THALWEG_FAILURES_MAX").map_or(1, |text| text.parse().unwrap());
     let failures: Vec<_> = failures.take(failures_max).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -21,3 +21,4 @@ mod random;
 mod search;
 #[path = "../../../src/search_size.rs"]
 mod search_size;
+mod variables;

@@ -1,15 +1,7 @@
 //! The tests, which run ranges of seeds and report their failures.
-//!
-//! | variable | meaning |
-//! |---|---|
-//! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
-//! | `THALWEG_FAIL_ON` | the names of [known faults](crate::known_faults) that fail their run, separated by commas |
-//! | `THALWEG_FAILURES_MAX` | the number of failures after which the search stops; the default is 1 |
-//! | `THALWEG_SHOW` | `history` prints all events of each run, and `digest` a hash of them and of the schedule |
 
 use std::collections::BTreeMap;
 use std::env;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,6 +15,7 @@ use crate::models::{Environment, Models};
 use crate::plan::Plan;
 use crate::process::{World, lock};
 use crate::search_size::search_size;
+use crate::variables::Variables;
 
 /// A search of this many seeds fails unless it reaches all rare paths.
 const LONG_SEARCH_SEEDS: u64 = 5000;
@@ -94,26 +87,9 @@ fn run(seed: u64, disabled_syncs: &'static [SyncPoint]) -> (Outcome, History) {
     (outcome, history)
 }
 
-pub(crate) fn parse_seeds(text: &str) -> Option<Range<u64>> {
-    let seeds = match text.split_once("..") {
-        Some((start, end)) => start.parse().ok()?..end.parse().ok()?,
-        None => text.parse().ok().and_then(|seed: u64| Some(seed..seed.checked_add(1)?))?,
-    };
-    (!seeds.is_empty()).then_some(seeds)
-}
-
 #[test]
 fn random_workloads_keep_all_promises() {
-    let seeds = env::var_os("THALWEG_SEEDS").map_or(Some(0..search_size(20, 200)), |text| parse_seeds(text.to_str()?));
-    let seeds =
-        seeds.expect("THALWEG_SEEDS must be a seed, or a non-empty range such as 0..1000, which excludes its end");
-    let [chosen, shown] = ["THALWEG_FAIL_ON", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());
-    for name in chosen.split_terminator(',') {
-        assert!(KNOWN_FAULTS.contains(&name), "THALWEG_FAIL_ON: known_faults.rs has no entry {name:?}");
-    }
-    let failures_max = env::var("THALWEG_FAILURES_MAX")
-        .map_or(Ok(1), |text| text.parse())
-        .expect("THALWEG_FAILURES_MAX must be a number");
+    let Variables { seeds, fail_on: chosen, failures_max, shown } = Variables::read(search_size(20, 200));
     let paths = RARE_PATHS.iter().chain(KNOWN_FAULTS).copied().chain(RARE_SYNCS.map(|(_, path)| path));
     let mut reached: BTreeMap<_, _> = paths.map(|path| (path, 0)).collect();
     let (mut failed, mut events) = (Vec::new(), 0);
@@ -126,7 +102,7 @@ fn random_workloads_keep_all_promises() {
         match &*shown {
             "history" => println!("{}", history.describe(None)),
             "digest" => println!("seed {seed} has the digest {:016x}", outcome.digest),
-            other => assert_eq!(other, "", "THALWEG_SHOW must be history or digest"),
+            _ => {}
         }
         if let Some(failure) = outcome.failure {
             let variable = if chosen.is_empty() { String::new() } else { format!("THALWEG_FAIL_ON={chosen} ") };

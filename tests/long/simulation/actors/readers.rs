@@ -134,7 +134,7 @@ impl Actors<'_> {
                     process.explains(error, need, start) || self.is_explained_by_deletion(error, *place, start);
                 assert!(is_explained, "D10: no fault explains an error of a fetch: {error}");
             });
-            let Some(returned) = returned.ok().filter(|_| process.phase() != Phase::Dead) else { return None };
+            let returned = returned.ok().filter(|_| process.phase() != Phase::Dead)?;
             process.models().logs.check_read(&returned, process.now());
             let following = self.read_following(log, &returned)?;
             answers.push(Answer {
