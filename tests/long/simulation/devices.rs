@@ -141,9 +141,10 @@ impl Observer for StoreObserver {
         }
     }
 
-    fn on_failure(&self, _: Attempt<'_>, _: &io::Error) {
+    fn on_failure(&self, attempt: Attempt<'_>, _: &io::Error) {
         let Some(process) = if_alive(&self.0) else { return };
-        process.models().replica.on_failure(process.now());
+        process.note(format!("* {:?} fails in the store", attempt.kind));
+        process.models().replica.on_failed_request(process.now());
     }
 }
 

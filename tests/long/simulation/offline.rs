@@ -56,13 +56,21 @@ pub(crate) fn check_durable_records(process: &Process, disk: &SimulatedDisk, dat
     assert!(disk.cut(&cut).write(data, &copy).unwrap(), "the directory would not survive a power cut");
     let reader = SimulatedDisk::new().open_read_only(&copy, &BrokerConfig::new()).unwrap();
     for place in process.plan.possible_places() {
-        let empty = Read::new(place, start, false, 0);
-        let read = match reader.partition(&partition_name(place)).and_then(|log| read_to_end(&log, empty.clone())) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => empty,
-            // Recovery can have appended markers, which only the journal has stored.
-            Err(error) if error.to_string().contains("journal") => continue,
-            read => read.expect("D1, D15: a power cut would damage a log"),
-        };
+        let mut read = Read::new(place, start, false, 0);
+        let ended = reader.partition(&partition_name(place)).and_then(|log| {
+            read = Read::new(place, start, false, log.log_start()?);
+            loop {
+                let fetched = log.fetch(read.offsets.end, &FetchOptions::new())?;
+                if fetched.next_offset() == read.offsets.end {
+                    return Ok(());
+                }
+                read = read.clone().with(&fetched)?;
+            }
+        });
+        // Recovery can have appended markers that only the journal has stored. Any other error ends the log, as in a recovery.
+        if ended.is_err_and(|error| error.to_string().contains("journal")) {
+            continue;
+        }
         process.models().logs.check_has_durable_records(&read);
     }
 }
@@ -138,7 +146,13 @@ impl LinkedCopy {
             // The simulated disk does not know the link, so it lets the broker shorten the file after deleting its own name.
             let (found, is_deleted) = (fs::read(link).unwrap(), link_count(link) == 1);
             let is_unchanged = found == *content || is_deleted && content.starts_with(&found);
-            assert!(is_unchanged, "D17: the broker has changed a segment that a copy shares");
+            fs::remove_file(link).unwrap(); // a later copy counts the links too
+            let (old, new) = (content.len(), found.len());
+            let same = std::iter::zip(content, &found).take_while(|(a, b)| a == b).count();
+            assert!(
+                is_unchanged,
+                "D17: a shared segment of {old} bytes now has {new}, and differs from byte {same} on"
+            );
         }
     }
 }

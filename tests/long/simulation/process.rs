@@ -264,7 +264,8 @@ impl Process {
             Ok(value) => format!("{value:?}"),
             Err(error) => format!("error: {error}"),
         };
-        // The name of the directory is random, and appears in errors and in the failures of jobs.
+        // The name of the directory and the id of the process are random, and appear in errors and in the failures of jobs.
+        let text = text.replace(&format!("process {}", std::process::id()), "this process");
         lock(&self.world.history).end(event, text.replace(self.world.root.to_str().unwrap(), ""));
         if let Err(error) = &result {
             let is_explained = self.explains(error, need, start) || is_expected(error);

@@ -185,7 +185,15 @@ impl Actors<'_> {
 
     /// Checks that a partition still recognizes the last batch of the previous process.
     pub(super) fn repeat_batch_of_earlier_process(&self) {
-        let is_stored = |batch: &EncodedBatch| self.process.models().logs.certain_offset(batch.records.start).is_some();
+        let is_stored = |batch: &EncodedBatch| {
+            let logs = &mut self.process.models().logs;
+            let (offset, start) = (
+                logs.certain_offset(batch.records.start),
+                logs.log_start(batch.place).possible_values(|_| false).max(),
+            );
+            // On a full disk, records are deleted even if the snapshot of their producers cannot be written.
+            offset.is_some() && (start <= offset || !self.process.faults().has_ever_lacked_space(batch.place))
+        };
         if let Some(batch) = self.process.take_batch().filter(is_stored) {
             reach("a batch is repeated after a restart");
             self.append(&batch, Acks::All, |_| false);

@@ -272,6 +272,7 @@ impl Actors<'_> {
             DeletedQueue if self.has_successor && one_in(8) => {
                 process.models().jobs.begin_deletion();
                 let deleted = process.call(Need::Queue, "* delete the queue", || self.delete_queue());
+                process.models().replica.on_failure(process.now()); // a point that overlaps a deletion is tried again
                 deleted.is_none().then(|| process.faults().add_unfinished_deletion(QUEUE, process.now()));
             }
             _ => {}
@@ -348,6 +349,10 @@ impl Actors<'_> {
             process.models().jobs.recurring.begin_removal();
             assert!(queue.remove_recurring(ENTRY).unwrap());
         }
+        if let Some(number) = self.find_job_behind_full_schedule(queue) {
+            return KnownFault::WrongClockFillsScheduleIndex
+                .report(format_args!("job#{number} is due, but stays scheduled"));
+        }
         self.wait_for_jobs(queue);
         if plan.sometimes(Redrive, 2) {
             self.redrive().expect("a redrive fails after the faults");
@@ -380,6 +385,16 @@ impl Actors<'_> {
         let size = self.broker.partition(&slot).unwrap().size().unwrap();
         (0 < size)
             .then(|| KnownFault::PurgeKeepsDelayedJobsOnDisk.report(format_args!("{slot} still has {size} bytes")))
+    }
+
+    fn find_job_behind_full_schedule(&self, queue: &Queue) -> Option<usize> {
+        self.process.models().jobs.may_fill_schedule_index().then_some(())?;
+        thread::sleep(10 * SECOND); // all short delays end
+        self.process.models().jobs.may_fill_schedule_index().then_some(())?;
+        let is_overdue =
+            |id| matches!(queue.status(id), Ok(JobStatus::Scheduled { due_at }) if due_at + 2000 < timestamp());
+        let ids = self.process.models().jobs.ids();
+        ids.into_iter().find(|(_, id)| is_overdue(*id)).map(|(number, _)| number)
     }
 
     fn wait_for_jobs(&self, queue: &Queue) {

@@ -72,6 +72,8 @@ struct State {
     unreadable: Vec<Part>,
     /// The failures of earlier processes since the last boot, after which the page cache may have lost data.
     since_boot: Vec<Failure>,
+    /// The parts in which a write of any process has failed for lack of space.
+    have_lacked_space: Vec<Part>,
 }
 
 impl Part {
@@ -141,7 +143,9 @@ impl Failure {
 
 impl Faults {
     pub(crate) fn add(&self, failure: Failure) {
-        lock(&self.0).failures.push(failure);
+        let state = &mut *lock(&self.0);
+        state.have_lacked_space.extend(failure.is_lack_of_space().then(|| failure.part.clone()));
+        state.failures.push(failure);
     }
 
     /// Records that the deletion of a topic has failed, which blocks its name, backups and the replica until it is repeated.
@@ -205,6 +209,11 @@ impl Faults {
     /// Returns whether a write has failed for lack of space in this process.
     pub(crate) fn has_lacked_space(&self) -> bool {
         lock(&self.0).failures.iter().any(Failure::is_lack_of_space)
+    }
+
+    /// Returns whether a write to a partition has failed for lack of space in any process.
+    pub(crate) fn has_ever_lacked_space(&self, place: Place) -> bool {
+        lock(&self.0).have_lacked_space.iter().any(|part| part.is(place))
     }
 
     /// Returns when a sync of a partition has failed in such a way that it must reject appends (D10).

@@ -15,6 +15,8 @@ use crate::plan::Feature;
 /// The free time that two points may take beyond the interval and their own transfer.
 const SLACK: Duration = Duration::from_secs(1);
 
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+
 pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the store has spent time on.
@@ -52,6 +54,8 @@ pub(crate) struct Replica {
     published: Moment,
     /// The first and the last of the failures that no point has interrupted.
     failures: Option<Span>,
+    /// The number of those that the store has caused.
+    failed_requests: u32,
     /// When the store last delayed a request.
     last_delay: Moment,
     /// When the writer's process was opened. It is `NEVER` while there is no writer.
@@ -68,6 +72,7 @@ impl Replica {
             next_point: Moment::default(),
             published: Moment::default(),
             failures: None,
+            failed_requests: 0,
             last_delay: Moment::default(),
             opened: Moment::NEVER,
             last_check: Moment::default(),
@@ -100,6 +105,11 @@ impl Replica {
 
     pub(crate) fn on_failure(&mut self, now: Moment) {
         self.failures.get_or_insert(Span { start: now, end: now }).end = now;
+    }
+
+    pub(crate) fn on_failed_request(&mut self, now: Moment) {
+        self.failed_requests = if self.failures.is_some() { self.failed_requests + 1 } else { 1 };
+        self.on_failure(now);
     }
 
     pub(crate) fn has_failed_since(&self, since: Moment) -> bool {
@@ -140,8 +150,9 @@ impl Replica {
         let Some(change) = self.changes.first() else { return };
         let mut waited = change.in_earlier_processes + now.free_since(change.acknowledged.max(self.opened));
         if let Some(Span { start, end }) = self.failures {
-            // The backoff doubles, so it is at most as long as the failures have lasted.
-            waited = waited.min(now.free_since(end).saturating_sub(end.time - start.time));
+            // The backoff doubles with each attempt. It can outgrow the duration of the failures, because a flush does not wait for it.
+            let backoff = (end.time - start.time).max(FIRST_BACKOFF * (1 << self.failed_requests.min(10)));
+            waited = waited.min(now.free_since(end).saturating_sub(backoff));
         }
         let [new_data, packs, housekeeping, start, stall] = change.spent;
         let (waited, bound) = (waited.saturating_sub(new_data + packs), self.environment.plan.replica_interval + SLACK);

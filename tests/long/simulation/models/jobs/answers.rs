@@ -208,8 +208,10 @@ impl Jobs {
         let earliest_end = job.runs.first().filter(|_| !may_have_ended_unseen).map_or(job.pushed, |run| run.start);
         let is_old =
             earliest_end.time + SHORT_OUTCOME_RETENTION <= now.time || job.recurs_at.is_some() && may_have_ended_unseen;
-        // An open measures the downtime by the wall clock.
-        let may_seem_old = earliest_end < self.process_start && self.environment.clock.has_jumped_since(earliest_end);
+        // An open measures the downtime by the wall clock, and a small step forward counts as time that has passed.
+        let clock = &self.environment.clock;
+        let may_seem_old = clock.has_jumped_forward_since(earliest_end)
+            || earliest_end < self.process_start && clock.has_jumped_since(earliest_end);
         self.environment.plan.has(Feature::ShortRetention) && (is_old || may_seem_old)
     }
 
@@ -251,7 +253,10 @@ impl Jobs {
             || !has_result && (may_lack_outcome || may_be_before_purge || may_lack_push_time || may_have_wrong_time);
         if job.is_stored_before(start) && !(may_have_ended && may_be_forgotten) {
             let symptom = format!("D21: job#{number} is unknown");
-            let is_in_gap = self.jobs[number + 1..].iter().any(|later| self.may_have_expired(later, now));
+            let is_forgotten = |later: &Job| {
+                self.may_have_expired(later, now) || later.pushed < self.process_start && later.stored.is_none()
+            };
+            let is_in_gap = self.jobs[number + 1..].iter().any(is_forgotten);
             assert!(may_have_ended && !has_result && is_in_gap && self.environment.plan.may_lower_caps(), "{symptom}");
             KnownFault::ScatteredJobsAreForgottenEarly.report(symptom);
         }

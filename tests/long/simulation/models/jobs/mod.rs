@@ -38,6 +38,9 @@ const SLACK: Duration = Duration::from_millis(1500);
 /// The same in free time.
 const FREE_SLACK: Duration = Duration::from_millis(50);
 
+/// The number of late entries that fill the index of the schedule in a run that lowers it.
+const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobKey {
     Unique(usize),
@@ -254,6 +257,14 @@ impl Jobs {
             .any(|job| job.options.due.is_some_and(|due| now < due && due <= clock.latest_since(job.pushed)))
     }
 
+    /// Returns whether the jobs that a wrong clock has passed, and that are not due yet, may fill the index of the schedule.
+    pub(crate) fn may_fill_schedule_index(&self) -> bool {
+        let (Environment { plan, clock, .. }, now) = (&*self.environment, timestamp() - SLACK.as_millis() as i64);
+        let passed = now..=clock.latest_since(Moment::default());
+        let count = self.jobs.iter().filter(|job| job.options.due.is_some_and(|due| passed.contains(&due))).count();
+        plan.may_lower_caps() && timestamp() < *passed.end() && SCHEDULE_INDEX_MAX_IF_LOWERED <= count
+    }
+
     pub(crate) fn may_be_purged(&self, number: usize) -> bool {
         self.jobs[number].may_be_purged
     }
@@ -401,7 +412,10 @@ impl Jobs {
     }
 
     pub(crate) fn confirm_deletion(&mut self) {
-        let deleted = |_| Job { absence: Some("its queue was deleted"), ..Job::default() };
+        let deleted = |job: &Job| {
+            let options = JobOptions { due: job.options.due, ..JobOptions::default() }; // the schedule keeps its entry
+            Job { options, absence: Some("its queue was deleted"), ..Job::default() }
+        };
         let jobs = self.jobs.iter().map(deleted).collect();
         let Jobs { process_start, first_loss, .. } = *self;
         *self = Jobs { jobs, process_start, first_loss, ..Jobs::new(&self.environment) };

@@ -59,9 +59,7 @@ impl Jobs {
         let start_interval = Duration::from_secs(1) / STARTS_PER_SECOND as u32;
         let may_be_rate_limited =
             plan.has(Feature::RateLimit) && since.time < last_start.max(self.process_start).time + start_interval;
-        // A job whose delivery or end could not be written keeps its lock until that expires.
-        let lock_time = if self.timeout_change.is_some() { RAISED_JOB_TIMEOUT } else { JOB_TIMEOUT };
-        let locks = running + faults.count_within(Need::Queue, lock_time, since);
+        let locks = running + faults.count_within(Need::Queue, self.lock_time(), since);
         if may_be_paused || may_be_rate_limited || self.workers <= running || plan.record_locks <= locks {
             return;
         }
@@ -73,6 +71,9 @@ impl Jobs {
             if !self.could_start(number, since, wall_clock_then, running) {
                 continue;
             }
+            if self.jobs[number].options.due.is_some() && self.may_fill_schedule_index() {
+                continue; // `settle_queue` reports this known fault
+            }
             let wait = &mut self.jobs[number].wait;
             wait.total += now.free_since(since);
             wait.at_limit += if may_be_at_limit { now.free_since(since) } else { Duration::ZERO };
@@ -82,6 +83,11 @@ impl Jobs {
                 KnownFault::RetriesStopHealthyJobs.report(symptom);
             }
         }
+    }
+
+    /// Returns how long a job keeps its lock if its delivery or its end could not be written.
+    fn lock_time(&self) -> Duration {
+        if self.timeout_change.is_some() { RAISED_JOB_TIMEOUT } else { JOB_TIMEOUT }
     }
 
     /// Returns whether the retry of a job, or the end of its postponement, was due at `since`.
@@ -110,7 +116,11 @@ impl Jobs {
             let is_open =
                 other.may_wait() || other.runs.last().is_some_and(|run| run.end.is_none_or(|(end, _)| since < end));
             let may_repeat = other.pushed < self.rewound || other.pushed < self.process_start && other.ended.is_none();
-            index != number && shares_key(other) && (is_open || may_repeat)
+            let may_keep_lock = other.runs.last().is_some_and(|run| {
+                since.time < run.start.time + self.lock_time()
+                    && self.environment.faults.disturbs(Need::Queue, run.start)
+            });
+            index != number && shares_key(other) && (is_open || may_repeat || may_keep_lock)
         };
         // A crash may have interrupted its delivery, after which it can have to run alone.
         is_healthy

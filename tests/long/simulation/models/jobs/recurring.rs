@@ -1,6 +1,6 @@
 //! The occurrences of the recurring entry that must have a job (D31).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ pub(crate) struct Recurring {
     stretch: (Moment, i64),
     /// The occurrences that no policy for missed runs omits, each with the time within which the broker has decided on it.
     pub(super) required: BTreeMap<i64, Span>,
+    /// The occurrences that a wrong clock may have passed, which the entry omits.
+    passed: BTreeSet<i64>,
     /// The end of the last stretch.
     last_decision: Moment,
 }
@@ -45,6 +47,7 @@ impl Recurring {
             was_interrupted: false,
             stretch: Default::default(),
             required: BTreeMap::new(),
+            passed: BTreeSet::new(),
             last_decision: Moment::default(),
         }
     }
@@ -77,12 +80,14 @@ impl Recurring {
         let (latest, policy) = (timestamp() / RECURRENCE_MS, self.environment.plan.missed_runs);
         let count = if let MissedRuns::UpTo(count) = policy { i64::from(count) } else { 1 };
         for due in (latest + 1 - count..=latest).map(|index| index * RECURRENCE_MS) {
-            let was_on_time = attended_at + i64::from(self.was_interrupted) * RETRY_TIME.as_millis() as i64 <= due;
-            // The entry omits the occurrences that a wrong clock has passed.
-            let may_be_passed = self.environment.clock.is_near_jump(due);
+            let was_on_time = attended_at + i64::from(self.was_interrupted) * (RETRY_TIME.as_millis() as i64) < due;
+            let clock = &self.environment.clock;
+            if clock.is_near_jump(due) || !was_on_time && clock.has_jumped_forward_since(self.last_decision) {
+                self.passed.insert(due);
+            }
             if (declared_at + 1..=stretch_start).contains(&due)
                 && (was_on_time || policy != MissedRuns::Skip)
-                && !may_be_passed
+                && !self.passed.contains(&due)
             {
                 self.required.entry(due).or_insert(Span { start: self.last_decision, end: now });
             }
