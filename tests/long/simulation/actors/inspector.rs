@@ -1,4 +1,4 @@
-//! A thread that checks progress and cost while the load and the faults go on. Its calls are not part of the history.
+//! A thread that checks progress and cost while the load and the faults continue. Its calls are not part of the history.
 
 use std::path::Path;
 use std::time::Duration;

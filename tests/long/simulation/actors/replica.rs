@@ -40,7 +40,7 @@ impl Actors<'_> {
         Some(())
     }
 
-    /// Runs `take_over`, with which another machine fences this process's writer, and lets that writer go on for a while.
+    /// Runs `take_over`, with which another machine fences this process's writer, and lets that writer continue for a while.
     pub(crate) fn during_takeover<T>(&self, take_over: impl FnOnce() -> T) -> T {
         let start = self.process.now();
         *lock(&self.takeover) = Some(Span { start, end: Moment::NEVER });

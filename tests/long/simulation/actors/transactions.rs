@@ -1,4 +1,4 @@
-//! Threads that commit, abort and abandon transactions, and that go on after they were fenced or have timed out.
+//! Threads that commit, abort and abandon transactions, and that continue after they were fenced or have timed out.
 
 use std::time::Duration;
 
