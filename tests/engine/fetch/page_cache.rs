@@ -7,6 +7,7 @@ use std::io::IoSliceMut;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{ReadWriteFlags, preadv2};
@@ -55,9 +56,11 @@ fn closed_log(batch: usize) -> tempfile::TempDir {
     let config = ProducerConfig::new().linger(std::time::Duration::from_secs(3600)).batch_size(2 << 20);
     let producer = broker.producer(config).unwrap();
     let value: Vec<u8> = (0..batch / 10).map(|number| (number * 7 % 251) as u8).collect();
-    for _ in 0..(25 << 20) / batch {
+    // Opening a segment reads the first batch with its largest timestamp. Rising timestamps make that the last batch.
+    let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64 - 60_000;
+    for timestamp in (start..).take((25 << 20) / batch) {
         for _ in 0..10 {
-            _ = producer.send(ProducerRecord::new("t", &value).partition(0)).unwrap();
+            _ = producer.send(ProducerRecord::new("t", &value).partition(0).timestamp(timestamp)).unwrap();
         }
         producer.flush().unwrap();
     }
@@ -150,7 +153,12 @@ fn reader_of_an_uncached_log_has_the_next_segment_loaded_for_it() {
     let mut fetcher = thalweg::Fetcher::new(FetchOptions::new().max_bytes(1 << 20));
     fetcher.add(partition.clone(), 0).unwrap();
     assert!(!is_loaded());
-    assert!(fetcher.fetch().remove(0).unwrap().next_offset() < 200);
+    let (fetched, read) = count_reads(|| fetcher.fetch().remove(0).unwrap());
+    assert!(fetched.next_offset() < 200);
+    // The engine tests a page that is more than 4 MiB from the fetched bytes and from the end of the segment.
+    if read > 5 << 20 {
+        return println!("skipped: the kernel reads so far ahead on this device that no page is missing");
+    }
     crate::support::eventually("the second segment is loaded", is_loaded);
 }
 
