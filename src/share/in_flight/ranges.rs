@@ -86,11 +86,11 @@ impl InFlightRecords {
             let wait = i64::try_from(run.available_at.saturating_sub(now.monotonic) / 1000).unwrap_or(i64::MAX);
             available(first, run.last, run.delivery_count, Some(now.wall.saturating_add(wait).max(0)))
         });
-        let ready = self
-            .due_retries_and_unblocked
-            .runs()
-            .iter()
-            .map(|(first, run)| available(first, run.last, run.delivery_count, Some(run.due_at)));
+        // These are due. A time from a clock that was ahead would become a new delay after a restart.
+        let ready =
+            self.due_retries_and_unblocked.runs().iter().map(|(first, run)| {
+                available(first, run.last, run.delivery_count, Some(run.due_at.min(now.wall.max(1))))
+            });
         let blocked =
             self.key_ordering.blocked().iter().map(|(first, run)| available(first, run.last, run.value, Some(0)));
         let held = self
@@ -163,4 +163,17 @@ fn merge_adjacent(mut ranges: Vec<StateRange>) -> Vec<StateRange> {
         can_merge
     });
     ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_that_became_due_while_the_clock_was_ahead_is_due_after_a_restart() {
+        let (ahead, corrected) = (ClockReading { monotonic: 0, wall: 9000 }, ClockReading { monotonic: 0, wall: 1000 });
+        let before = InFlightRecords::load(0, &[available(0, 0, 1, Some(8000))], ahead, Micros::MAX);
+        let after = InFlightRecords::load(0, &before.snapshot_ranges(corrected), corrected, Micros::MAX);
+        assert!(after.due_retries_and_unblocked.runs().find(0).is_some());
+    }
 }

@@ -448,9 +448,14 @@ impl StateLog {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.partition_number_of(key)? == Some(log.name().partition()) {
                 let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.progress);
+                // The next replay measures the delays from `now`, so a clock that was set back would lengthen them.
+                let (mut ranges, latest) = (stored.ranges(), now.saturating_add(stored.max_delay_ms).max(1));
+                for time in ranges.iter_mut().filter_map(|range| range.deliver_not_before.as_mut()) {
+                    *time = latest.min(*time);
+                }
                 let content = SnapshotContent {
                     start: stored.start,
-                    ranges: stored.ranges(),
+                    ranges,
                     done_count: 0,
                     annotations: stored.annotations.all(),
                 };
