@@ -106,7 +106,9 @@ impl Tracker {
         let mut entries = self.lock_recurring();
         if let Some(old) = entries.get_mut(name) {
             // The occurrences that are already due follow the old times, but today's workers must understand their payload.
-            old.awaits_declaration = false;
+            if std::mem::take(&mut old.awaits_declaration) {
+                self.schedule_maintenance(Duration::ZERO); // the timer is set for the end of the wait, not for the next run
+            }
             let stored_payload = std::mem::replace(&mut old.record.payload, record.payload.clone());
             if let Err(error) = self.push_due(name, old, &has_space, &mut wakeups) {
                 tracing::error!(queue = &**self.name(), name, "cannot push a recurring job: {error}");

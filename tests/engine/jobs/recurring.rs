@@ -280,6 +280,20 @@ fn missed_run_waits_for_its_declaration_even_through_a_short_open() {
 }
 
 #[test]
+fn occurrence_soon_after_the_declaration_of_a_missed_run_is_on_time() {
+    let w = World::new();
+    w.q.recurring("tick", Recurrence::every(MINUTE), "job").unwrap();
+    let until_second_run = Duration::from_millis((next_run(&w) - w.now()) as u64) + MINUTE;
+    let w = w.restart_after(Restart::Close, until_second_run - SECOND / 2);
+    w.advance(SECOND / 10);
+    w.q.recurring("tick", Recurrence::every(MINUTE), "job").unwrap();
+    assert_eq!(w.q.len().unwrap(), 1);
+    w.q.run_due(|_| ()).unwrap();
+    w.advance(SECOND / 2);
+    assert_eq!(w.q.len().unwrap(), 1);
+}
+
+#[test]
 fn undeclared_missed_run_is_pushed_after_ten_seconds_or_for_a_call_that_would_end_without_it() {
     let w = with_missed_run();
     w.advance(10 * SECOND);
