@@ -19,9 +19,15 @@ pub(in crate::jobs) struct SteadyClock {
     pub(in crate::jobs) last: ClockReading,
     /// The milliseconds that this clock is ahead of the wall clock.
     pub(in crate::jobs) skew: i64,
+    /// Whether `skew` is known to hide no downtime, as it does after a boot with a clock that is behind. It is not stored.
+    is_measured: bool,
 }
 
 impl SteadyClock {
+    pub(in crate::jobs) fn from_stored(last: ClockReading, skew: i64) -> Self {
+        SteadyClock { last, skew, is_measured: false }
+    }
+
     pub(super) fn now(&self) -> Timestamp {
         self.last.wall.saturating_add(self.skew)
     }
@@ -33,13 +39,16 @@ impl SteadyClock {
         if now.boot != last.boot || now.uptime < last.uptime {
             // The wall clock may have been corrected during the reboot. Assume the shorter downtime.
             self.skew = [self.skew, 0].into_iter().filter(|skew| skew_min <= *skew).min().unwrap_or(skew_min);
+            self.is_measured = false;
             return true;
         }
+        self.is_measured |= self.skew <= 0;
         let skew = skew_min.saturating_add(now.uptime.saturating_sub(last.uptime));
         let has_jumped = JUMP_MIN_MS <= skew.abs_diff(self.skew);
         if has_jumped {
             // A jump that undoes nearly all of the skew is its correction, and the rest is downtime.
-            self.skew = if skew.unsigned_abs() < self.skew.unsigned_abs() / 16 { 0 } else { skew };
+            let is_correction = !self.is_measured && skew.unsigned_abs() < self.skew.unsigned_abs() / 16;
+            self.skew = if is_correction { 0 } else { skew };
         }
         has_jumped
     }
@@ -51,6 +60,17 @@ mod tests {
     use crate::jobs::id::QueueTag;
     use crate::jobs::state::QueueState;
     use crate::jobs::store::record::QueueRecord;
+
+    #[test]
+    fn correction_of_a_large_error_does_not_count_an_earlier_step_as_time() {
+        for error in [-86_400_000, 86_400_000] {
+            let mut clock = SteadyClock::from_stored(ClockReading::default(), 0);
+            for wall in [60_000, 60_000 + error, 60_000] {
+                clock.advance(ClockReading { wall, ..ClockReading::default() });
+                assert_eq!(clock.now(), 0);
+            }
+        }
+    }
 
     #[test]
     fn released_queue_follows_the_corrected_clock_after_a_boot_in_1970() {

@@ -88,7 +88,7 @@ impl QueueRecord {
     }
 
     fn encode(&self, writer: &mut Writer<'_>) {
-        let (mark, SteadyClock { last, skew }) = (self.mark.as_ref(), self.clock);
+        let (mark, SteadyClock { last, skew, .. }) = (self.mark.as_ref(), self.clock);
         let times = [self.lost_before, self.scheduled_since, self.skipped_before, self.marked_before];
         writer.i8(self.is_paused.into());
         writer.optional_i64(self.indexed_since);
@@ -114,7 +114,7 @@ impl QueueRecord {
             (record.lost_before, record.scheduled_since) = (reader.i64()?, reader.i64()?);
             (record.skipped_before, record.marked_before) = (reader.i64()?, reader.i64()?);
             let last = ClockReading { wall: reader.i64()?, uptime: reader.i64()?, boot: reader.i64()? };
-            record.clock = SteadyClock { last, skew: reader.i64()? };
+            record.clock = SteadyClock::from_stored(last, reader.i64()?);
             for set in [&mut record.forgotten, &mut finished] {
                 let ranges = (0..reader.array_count()?)
                     .map(|_| Ok((reader.i16()?.cast_unsigned(), reader.i64()?..reader.i64()?)));
@@ -313,7 +313,7 @@ mod tests {
         let queue = Uuid::from_u128(0xaa);
         let id = JobId::from_parts(QueueTag::of(queue), 1, 2, 3).unwrap();
         let mark = Some(ExpiryMark { noted_at: 5, due_before: 4, finished: PositionSet::default() });
-        let clock = SteadyClock { last: ClockReading { wall: 6, uptime: 7, boot: 8 }, skew: 9 };
+        let clock = SteadyClock::from_stored(ClockReading { wall: 6, uptime: 7, boot: 8 }, 9);
         let released = QueueRecord { is_paused: true, lost_before: 2, mark, ..QueueRecord::default() };
         let forgotten = [(1, 2..3)].into_iter().collect();
         let record = QueueRecord { lost_before: 1, marked_before: 2, clock, forgotten, ..released.clone() };
