@@ -89,6 +89,7 @@
 //! key a newer one holds, they run one after the other.
 //!
 //! A queue holds at most `queue.unique.max.keys` (one million) keys. Beyond that, a push with a new key fails and other pushes continue.
+//! A redrive or a reset gives jobs their keys back even beyond this limit.
 //! Keys are compared by a 96-bit hash that differs between queues.
 //!
 //! The first key, the first id of a scheduled job or the first redrive makes a queue index its unfinished jobs. From then on, each open

@@ -1,5 +1,6 @@
 //! A thread that checks progress and cost while the load and the faults continue. Its calls are not part of the history.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,8 +25,11 @@ const MAINTENANCE_TIME: Duration = Duration::from_secs(35);
 /// The time after the end of the load in which all timers of a log with expiry have run.
 pub(super) const QUIET_TIME: Duration = Duration::from_secs(12);
 
-/// The most that an internal partition needs for the state of a run, if its segments are small.
+/// The size up to which an internal partition with small segments need not have been compacted.
 const INTERNAL_BYTES_MAX: u64 = 12_000;
+
+/// The size of a batch with one record, without its key and value.
+const BATCH_OVERHEAD_BYTES: u64 = 75;
 
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
@@ -151,13 +155,32 @@ impl Actors<'_> {
             let is_compacted = ["__consumer_offsets", "__transaction_state", "__share_group_state"]
                 .iter()
                 .any(|it| name.starts_with(it));
-            let is_too_large = is_compacted && plan.lowers_all_caps() && Some(INTERNAL_BYTES_MAX) < size;
+            // The cleaner waits until a log has twice its compacted size.
+            let is_too_large = is_compacted
+                && plan.lowers_all_caps()
+                && Some(INTERNAL_BYTES_MAX) < size
+                && partition.and_then(|it| self.compacted_size(&it)).is_some_and(|it| Some(2 * it + 4000) < size);
             let waste = Waste::Internal(name.to_owned());
             assert!(
                 !self.is_overdue(waste, is_too_large.then_some(0), Need::Everything, MAINTENANCE_TIME),
                 "{name} is not compacted"
             );
         }
+    }
+
+    /// Returns about how many bytes the newest record of each key takes, in a batch of its own. Tombstones stay for a day.
+    fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
+        let log = self.broker.partition(partition).ok()?;
+        let (mut sizes, mut offset, end) = (BTreeMap::new(), log.log_start().ok()?, log.high_watermark().ok()?);
+        while offset < end {
+            let fetched = log.fetch(offset, &FetchOptions::new()).ok().filter(|it| offset < it.next_offset())?;
+            offset = fetched.next_offset();
+            for record in &fetched.decode(true).ok()? {
+                let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
+                sizes.insert(key.to_vec(), BATCH_OVERHEAD_BYTES + (key.len() + value.len()) as u64);
+            }
+        }
+        Some(sizes.values().sum())
     }
 
     pub(super) fn has_store_limit(&self) -> bool {

@@ -33,6 +33,8 @@ pub(super) struct Poller {
     opened: Moment,
     /// When the last poll that returned records has ended, unless it may have left some in the consumer's buffer.
     drained_at: Option<Moment>,
+    /// When the first of the latest polls that have all returned records has begun.
+    first_poll_with_records: Option<Moment>,
 }
 
 /// The records of a poll, and the offsets that a commit of them needs.
@@ -54,19 +56,31 @@ impl Actors<'_> {
         let what = format!("open a consumer of {records_max} records with {limits:?}");
         let consumer = self.process.open(need, &what, || self.broker.consumer(config))?;
         let (limits, positions, opened) = (self.with_limit_of_broker(limits), Positions::default(), self.process.now());
-        Some(Poller { consumer, positions, limits, is_committed_only, records_max, opened, drained_at: Some(opened) })
+        let (drained_at, first_poll_with_records) = (Some(opened), None);
+        Some(Poller {
+            consumer,
+            positions,
+            limits,
+            is_committed_only,
+            records_max,
+            opened,
+            drained_at,
+            first_poll_with_records,
+        })
     }
 
     /// Polls, and checks the records, their size and the time that the call has taken.
     pub(super) fn poll(&self, poller: &mut Poller, need: Need, timeout: Duration) -> Option<Polled> {
         let (process, consumer, before) = (self.process, &mut poller.consumer, lock(&poller.positions).clone());
         let (mut call, mut offsets) = (Span { start: process.now(), end: Moment::NEVER }, Vec::new());
+        // A poll that has records returns them, and keeps the error of another partition for a later poll.
+        let errors_since = poller.first_poll_with_records.take().unwrap_or(call.start);
         let is_expected = |error: &Error| {
             if matches!(error.kind(), ErrorKind::GroupMaxSizeReached { .. }) {
                 reach("a full group refuses a member");
                 return process.models().group.may_be_full(poller.opened);
             }
-            self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), call.start))
+            self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), errors_since))
         };
         let mut end = Moment::NEVER;
         let reads = process.try_call(need, format!("poll for {timeout:?}"), is_expected, || {
@@ -82,6 +96,7 @@ impl Actors<'_> {
         });
         let (mut reads, known) = (reads?.ok()?, lock(&poller.positions).clone());
         call.end = end;
+        poller.first_poll_with_records = (!reads.is_empty()).then_some(errors_since);
         let count = reads.iter().map(|read| read.records.len()).sum::<usize>();
         assert!(count <= poller.records_max, "a poll of {reads:?} exceeds max.poll.records");
         for read in &mut reads {

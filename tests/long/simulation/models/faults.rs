@@ -22,6 +22,9 @@ pub(crate) const EDQUOT: i32 = 122;
 /// How long the broker may still take the disk for full after the last write that has failed for lack of space.
 const FULL_DISK_MEMORY: Duration = Duration::from_millis(1100);
 
+/// The time within which the schedule repeats a commit that has failed.
+const COMMIT_RETRY_TIME: Duration = Duration::from_millis(1100);
+
 /// A part of the data directory that fails on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
@@ -137,7 +140,13 @@ impl Failure {
     fn affects(&self, need: Need, since: Moment) -> bool {
         let writes = !matches!(need, Need::Nothing | Need::Read(_));
         let is_disk_full = self.is_lack_of_space() && since.time < self.at.time + FULL_DISK_MEMORY;
-        writes && is_disk_full || need.includes(&self.part) && (since < self.at || writes && self.may_last())
+        // The schedule refuses overdue records until it has committed that it has left their hour.
+        let stops_schedule = matches!(need, Need::Schedule | Need::Queue)
+            && matches!(&self.part, Part::Partition(topic, _) if topic == "__consumer_offsets")
+            && since.time < self.at.time + COMMIT_RETRY_TIME;
+        writes && is_disk_full
+            || stops_schedule
+            || need.includes(&self.part) && (since < self.at || writes && self.may_last())
     }
 }
 

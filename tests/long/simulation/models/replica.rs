@@ -51,7 +51,8 @@ pub(crate) struct Replica {
     /// When the writer began to upload the newest point, and the one after it.
     newest_point: Moment,
     next_point: Moment,
-    published: Moment,
+    /// When the last two points were published, oldest first.
+    published: [Moment; 2],
     /// The first and the last of the failures that no point has interrupted.
     failures: Option<Span>,
     /// The number of those that the store has caused.
@@ -70,7 +71,7 @@ impl Replica {
             changes: Vec::new(),
             newest_point: Moment::default(),
             next_point: Moment::default(),
-            published: Moment::default(),
+            published: Default::default(),
             failures: None,
             failed_requests: 0,
             last_delay: Moment::default(),
@@ -125,7 +126,8 @@ impl Replica {
 
     pub(crate) fn begin_point(&mut self, is_manifest: bool, now: Moment) {
         self.next_point = now;
-        self.failures.take_if(|failures| failures.end < self.published);
+        // One attempt repeats the point that has failed and adds a new one. The backoff ends only if both succeed.
+        self.failures.take_if(|failures| failures.end < self.published[0]);
         // Packs before an increment have new bytes only. A generous estimate of those is deducted from the packs of a manifest.
         let new_bytes = self.changes.iter().map(|change| 2 * change.bytes).sum::<usize>() + 2000;
         let new_time = if is_manifest { self.environment.plan.link.time_for(new_bytes) } else { Duration::MAX };
@@ -138,7 +140,7 @@ impl Replica {
 
     pub(crate) fn publish_point(&mut self, now: Moment) {
         self.check_lag(now);
-        (self.newest_point, self.published) = (self.next_point, now);
+        (self.newest_point, self.published) = (self.next_point, [self.published[1], now]);
         self.changes.retain(|change| self.newest_point < change.began);
     }
 

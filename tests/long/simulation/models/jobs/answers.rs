@@ -48,9 +48,13 @@ impl Jobs {
                 }
             }
         }
-        // A reset gives finished jobs their keys back, even beyond the limit.
+        // A reset or a redrive gives finished jobs their keys back, even beyond the limit.
+        let is_revived = |job: &Job| job.pushed < self.rewound || job.redriven.is_some();
+        if self.find(|job| job.options.key == Some(key) && is_revived(job)).is_some() {
+            return;
+        }
         let holds_key = |job: &&Job| {
-            self.rewound < job.pushed
+            !is_revived(job)
                 && job.is_stored_before(pushed)
                 && !job.may_be_cancelled
                 && !self.may_have_freed_key(job, now)

@@ -82,7 +82,7 @@ impl Recurring {
         for due in (latest + 1 - count..=latest).map(|index| index * RECURRENCE_MS) {
             let was_on_time = attended_at + i64::from(self.was_interrupted) * (RETRY_TIME.as_millis() as i64) < due;
             let clock = &self.environment.clock;
-            if clock.is_near_jump(due) || !was_on_time && clock.has_jumped_forward_since(self.last_decision) {
+            if clock.is_near_jump(due) || !was_on_time && clock.has_jumped_since(self.last_decision) {
                 self.passed.insert(due);
             }
             if (declared_at + 1..=stretch_start).contains(&due)
