@@ -120,9 +120,9 @@ impl UnsentEntries {
         self.added_after_due_time.first_key_value().map(|(offset, _)| *offset)
     }
 
-    /// Returns whether an entry is due at `now` that was added after the wheel had passed its time.
-    pub(super) fn has_due_late_entry(&self, now: Timestamp) -> bool {
-        self.added_after_due_time.values().any(|time| *time <= now)
+    /// Returns the lowest offset among the entries that are due at `now`, and were added after the wheel had passed their time.
+    pub(super) fn first_due_late_entry_offset(&self, now: Timestamp) -> Option<Offset> {
+        self.added_after_due_time.iter().find(|(_, time)| **time <= now).map(|(offset, _)| *offset)
     }
 
     /// Returns the earliest due time among all entries. It visits each late one.

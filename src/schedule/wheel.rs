@@ -184,6 +184,7 @@ impl TimingWheel {
             }
             if RECORDS_PER_COMMIT.get() <= self.records_sent_since_commit {
                 self.commit(schedule)?;
+                self.records_sent_since_commit = 0; // also if the progress had no room to record them
             }
             if let Some(taken) = self.start_sending_due_entries(schedule) {
                 schedule.position.write().taken_for_sending = taken;
@@ -422,9 +423,7 @@ impl TimingWheel {
             late_entries_start_offset: self.unsent.first_late_entry_offset().unwrap_or(slot_read_offset),
             ..self.progress
         };
-        if !self.unsent.has_due_late_entry(now) {
-            after.cover_late_entries(now, slot_read_offset);
-        }
+        after.cover_late_entries(now, self.unsent.first_due_late_entry_offset(now).unwrap_or(slot_read_offset));
         self.records_sent_since_commit += taken.keys.len();
         self.send_count += 1;
         self.sending = Some(DueEntriesSender::new(taken.keys, after, self.send_count));

@@ -43,6 +43,24 @@ fn record_that_overtakes_another_after_clock_is_set_back_is_sent_once() {
     assert_eq!(values(world.broker()), ["first", "overtakes", "overtakes", "waits", "waits"]);
 }
 
+/// Each step back of the clock takes one of four places in the progress, so the last rounds find none.
+#[test]
+fn thousands_of_records_overtake_another_after_clock_is_set_back() {
+    let world = ScheduleFixture::new(1, no_fsync());
+    let producer = producer(world.broker());
+    schedule(world.broker(), "first", now(&world.disk));
+    world.advance(Duration::from_secs(1));
+    for round in 1..=6 {
+        world.disk.clock().set_wall_clock(-HOUR_MS);
+        schedule(world.broker(), "waits", now(&world.disk) + 60_000);
+        for _ in 0..2500 {
+            producer.schedule(ProducerRecord::new("t", "overtakes"), now(&world.disk)).unwrap().wait().unwrap();
+        }
+        world.advance(Duration::from_secs(1));
+        assert_eq!(values(world.broker()).len(), 1 + round * 2500);
+    }
+}
+
 #[test]
 fn record_scheduled_after_a_brief_clock_error_is_on_time_after_a_kill() {
     let mut world = ScheduleFixture::new(1, no_fsync());
