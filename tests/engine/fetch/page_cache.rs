@@ -7,7 +7,6 @@ use std::io::IoSliceMut;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{ReadWriteFlags, preadv2};
@@ -51,14 +50,13 @@ const SEGMENT: &str = "t-0/00000000000000000000.log";
 fn closed_log(batch: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let broker = Broker::open(dir.path()).unwrap();
-    let config = TopicConfig::new().durability(Durability::Os).segment_bytes(10 << 20);
+    let config = TopicConfig::new().durability(Durability::Os).segment_bytes(10 << 20).retention(None);
     broker.create_topic("t", 1, config).unwrap();
     let config = ProducerConfig::new().linger(std::time::Duration::from_secs(3600)).batch_size(2 << 20);
     let producer = broker.producer(config).unwrap();
     let value: Vec<u8> = (0..batch / 10).map(|number| (number * 7 % 251) as u8).collect();
     // Opening a segment reads the first batch with its largest timestamp. Rising timestamps make that the last batch.
-    let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64 - 60_000;
-    for timestamp in (start..).take((25 << 20) / batch) {
+    for timestamp in (1_700_000_000_000..).take((25 << 20) / batch) {
         for _ in 0..10 {
             _ = producer.send(ProducerRecord::new("t", &value).partition(0).timestamp(timestamp)).unwrap();
         }
