@@ -12,6 +12,7 @@ use super::jobs::QUEUE;
 use super::readers::read_to_end;
 use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
+use crate::models::jobs::recurring::RECURRENCE_MS;
 use crate::models::read::Read;
 use crate::models::space::Waste;
 use crate::models::topics::{CHANGING, Place, STABLE, TOPICS, partition_name};
@@ -35,7 +36,7 @@ const BATCH_OVERHEAD_BYTES: u64 = 75;
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
 /// Returns the size of the files in a directory, at any depth.
-fn size_of(path: &Path) -> u64 {
+pub(super) fn size_of(path: &Path) -> u64 {
     let of_file = || path.metadata().map_or(0, |metadata| metadata.len());
     if path.is_dir() { entries(path).iter().map(|entry| size_of(entry)).sum() } else { of_file() }
 }
@@ -107,7 +108,10 @@ impl Actors<'_> {
         let start = log.log_start().ok()?;
         let oldest = log.fetch(start, &FetchOptions::new().max_bytes(plan.segment_bytes as usize + 1000)).ok()?;
         let has_waste = plan.segment_bytes < oldest.len() as u64 && oldest.next_offset() <= finished_below;
-        let may_keep_job = self.process.models().jobs.may_keep_finished_job();
+        // A check omits the queues while a recurring job is being pushed. With equal intervals, that can happen to every check.
+        let may_omit_queue =
+            plan.has(Feature::Recurring) && plan.retention_interval.as_millis() as i64 == RECURRENCE_MS;
+        let may_keep_job = may_omit_queue || self.process.models().jobs.may_keep_finished_job();
         let (oldest, bound) =
             ((has_waste && !may_keep_job).then_some(start), plan.retention_interval + Duration::from_secs(3));
         assert!(!self.is_overdue(Waste::FinishedJobs, oldest, Need::Queue, bound), "finished jobs keep their space");
@@ -187,14 +191,15 @@ impl Actors<'_> {
         self.has_successor && self.process.plan.store_bytes_max.is_some()
     }
 
-    /// Makes a call that sends at most `bytes` bytes, and checks that `store.max.bytes` refuses it if and only if it must.
+    /// Makes a call that sends at most `bytes` bytes to `topic`, and checks that `store.max.bytes` refuses it if and only if it must.
     pub(super) fn with_store_limit(
         &self,
+        topic: usize,
         bytes: usize,
         send: impl FnOnce() -> thalweg::Result<()>,
     ) -> thalweg::Result<()> {
         let Some(limit) = self.process.plan.store_bytes_max.filter(|_| self.has_successor) else { return send() };
-        let before = self.broker.stats();
+        let (start, before) = (self.process.now(), self.broker.stats());
         let is_nearly_full = limit < before.bytes + bytes as u64 + limit / 2;
         is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
         let [deleted, expired] = if is_nearly_full { self.bytes_given_up() } else { [0, 0] };
@@ -202,8 +207,9 @@ impl Actors<'_> {
         match result.as_ref().map_err(thalweg::Error::kind) {
             Ok(()) => {
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
                 assert!(
-                    before.bytes <= limit || has_freed,
+                    before.bytes <= limit || has_freed || may_await_topic,
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

@@ -414,7 +414,13 @@ impl Actors<'_> {
     fn check_state_shrinks(&self, queue: &Queue) {
         self.wait_until_none(|| {
             self.broker.enforce_retention().unwrap();
-            let len = queue.len().unwrap();
+            let mut len = queue.len().unwrap();
+            let partitions = queue.describe().unwrap().partitions;
+            let is_all_in_schedule = 0 < len && partitions.iter().all(|state| state.start == state.end);
+            if is_all_in_schedule && self.process.models().jobs.may_fill_schedule_index() {
+                KnownFault::WrongClockFillsScheduleIndex.report(format_args!("{len} removed jobs still count as due"));
+                len = 0;
+            }
             let holds_jobs = |state: &thalweg::queue::SharePartitionDescription| {
                 let log = self.broker.partition(&state.partition).unwrap();
                 // The active segment may stay.
@@ -424,7 +430,6 @@ impl Actors<'_> {
                     && !self.process.plan.has(CompactedQueue);
                 0 < len || state.start != state.end || has_old_segment
             };
-            let partitions = queue.describe().unwrap().partitions;
             partitions.into_iter().find(holds_jobs).map(|state| format!("the queue still holds {len} jobs: {state:?}"))
         });
     }

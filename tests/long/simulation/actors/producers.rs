@@ -189,7 +189,11 @@ impl Actors<'_> {
             Need::Nothing,
             what,
             |error| unconfirmed.is_expected(process, error),
-            || self.with_store_limit(sent.bytes_max(), || send().and_then(unless_refused).map(|sent| ack = Some(sent))),
+            || {
+                self.with_store_limit(place.0, sent.bytes_max(), || {
+                    send().and_then(unless_refused).map(|sent| ack = Some(sent))
+                })
+            },
         )?;
         let accepted_at = process.now();
         assert!(accepted_at.free_since(sent.at) < MAX_BLOCK + SLACK, "record#{number} exceeds max.block.ms");

@@ -8,6 +8,7 @@ use thalweg::{Error, ErrorKind};
 
 use super::Actors;
 use super::faults::choose_io_error;
+use super::inspector::size_of;
 use crate::history::Moment;
 use crate::models::Span;
 use crate::models::faults::Need;
@@ -96,7 +97,8 @@ impl Actors<'_> {
 
     pub(super) fn settle_replica(&self) {
         if let Ok(replica) = self.broker.replica() {
-            replica.flush(super::SETTLING_TIME).expect("D37: the replica does not catch up");
+            let upload_time = self.process.plan.link.time_for(2 * size_of(&self.process.data) as usize);
+            replica.flush(super::SETTLING_TIME + upload_time).expect("D37: the replica does not catch up");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The wall clock, and the times that it has shown.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use thalweg::scheduler::{move_wall_clock, wall_clock};
 
@@ -12,6 +13,9 @@ const ROUTINE_CORRECTION_MS: i64 = 60_000;
 
 /// The longest time for which the clock is wrong, plus the interval of the recurring job.
 const NEAR_MS: u64 = 5100;
+
+/// The free time for which a timer's task works with one reading of the clock.
+const TASK_TIME: Duration = Duration::from_millis(1);
 
 /// Reads the wall clock, in milliseconds.
 pub(crate) fn timestamp() -> i64 {
@@ -69,6 +73,12 @@ impl WallClock {
     /// Returns the latest time that the clock has shown since `since`.
     pub(crate) fn latest_since(&self, since: Moment) -> i64 {
         lock(&self.0).iter().filter(|jump| since < jump.at).map(|jump| jump.from).fold(timestamp(), i64::max)
+    }
+
+    /// Like [`latest_since`](Self::latest_since), but includes a reading with which a timer's task was already at work at `since`.
+    pub(crate) fn latest_in_use_since(&self, since: Moment) -> i64 {
+        let is_in_use = |jump: &&Jump| since < jump.at || since.free_since(jump.at) < TASK_TIME;
+        lock(&self.0).iter().filter(is_in_use).map(|jump| jump.from).fold(timestamp(), i64::max)
     }
 
     /// Returns whether the clock may have shown `time` while it was wrong, or have been wrong at that time.

@@ -109,6 +109,11 @@ impl Group {
         for partition in partitions {
             let previous = self.owners.insert(partition, (member, true)).filter(|old| old.0 != member);
             let Some((other, is_owner)) = previous else { continue };
+            // As in Kafka, a full classic group keeps the members that rejoin first.
+            let plan = &self.environment.plan;
+            if is_owner && plan.assignor.is_some() && plan.group_size_max < self.members.len() {
+                self.members.get_mut(&other).unwrap().was_late = true;
+            }
             assert!(
                 !is_owner || self.may_be_expelled(&self.members[&other], now),
                 "member#{member} and member#{other} both own partition {partition}"

@@ -292,11 +292,14 @@ impl Logs {
     }
 
     pub(crate) fn check_read(&mut self, read: &Read, now: Moment) {
-        self.check_read_since(read, now, now);
+        for number in self.check_read_since(read, now, now) {
+            self.records[number].compacted.get_or_insert(now);
+        }
     }
 
     /// Checks a read that shows its records to be only as durable as their topic has required ever since `since`.
-    pub(crate) fn check_read_since(&mut self, read: &Read, since: Moment, now: Moment) {
+    /// Returns the records that a compaction has removed. A read-only broker can see that before the writer's own readers do.
+    pub(crate) fn check_read_since(&mut self, read: &Read, since: Moment, now: Moment) -> Vec<usize> {
         self.check_content(read);
         let shows_durability = self.topics.durability_since(read.place.0, since) == Durability::Fsync;
         for seen in &read.records {
@@ -307,9 +310,9 @@ impl Logs {
             self.records[seen.number].is_durable &= was_durable || shows_durability;
         }
         self.check_has_all(read, |offset| offset.is_some_and(|offset| read.offsets.contains(&offset)));
-        if read.place.0 == CHANGING && !read.is_committed_only && !self.topics.may_lack(CHANGING, read.start) {
-            self.check_compaction(read, now);
-        }
+        let shows_compaction =
+            read.place.0 == CHANGING && !read.is_committed_only && !self.topics.may_lack(CHANGING, read.start);
+        if shows_compaction { self.check_compaction(read) } else { Vec::new() }
     }
 
     /// Checks that the log may have each record of `read`.
@@ -356,7 +359,7 @@ impl Logs {
     }
 
     /// Notes the records that compaction has removed, and checks that no older value of their keys is left.
-    fn check_compaction(&mut self, read: &Read, now: Moment) {
+    fn check_compaction(&self, read: &Read) -> Vec<usize> {
         let numbers: BTreeSet<_> = read.numbers().collect();
         let is_removed = |(number, record): &(usize, &Record)| {
             record.stored.is_some_and(|stored| stored < read.start)
@@ -364,7 +367,8 @@ impl Logs {
                 && record.offset.is_some_and(|offset| read.offsets.contains(&offset))
                 && !numbers.contains(number)
         };
-        for number in self.records_in(read.place).filter(is_removed).map(|(number, _)| number).collect::<Vec<_>>() {
+        let removed: Vec<_> = self.records_in(read.place).filter(is_removed).map(|(number, _)| number).collect();
+        for &number in &removed {
             let record = &self.records[number];
             record.sent.padding.is_none().then(|| reach("compaction removes a tombstone"));
             let older =
@@ -374,8 +378,8 @@ impl Logs {
                 "D19: record#{} has outlived the newer record#{number}",
                 older.unwrap().number
             );
-            self.records[number].compacted.get_or_insert(now);
         }
+        removed
     }
 
     /// Checks the whole content of a log while nothing is sent. Afterwards, no record of that log is in doubt.

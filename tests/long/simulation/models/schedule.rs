@@ -78,7 +78,7 @@ impl Schedule {
             let count = delivered.iter().filter(|other| **other == number).count();
             let is_disturbed = faults.disturbs(Need::Schedule, entry.added);
             assert!(
-                count == 0 || entry.due <= clock.latest_since(entry.added),
+                count == 0 || entry.due <= clock.latest_in_use_since(entry.added),
                 "D20: entry#{number} was delivered early"
             );
             assert!(count == 0 || entry.cancelled.is_none(), "D20: entry#{number} was cancelled and delivered");

@@ -1,6 +1,7 @@
 //! The rules for the results of pushes, cancellations and questions about a status.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use thalweg::queue::{DeadLetter, JobId, JobStatus};
 use thalweg::scheduler::reach;
@@ -11,6 +12,9 @@ use crate::history::Moment;
 use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
 use crate::plan::Feature;
+
+/// The number of power cuts that a directory tells apart in a run that lowers it. Jobs that are older than those become unknown.
+const CRASHES_MAX_IF_LOWERED: usize = 3;
 
 /// Returns the error of a handler. Its end says what has gone wrong, as in a chain of causes.
 pub(crate) fn failure_reason(number: usize) -> String {
@@ -210,8 +214,9 @@ impl Jobs {
     fn may_have_expired(&self, job: &Job, now: Moment) -> bool {
         let may_have_ended_unseen = job.may_be_cancelled || 0 < self.attempts_without_run(job);
         let earliest_end = job.runs.first().filter(|_| !may_have_ended_unseen).map_or(job.pushed, |run| run.start);
-        let is_old =
-            earliest_end.time + SHORT_OUTCOME_RETENTION <= now.time || job.recurs_at.is_some() && may_have_ended_unseen;
+        // The queue counts whole milliseconds.
+        let is_old = earliest_end.time + SHORT_OUTCOME_RETENTION <= now.time + Duration::from_millis(1)
+            || job.recurs_at.is_some() && may_have_ended_unseen;
         // An open measures the downtime by the wall clock, and a small step forward counts as time that has passed.
         let clock = &self.environment.clock;
         let may_seem_old = clock.has_jumped_forward_since(earliest_end)
@@ -253,8 +258,14 @@ impl Jobs {
         // The time in its id can be one that the queue has already forgotten.
         let may_have_wrong_time =
             self.environment.clock.has_jumped_since(job.pushed) || self.environment.clock.is_near_jump(job.pushed_at);
+        let may_precede_history = self.environment.plan.may_lower_caps() && CRASHES_MAX_IF_LOWERED <= job.power_cuts;
         let may_be_forgotten = self.may_have_expired(job, now)
-            || !has_result && (may_lack_outcome || may_be_before_purge || may_lack_push_time || may_have_wrong_time);
+            || !has_result
+                && (may_precede_history
+                    || may_lack_outcome
+                    || may_be_before_purge
+                    || may_lack_push_time
+                    || may_have_wrong_time);
         if job.is_stored_before(start) && !(may_have_ended && may_be_forgotten) {
             let symptom = format!("D21: job#{number} is unknown");
             let is_forgotten = |later: &Job| {

@@ -22,6 +22,7 @@ use super::faults::Need;
 use super::register::Register;
 use super::{Environment, Restart, Span};
 use crate::history::Moment;
+use crate::plan::Feature;
 
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const RAISED_JOB_TIMEOUT: Duration = Duration::from_secs(60);
@@ -103,6 +104,8 @@ struct Job {
     may_be_deleted: bool,
     /// When a purge had durably removed the job, unless it had ended before.
     purged: Option<Moment>,
+    /// An upper bound on the power cuts since its push. One also follows each repair.
+    power_cuts: usize,
     /// Why the job must not exist.
     absence: Option<&'static str>,
     runs: Vec<Run>,
@@ -449,6 +452,7 @@ impl Jobs {
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.crashes += if job.ended.is_none() { crashes(job.pushed) } else { 0 };
             job.was_disturbed |= faults.disturbs(Need::Queue, job.pushed);
+            job.power_cuts += usize::from(restart.is_power_cut || plan.has(Feature::Repairs));
             job.wait = Wait::default();
             if restart.undoes_changes_after < job.pushed && job.recurs_at.is_none() {
                 job.absence = Some("it was pushed after the backup (D17)");
