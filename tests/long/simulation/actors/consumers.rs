@@ -71,7 +71,9 @@ impl Actors<'_> {
         process.call(Need::Offsets, format!("member#{member} subscribes"), subscribe)?;
         while process.phase() == Phase::Settling || process.phase() == Phase::Running && !one_in(12) {
             self.poll_and_commit(&mut poller, member)?;
-            pause(1);
+            if process.phase() == Phase::Running {
+                pause(1); // afterwards, a reset may have left thousands of records to read again
+            }
         }
         process.call(Need::Offsets, format!("member#{member} closes"), || poller.consumer.close())
     }

@@ -149,9 +149,8 @@ impl Actors<'_> {
             );
 
             // As in Kafka, a batch can grow in a compaction, which adds the time at which its tombstones expire.
-            let is_never_compacted =
-                |topic| topic == TOPICS[STABLE] || topic == QUEUE && !plan.has(Feature::CompactedQueue);
-            if partition.as_ref().is_some_and(|it| is_never_compacted(it.topic())) {
+            // A queue merges its segments up to 256 KiB, which is less than an application can choose for `segment.bytes`.
+            if partition.as_ref().is_some_and(|it| it.topic() == TOPICS[STABLE]) {
                 let largest = segments(&dir).map(|path| size_of(&path)).max();
                 assert!(largest <= Some(plan.segment_bytes), "{name} has a segment of {largest:?} bytes");
             }

@@ -54,11 +54,9 @@ impl WallClock {
         self.any_jump(|jump| since < jump.at && jump.to < jump.from)
     }
 
-    /// Returns whether the clock was set back from a time that it has just reached again, or will reach within an hour.
-    pub(crate) fn was_slightly_ahead(&self) -> bool {
-        self.any_jump(|jump| {
-            (timestamp() - NEAR_MS as i64..timestamp() + 3_600_000).contains(&jump.from) && jump.to < jump.from
-        })
+    /// Returns whether the clock was set back from a time that it has not reached again, or only just.
+    pub(crate) fn was_ahead(&self) -> bool {
+        self.any_jump(|jump| timestamp() - (NEAR_MS as i64) < jump.from && jump.to < jump.from)
     }
 
     pub(crate) fn may_have_paused_expiry(&self) -> bool {

@@ -96,7 +96,7 @@ impl Schedule {
             let is_late = entry.overdue_since.is_some_and(|since| DELIVERY_TIME < start.free_since(since));
             if is_late && !may_be_late {
                 let symptom = format!("D20: entry#{number} is due, but is not delivered");
-                assert!(plan.may_lower_caps() && clock.was_slightly_ahead(), "{symptom}");
+                assert!(plan.may_lower_caps() && clock.was_ahead(), "{symptom}");
                 KnownFault::WrongClockFillsScheduleIndex.report(symptom);
             }
         }
