@@ -327,19 +327,27 @@ impl DirectoryScan<'_> {
             // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
             let checkpoint = self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base);
             let from = checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position());
-            let from = from.filter(|from| from.file_pos <= len).unwrap_or(SegmentEnd { offset: base, file_pos: 0 });
-            let offsets = ExpectedOffsets {
-                segment_base_offset: segment_context.base,
-                first_batch_offset: from.offset,
-                offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
+            let start = SegmentEnd { offset: base, file_pos: 0 };
+            let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
+            let scan = |from: SegmentEnd| {
+                let offsets = ExpectedOffsets {
+                    segment_base_offset: segment_context.base,
+                    first_batch_offset: from.offset,
+                    offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
+                };
+                scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {}).map(|batches| batches.valid_end)
             };
-            let batches = scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {})?;
+            let mut end = scan(from)?;
+            // A compaction may have rewritten the segment since the checkpoint, whose position can then be inside a batch.
+            if end < len && from.file_pos > 0 && base < segment_context.offset_gaps_allowed_below {
+                end = end.max(scan(start)?);
+            }
             if exposes_only_durable_records(self.context) {
                 file.sync(SyncPoint::FollowedSegment)?;
-                check_reached_device(&*file, from.file_pos..batches.valid_end)?;
+                check_reached_device(&*file, from.file_pos..end)?;
                 disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
             }
-            Ok(batches.valid_end)
+            Ok(end)
         };
         let file_pos = match measure() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => listed.len, // deleted meanwhile, so reads will fail

@@ -235,3 +235,25 @@ fn reader_refuses_partitions_if_it_cannot_tell_whether_the_journal_is_lost() {
     let error = read().unwrap_err();
     assert!(error.to_string().contains("journal"), "{error}");
 }
+
+/// After a roll, the checkpoint can still have the end of the previous segment. The delete horizon makes the batch of a tombstone
+/// longer, so after a compaction that position is inside the batch.
+#[test]
+fn read_only_broker_reads_a_compacted_segment_that_the_checkpoint_still_names() {
+    let store = TestDir::new();
+    let (broker, checkpoint) = (store.open(), store.dir.path().join("t-0/thalweg-checkpoint"));
+    let config = TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(256);
+    broker.create_topic("t", 1, config).unwrap();
+    producer(&broker).send(ProducerRecord::tombstone("t", "deleted")).unwrap().wait().unwrap();
+    broker.close().unwrap();
+    let (before_roll, broker) = (std::fs::read_to_string(&checkpoint).unwrap(), store.open());
+    producer(&broker).send(ProducerRecord::new("t", &[0; 150]).key("kept")).unwrap().wait().unwrap();
+    broker.compact_now().unwrap();
+    broker.close().unwrap();
+    let [old, new] = [0, 1].map(|offset| format!("gaps-below {offset:020}"));
+    let fields = before_roll.split_once("crc32").unwrap().0.replace(&old, &new);
+    std::fs::write(&checkpoint, format!("{fields}crc32 {:08x}\n", crc32fast::hash(fields.as_bytes()))).unwrap();
+    let reader = open_read_only(store.dir.path()).unwrap();
+    let records = reader.partition(&tp(0)).unwrap().fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
+    assert_eq!(records.iter().next().unwrap().key(), Some(&b"deleted"[..]));
+}
