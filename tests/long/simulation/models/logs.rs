@@ -286,6 +286,11 @@ impl Logs {
         (later.map(|(_, record)| record.sent.bytes_max()).sum::<usize>() + markers * BATCH_OVERHEAD) as u64
     }
 
+    /// Returns when this process knew a record to be written.
+    pub(super) fn written(&self, number: usize) -> Option<Moment> {
+        self.records[number].written
+    }
+
     /// Returns whether a record was written to a log between these two times before `now`.
     pub(super) fn was_written(&self, place: Place, ago: std::ops::Range<Duration>, now: Moment) -> bool {
         self.records_in(place).any(|(_, record)| record.written.is_some_and(|at| ago.contains(&now.free_since(at))))

@@ -140,7 +140,7 @@ impl Space {
         }
         let has_expired = |first: &&Seen| {
             let limits = settings.iter().map(|it| it.retention.map_or(Duration::MAX, |age| age + 2 * EXPIRY_STEP));
-            limits.max().is_some_and(|limit| self.is_older_than(logs, first, limit))
+            limits.max().is_some_and(|limit| self.is_older_than(logs, first, limit, now))
         };
         let expired = read.records.first().filter(has_expired);
         if self.is_overdue(Waste::BeyondAge(place), expired.map(|it| it.offset), Need::Append(place), bound, now) {
@@ -154,7 +154,7 @@ impl Space {
         let place = read.place;
         // An open transaction holds back the compaction of its segment and all later ones.
         let has_transactions = self.environment.plan.has(Feature::Transactions);
-        let is_due = |seen: &Seen| !has_transactions && self.is_older_than(logs, seen, EXPIRY_STEP);
+        let is_due = |seen: &Seen| !has_transactions && self.is_older_than(logs, seen, EXPIRY_STEP, now);
         let has_successor =
             |old: &&Seen| read.records.iter().any(|new| new.key == old.key && old.offset < new.offset && is_due(new));
         let superseded = read.records.iter().find(has_successor);
@@ -177,10 +177,13 @@ impl Space {
     }
 
     /// Returns whether a record is older than `age` by every clock that the engine may use.
-    fn is_older_than(&self, logs: &Logs, seen: &Seen, age: Duration) -> bool {
+    fn is_older_than(&self, logs: &Logs, seen: &Seen, age: Duration, now: Moment) -> bool {
         let clock = &self.environment.clock;
         let is_clock_steady = !clock.may_have_paused_expiry() && !clock.has_jumped_since(logs.sent(seen.number).at);
-        is_clock_steady && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
+        // A record that has waited for the disk can share its segment with much newer ones.
+        let may_be_late = self.environment.faults.disturbs(Need::Everything, logs.sent(seen.number).at)
+            && logs.written(seen.number).is_some_and(|at| now.time < at.time + age);
+        is_clock_steady && !may_be_late && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
     }
 
     /// Notes whether there is `waste`, and returns whether its `oldest` piece has stayed for more than `bound` of free time in this
