@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
-use thalweg::queue::{Priority, QueueConfig, ShareConsumerConfig};
+use thalweg::queue::{Priority, Queue, QueueConfig, ShareConsumerConfig};
 use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use super::client::{Ui, between};
@@ -13,6 +13,7 @@ use crate::Directory;
 
 const QUEUES: [&str; 3] = ["mails", "bills", "scans"];
 const HOUR: Duration = Duration::from_secs(3600);
+const SHORT_DELAY: Duration = Duration::from_secs(1);
 
 struct Random(u64);
 
@@ -23,11 +24,16 @@ impl Random {
     }
 }
 
-/// Returns the backlog and the number of dead letters. The first two queues share the dead-letter topic of the first.
-fn fill_queue(broker: &Broker, name: &str, random: &mut Random) -> (u64, u64) {
+/// The first two queues share the dead-letter topic of the first.
+fn open_queue(broker: &Broker, name: &str) -> Queue {
     let letters = (name == "bills").then_some(("errors.deadletterqueue.topic.name", "dlq.mails"));
     let config = QueueConfig::new().group(ShareConsumerConfig::from_properties(letters).unwrap()).retry_backoff(HOUR);
-    let (queue, dead, mut backlog) = (broker.queue_with(name, config).unwrap(), 1 + random.below(4), 0);
+    broker.queue_with(name, config).unwrap()
+}
+
+/// Returns the backlog and the number of dead letters.
+fn fill_queue(broker: &Broker, name: &str, random: &mut Random) -> (u64, u64) {
+    let (queue, dead, mut backlog) = (open_queue(broker, name), 1 + random.below(4), 0);
     (0..dead).for_each(|_| _ = kill_job(&queue, "dead", "no"));
     super::eventually(|| queue.is_empty().unwrap());
     queue.push("retrying").unwrap().wait().unwrap();
@@ -36,7 +42,7 @@ fn fill_queue(broker: &Broker, name: &str, random: &mut Random) -> (u64, u64) {
         let job =
             queue.job("job").priority([Priority::Low, Priority::Normal, Priority::High][random.below(3) as usize]);
         match random.below(5) {
-            4 => _ = queue.cancel(job.delay(Duration::from_secs(2)).push().wait().unwrap()).unwrap(), // due after the close
+            4 => _ = queue.cancel(job.delay(HOUR).push().wait().unwrap()).unwrap(),
             0 => _ = queue.cancel(job.push().wait().unwrap()).unwrap(),
             1 => _ = job.delay(HOUR).push().wait().unwrap(),
             _ => backlog += job.push().wait().map(|_| 1).unwrap(),
@@ -123,7 +129,14 @@ fn pages_command_and_metrics_agree_while_running_and_closed() {
         check(&dir, &queues, &lags);
 
         drop(stuck);
+        // These cancelled jobs become due after the close, and before the next check. No job may do so during a check, whose figures
+        // come from several readings of the clock.
+        for (name, priority) in QUEUES.into_iter().zip([Priority::Low, Priority::Normal, Priority::High]) {
+            let queue = open_queue(&broker, name);
+            queue.cancel(queue.job("job").priority(priority).delay(SHORT_DELAY).push().wait().unwrap()).unwrap();
+        }
         broker.close().unwrap();
+        std::thread::sleep(SHORT_DELAY);
         let (backlog, dead) = queues["bills"];
         dir.text(&["queue", "redrive", "bills", "--execute"], b"");
         queues.insert("bills", (backlog + dead, 0));
