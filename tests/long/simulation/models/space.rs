@@ -182,7 +182,7 @@ impl Space {
         let is_clock_steady = !clock.may_have_paused_expiry() && !clock.has_jumped_since(logs.sent(seen.number).at);
         // A record that has waited for the disk can share its segment with much newer ones.
         let may_be_late = self.environment.faults.disturbs(Need::Everything, logs.sent(seen.number).at)
-            && logs.written(seen.number).is_some_and(|at| now.time < at.time + age);
+            && logs.written(seen.number).is_some_and(|at| now.time.saturating_sub(at.time) < age);
         is_clock_steady && !may_be_late && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
     }
 

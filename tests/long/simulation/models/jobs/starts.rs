@@ -116,7 +116,7 @@ impl Jobs {
         );
         let is_running = if job.redriven.is_some() { self.has_handler(job) } else { job.running().is_some() };
         assert!(!is_running, "D22: job#{number} runs twice at the same time");
-        let is_due = job.options.due <= Some(self.environment.clock.latest_since(job.pushed));
+        let is_due = job.options.due <= Some(self.environment.clock.latest_in_use_since(job.pushed));
         assert!(is_due, "D20: job#{number} starts before it is due");
 
         let runs = || self.undisturbed_runs(job);
