@@ -19,7 +19,7 @@ pub(in crate::jobs) struct SteadyClock {
     pub(in crate::jobs) last: ClockReading,
     /// The milliseconds that this clock is ahead of the wall clock.
     pub(in crate::jobs) skew: i64,
-    /// Whether `skew` is known to hide no downtime, as it does after a boot with a clock that is behind. It is not stored.
+    /// Whether `skew` is known to hide no downtime. A boot with a clock that is behind hides some. It is not stored.
     is_measured: bool,
 }
 

@@ -363,7 +363,7 @@ impl Logs {
         }
     }
 
-    /// Notes the records that compaction has removed, and checks that no older value of their keys is left.
+    /// Returns the records that compaction has removed, and checks that no older value of their keys is left.
     fn check_compaction(&self, read: &Read) -> Vec<usize> {
         let numbers: BTreeSet<_> = read.numbers().collect();
         let is_removed = |(number, record): &(usize, &Record)| {
