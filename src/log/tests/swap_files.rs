@@ -223,6 +223,18 @@ fn corrupt_swap_file_prevents_log_from_opening() {
 }
 
 #[test]
+fn damaged_swap_file_is_deleted_if_a_newer_one_covers_it() {
+    let (dir, mut files) = (tempfile::tempdir().unwrap(), old_files());
+    let newer = replacement_files(NEW[0]).remove(&file_name(0, "log")).unwrap();
+    files.insert(file_name(0, "log.swap"), newer);
+    files.insert(file_name(20, "log.swap"), segment(20..30, "older")[..100].to_vec());
+    write_files(dir.path(), &files);
+    let log = open(dir.path(), FaultyDisk::default()).unwrap();
+    assert_eq!(records(&log).iter().filter(|(_, value)| value == b"new").count(), 16);
+    assert!(names(dir.path()).iter().all(|name| !name.contains(".swap")));
+}
+
+#[test]
 fn recovery_ignores_unrelated_files_named_like_swap_files() {
     let dir = tempfile::tempdir().unwrap();
     let unrelated =

@@ -67,7 +67,10 @@ impl Device {
             DiskChange::Entry(change) => self.unsynced_entry_changes.push(change.clone()),
             DiskChange::SyncDir { dir } => self.sync_dir(*dir),
             DiskChange::Write { inode, pos, bytes } => self.modify_file(*inode, |content| content.write(*pos, bytes)),
-            DiskChange::SetLen { inode, len } => self.modify_file(*inode, |content| content.set_len(*len)),
+            DiskChange::SetLen { inode, len } => {
+                self.forget_names_if_deleted(*inode);
+                self.modify_file(*inode, |content| content.set_len(*len));
+            }
             DiskChange::Sync { inode } => self.modify_file(*inode, FileContent::sync),
             DiskChange::WriteBackFailed { inode } => self.modify_file(*inode, FileContent::fail_write_back),
             DiskChange::DropCache { inode } => self.modify_file(*inode, |content| _ = content.drop_cache()),
@@ -120,6 +123,16 @@ impl Device {
             && (change.to.is_some() || Path::new(&from.name).extension().is_some_and(|kind| kind == "log"))
         {
             self.removed_names.push((from.clone(), change.link, change.inode));
+        }
+    }
+
+    /// Btrfs brings old names back when it replays its tree log. The truncation of a deleted file is never logged. It becomes durable
+    /// only with a transaction commit, which discards that log. So a name cannot return for a file that was truncated after its deletion.
+    fn forget_names_if_deleted(&mut self, inode: Inode) {
+        let is_linked =
+            || self.directory_tree.dirs.values().flat_map(BTreeMap::values).any(|(_, linked)| *linked == inode);
+        if self.removed_names.iter().any(|(.., removed)| *removed == inode) && !is_linked() {
+            self.removed_names.retain(|(.., removed)| *removed != inode);
         }
     }
 

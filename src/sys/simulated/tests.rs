@@ -431,3 +431,15 @@ fn paths_with_dot_components_are_normalized() {
     fixture.sync_dir();
     assert_eq!(fixture.names(), [names(&["f", "g"])].into());
 }
+
+#[test]
+fn old_name_returns_unless_the_file_was_truncated_after_its_deletion() {
+    let fixture = fixture();
+    let file = fixture.durable("a.log", b"records");
+    fixture.disk.remove_file(&fixture.path.join("a.log")).unwrap();
+    fixture.sync_dir();
+    let returns = || (0..20).any(|seed| fixture.cut(Survival::OldNames, seed).read("a.log").is_some());
+    assert!(returns());
+    file.set_len(3).unwrap();
+    assert!(!returns());
+}

@@ -13,7 +13,7 @@
 //!
 //! A leftover with offsets that no segment contains is never deleted. By default the log then fails to open, and
 //! nothing is changed. With `on.corruption` set to `truncate` or `quarantine`, and in a log from Kafka, the file is
-//! quarantined and reported. A corrupt committed `.swap` always prevents the log from opening.
+//! quarantined and reported. A corrupt committed `.swap` prevents the log from opening, unless an earlier `.swap` covers it.
 //!
 //! Corresponds to Kafka's `LogLoader`, which decides by the file names alone.
 

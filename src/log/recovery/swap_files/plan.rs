@@ -116,6 +116,10 @@ impl SwapRecoveryPlanner<'_> {
         // all installed or all discarded.
         let mut groups: Vec<Vec<SegmentFileScan>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
+            let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.valid_end.offset);
+            if previous_end.is_some_and(|end| base < end) {
+                continue; // an older output, since merged into the previous one, so damage to it does not matter
+            }
             let swap = SegmentFileScan::read(self.disk, &self.dir.join(name), base, self.log_start())?;
             if let Some(damage) = swap.damage {
                 if base < self.plan.first_uncommitted_swap_offset {
@@ -124,11 +128,9 @@ impl SwapRecoveryPlanner<'_> {
                 }
                 continue;
             }
-            let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.valid_end.offset);
             let continues = previous_end == Some(base) && self.base_of_segment_spanning(base)?.is_some();
             match groups.last_mut() {
                 Some(group) if continues => group.push(swap),
-                _ if previous_end.is_some_and(|end| base < end) => {} // an older output, since merged into the previous one
                 _ => groups.push(vec![swap]),
             }
         }
