@@ -138,6 +138,8 @@ struct IndexFileCheck {
     is_missing: bool,
     /// Whether a sector seems unwritten. Indexes are never synced, so a power cut can leave one like that until its next use.
     has_unwritten_sector: bool,
+    /// Whether the file ends in a zero. A power cut can combine the length of an earlier version with a write that ended early.
+    may_end_unwritten: bool,
 }
 
 impl IndexFileCheck {
@@ -157,6 +159,7 @@ impl IndexFileCheck {
             parse_error: None,
             is_missing: false,
             has_unwritten_sector: false,
+            may_end_unwritten: false,
         };
         match read_file(disk, &loaded.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => loaded.is_missing = true,
@@ -164,6 +167,7 @@ impl IndexFileCheck {
             Ok(bytes) => {
                 loaded.has_unwritten_sector =
                     bytes.chunks(SECTOR_BYTES as usize).any(|sector| is_blank(sector) || is_noise(sector));
+                loaded.may_end_unwritten = bytes.last() == Some(&0);
                 let (entries, trailing_bytes, is_valid) = read(&bytes);
                 loaded.store_leading_valid_entries(entries, trailing_bytes, is_valid);
             }
@@ -230,7 +234,10 @@ impl IndexFileCheck {
         }
         if let Some((file_pos, what)) = self.first_mismatch.take() {
             let what = format!("{} entries do not match the log; first mismatch: {what}", self.mismatches);
-            push(if self.has_unwritten_sector { Severity::Warning } else { Severity::Error }, Some(file_pos), what);
+            // The engine compares the last entry with the log whenever it loads an index.
+            let is_last_entry = file_pos + self.entry_len == self.entries.len() as u64 * self.entry_len;
+            let is_from_power_cut = self.has_unwritten_sector || self.may_end_unwritten && is_last_entry;
+            push(if is_from_power_cut { Severity::Warning } else { Severity::Error }, Some(file_pos), what);
         }
         if self.mid_batch_entries > 0 {
             let what = format!(

@@ -146,6 +146,19 @@ fn verify_reports_corruption_in_each_segment() {
 }
 
 #[test]
+fn index_entry_that_a_power_cut_has_left_half_written_is_a_warning() {
+    let store = store(40);
+    let file = files(&store, ".timeindex").remove(0);
+    let first = fs::read(&file).unwrap()[..12].to_vec();
+    let half_written = [&first[..7], &[0; 5]].concat();
+    let changed = [&first[..7], &[0], &first[8..]].concat();
+    for (entry, severity) in [(half_written, Severity::Warning), (changed, Severity::Error)] {
+        fs::write(&file, entry).unwrap();
+        assert_eq!(check(&store).worst(), Some(severity));
+    }
+}
+
+#[test]
 fn verify_detects_every_corrupt_index_entry() {
     let store = store(40);
     for ending in [".index", ".timeindex"] {
