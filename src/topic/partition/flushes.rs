@@ -149,10 +149,46 @@ impl Partition {
             .sync_to(log.log_end())
             .and_then(|()| log.seal_rolled_segments())
             .and_then(|()| log.checkpoint_if_due());
-        if synced.is_err() && log.check_not_failed().is_ok() {
+        if synced.is_ok() {
+            // A flush that was postponed during the verification would absorb all requests until its retry.
+            self.flush_state.clear_pending_flush(FlushUrgency::Now);
+            self.flush_state.clear_pending_flush(FlushUrgency::Later);
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
+        } else if log.check_not_failed().is_ok() {
             self.flush_state.request_segment_seal();
             self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
         }
         synced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::SimulatedDisk;
+    use crate::{BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+
+    #[test]
+    fn postponed_flush_is_due_once_the_data_of_a_killed_process_is_verified() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let open = || disk.open_broker(dir.path().join("data"), BrokerConfig::new()).unwrap();
+        let broker = open();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        broker.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
+        disk.kill_broker(broker);
+        let broker = open();
+        let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+        std::thread::scope(|scope| {
+            let held = disk.hold_syncs();
+            scope.spawn(|| partition.sync_data_left_by_killed_process().unwrap());
+            held.wait_for(1);
+            assert_eq!(partition.begin_flush(FlushUrgency::Now), None);
+        });
+        let has_looked = std::cell::Cell::new(false);
+        let due = partition.flusher.wait_for_due_requests(|| {
+            assert!(!has_looked.replace(true), "no flush is due");
+            partition.clock.instant()
+        });
+        assert!(due.is_some());
     }
 }
