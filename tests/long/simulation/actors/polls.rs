@@ -35,6 +35,7 @@ pub(super) struct Poller {
     drained_at: Option<Moment>,
     /// When the first of the latest polls that have all returned records has begun.
     first_poll_with_records: Option<Moment>,
+    last_poll_start: Moment,
 }
 
 /// The records of a poll, and the offsets that a commit of them needs.
@@ -66,6 +67,7 @@ impl Actors<'_> {
             opened,
             drained_at,
             first_poll_with_records,
+            last_poll_start: opened,
         })
     }
 
@@ -75,12 +77,15 @@ impl Actors<'_> {
         let (mut call, mut offsets) = (Span { start: process.now(), end: Moment::NEVER }, Vec::new());
         // A poll that has records returns them, and keeps the error of another partition for a later poll.
         let errors_since = poller.first_poll_with_records.take().unwrap_or(call.start);
+        // A join continues between two polls, and the second reports its failure.
+        let joining_since = std::mem::replace(&mut poller.last_poll_start, call.start);
         let is_expected = |error: &Error| {
             if matches!(error.kind(), ErrorKind::GroupMaxSizeReached { .. }) {
                 reach("a full group refuses a member");
                 return process.models().group.may_be_full(poller.opened);
             }
             self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), errors_since))
+                || need == Need::Offsets && process.explains(error, need, joining_since)
         };
         let mut end = Moment::NEVER;
         let reads = process.try_call(need, format!("poll for {timeout:?}"), is_expected, || {

@@ -24,7 +24,9 @@ impl Actors<'_> {
                     for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
                         process.models().schedule.begin_cancel(number);
                         let cancel = || self.broker.cancel_scheduled(id);
-                        let is_cancelled = process.call(Need::Schedule, format!("cancel entry#{number}"), cancel)?;
+                        // A record that is no longer in the schedule may have been a job.
+                        let need = if process.plan.has_jobs { Need::Everything } else { Need::Schedule };
+                        let is_cancelled = process.call(need, format!("cancel entry#{number}"), cancel)?;
                         process.models().schedule.end_cancel(number, is_cancelled, process.now());
                     }
                 }

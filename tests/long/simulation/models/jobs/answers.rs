@@ -300,7 +300,12 @@ impl Jobs {
     fn check_no_occurrence_is_omitted(&self, dead_letters: &[DeadLetter]) {
         let unseen_letters = || dead_letters.iter().filter(|letter| self.number_of(letter.job_id().unwrap()).is_none());
         for (due, decided) in &self.recurring.required {
-            let has_job = self.find(|job| job.recurs_at == Some(*due)).is_some()
+            // A job that has started and was then lost before its end is omitted, too.
+            let may_have_ended = |job: &Job| {
+                job.may_be_cancelled || job.runs.iter().any(Run::has_succeeded) || self.may_be_dead(job, Moment::NEVER)
+            };
+            let is_kept = |job: &Job| job.stored.is_some() || may_have_ended(job);
+            let has_job = self.find(|job| job.recurs_at == Some(*due) && is_kept(job)).is_some()
                 || unseen_letters().any(|it| it.timestamp == *due);
             let may_be_unfinished = |job: &Job| {
                 let last_run =
