@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use super::background::threads::{BackgroundMode, TaskSchedule, Threads};
+use super::background::periodic_tasks::{CloseCause, PeriodicTasks};
+use super::background::threads::{BackgroundMode, Threads};
 use super::directory::backup::{has_backup_marker, remove_backup_marker, write_backup};
 use super::directory::backup_export::{BackupExport, ExportGuard};
 use super::directory::backup_target::BackupTarget;
@@ -16,7 +17,7 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::jobs::Jobs;
-use crate::log::{DiskUsage, JournalContext, JournalDirectory, OnMissingFiles, SpaceReclaimUrgency};
+use crate::log::{DiskUsage, JournalContext, JournalDirectory, OnMissingFiles};
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, RwLock};
@@ -134,6 +135,7 @@ impl Broker {
                 async_wait_deadlines: Some(Arc::clone(&deadlines)),
                 append_watch: None,
                 read_ahead: Arc::default(),
+                buffers: Default::default(),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends: Arc::default(),
@@ -151,6 +153,9 @@ impl Broker {
         // depends on the outcome of its transaction.
         let is_backup = has_backup_marker(&directory)?;
         let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
+        if topics.restores.is_just_restored() {
+            topics.record_maintenance(std::time::Duration::ZERO); // a brief look at a backup must not expire its records
+        }
         if is_backup && !transactions.has_abort_missing_from_state_log() {
             remove_backup_marker(&directory)?;
         }
@@ -162,6 +167,7 @@ impl Broker {
         let (coordinator, clamped) = GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, &ends)?;
         transactions.start(&coordinator);
         let (shares, clamped_shares) = ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, &ends)?;
+        topics.attach_reclaimer(Arc::<ShareGroups>::downgrade(&shares), &config, started_at);
         let mut unavailable = shares.unavailable_state_partitions();
         unavailable.extend(coordinator.unavailable_partitions().map(|(name, _)| name));
         ends.keep_for(&topics, &unavailable, &mut recovery)?;
@@ -178,16 +184,10 @@ impl Broker {
         let is_reported = |log: Arc<Partition>| log.check_can_receive_records().is_err();
         let is_reported = topics.partition(&TopicPartition::new(JOBS_TOPIC, 0)).map_or(true, is_reported);
         recovery.failed.extend(lost_job_state.filter(|_| !is_reported));
-        topics.shrink_disk_reserve_for_queues();
+        topics.shrink_disk_reserve();
         shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
         threads
-            .start_cleaner(
-                Arc::clone(&topics),
-                Arc::clone(&coordinator),
-                Arc::clone(&shares),
-                Arc::clone(&clock),
-                TaskSchedule::new(&config, started_at),
-            )
+            .start_cleaner(PeriodicTasks::new(&topics, &coordinator, &shares, &config, started_at))
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
         let delete_topic_state = |topic: &str| {
@@ -302,17 +302,16 @@ impl Broker {
 
     /// Applies the retention settings of all topics now, and returns the size of the deleted record batches in bytes.
     ///
-    /// The broker also does this every `log.retention.check.interval.ms`.
+    /// The broker also does this [by itself](crate::manual::retention#by-age-and-size).
     ///
     /// # Errors
     ///
     /// The error of the first partition whose records could not be deleted. The other partitions are still processed.
     pub fn enforce_retention(&self) -> Result<u64> {
         self.engine.check_open()?;
-        let (finished, freeing) = self.engine.share_groups.delete_finished_records(SpaceReclaimUrgency::Routine);
-        let (removed, outcome) = self.engine.topics.enforce_retention();
+        let (freed, outcome) = self.engine.topics.enforce_retention();
         self.engine.coordinator.report_records_deleted_before_consumed();
-        freeing.and(outcome).map(|()| finished + removed.bytes)
+        outcome.map(|()| freed)
     }
 
     /// Copies the data directory to `target` while it is in use. The copy is durable when the call returns.
@@ -462,6 +461,10 @@ impl Broker {
     ///
     /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
+        self.close_because(CloseCause::Call)
+    }
+
+    fn close_because(&self, cause: CloseCause) -> Result<()> {
         self.engine.check_not_forked()?; // before locking: in a forked child, the lock may be held forever
         let Role::Owner { service, is_closing } = &self.role else { return Ok(()) };
         if is_closing.swap(true, Ordering::AcqRel) {
@@ -485,6 +488,7 @@ impl Broker {
         }
         self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
         self.engine.deferred_appends.close();
+        threads.catch_up_before_close(cause);
         self.engine.schedule.close(); // while its progress can still be written
         self.engine.coordinator.report_records_deleted_before_consumed();
         self.engine.offload.close();
@@ -533,7 +537,7 @@ impl Drop for Broker {
             if let Some(Some(open)) = self.open.try_read().as_deref() {
                 open.directory.lock.release();
             }
-        } else if let Err(error) = self.shutdown() {
+        } else if let Err(error) = self.close_because(CloseCause::Drop) {
             tracing::error!("could not close the broker cleanly on drop: {error}");
         }
     }

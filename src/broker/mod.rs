@@ -23,6 +23,7 @@ mod background;
 mod client_schemas;
 mod directory;
 mod engine;
+mod idle_readers;
 mod monitoring;
 mod possible_losses;
 mod read_only;

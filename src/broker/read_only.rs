@@ -6,6 +6,7 @@ use super::admin::groups::OffsetReset;
 use super::admin::share_groups::add_overdue_records_to_backlog;
 use super::append_watch::OwnerWatch;
 use super::directory::data_directory::check_is_data_directory;
+use super::idle_readers::IdleReaders;
 use crate::clock::SystemClock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -56,6 +57,7 @@ use crate::types::{Offset, TopicPartition};
 #[derive(Debug)]
 pub struct ReadOnlyBroker {
     layout: DirectoryLayout,
+    idle_readers: Arc<IdleReaders>,
 }
 
 impl ReadOnlyBroker {
@@ -114,12 +116,13 @@ impl ReadOnlyBroker {
                 async_wait_deadlines: None,
                 append_watch: Some(Box::new(OwnerWatch::new(&path))),
                 read_ahead: Arc::default(),
+                buffers: Default::default(),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends,
             require_portable_topic_names: false,
         };
-        Ok(ReadOnlyBroker { layout })
+        Ok(ReadOnlyBroker { layout, idle_readers: Arc::default() })
     }
 
     pub(crate) fn layout(&self) -> &DirectoryLayout {
@@ -156,7 +159,8 @@ impl ReadOnlyBroker {
     /// Returns a partition for reading by offset. Keep the result, because each call opens the files again.
     ///
     /// The partition sees the records that the owner appends later. Its calls fail with `UnknownTopicOrPartition` after the topic
-    /// is deleted. Calls that would change it fail with [`IllegalState`](crate::ErrorKind::IllegalState).
+    /// is deleted. Calls that would change it fail with [`IllegalState`](crate::ErrorKind::IllegalState). While it is idle, a
+    /// background thread closes the segments that the owner deletes.
     ///
     /// A partition of `__consumer_offsets` that no group has used yet is empty, and the returned object stays empty. Call this
     /// method again to see its later records.
@@ -165,7 +169,7 @@ impl ReadOnlyBroker {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or an error of the operating system.
     pub fn partition(&self, partition: &TopicPartition) -> Result<Arc<Partition>> {
-        self.layout.open_read_only(partition)
+        self.layout.open_read_only(partition).inspect(|partition| self.idle_readers.add(partition))
     }
 
     /// Lists all stored groups, sorted by id. Share groups are included, with the `protocol_type` `share`.

@@ -5,8 +5,7 @@
 use std::ops::Range;
 
 use super::clean::{
-    self, CleanableRange, Cleaner, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency,
-    UnfinishedJobOffsets,
+    self, CleanableRange, Cleaner, CleanerOptions, CleanerOutcome, SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 use super::flush::group_commit::SyncLeader;
 use super::log::Log;
@@ -171,13 +170,26 @@ impl Log {
     ///
     /// See [`Cleaner::clean`] for the errors.
     #[inline]
+    pub(crate) fn clean_with(&self, options: CleanerOptions<'_>, now: Timestamp) -> Result<CleanerOutcome> {
+        Cleaner::acquire(self).map_or(Ok(CleanerOutcome::default()), |cleaner| cleaner.clean(options, now))
+    }
+
+    #[cfg(test)]
     pub(crate) fn clean(
         &self,
-        memory: CleanerMemoryLimit,
+        memory: clean::CleanerMemoryLimit,
         now: Timestamp,
-        throttle: &CleanerThrottle<'_>,
-    ) -> Result<CleanerStats> {
-        Cleaner::acquire(self).map_or(Ok(CleanerStats::default()), |cleaner| cleaner.clean(memory, now, throttle))
+        throttle: &clean::CleanerThrottle<'_>,
+    ) -> Result<clean::CleanerStats> {
+        let never = &|| false;
+        let options = CleanerOptions {
+            memory,
+            includes_dirty_segments: true,
+            is_scan_time_over: never,
+            is_time_over: never,
+            throttle,
+        };
+        self.clean_with(options, now).map(|outcome| outcome.stats)
     }
 
     /// Rewrites a queue's segments without their finished jobs, and returns the bytes freed.

@@ -162,6 +162,18 @@ impl Log {
         refreshed.map_err(|error| self.unless_partition_deleted(error))
     }
 
+    /// Closes the segments that the writing process has deleted or replaced. It reads no records unless there are such segments.
+    pub(crate) fn release_removed_segments(&self) {
+        let Some(follower_state) = &self.read_only_state else { return };
+        let mut follower_state = follower_state.lock();
+        let mut listed = segment_file_ids(&list_segment_files(&self.context).unwrap_or_default());
+        listed.truncate(follower_state.known_files.len());
+        // The reader's next call reports the error, which is usually the deletion of the topic.
+        if listed != follower_state.known_files && self.refresh(&mut follower_state).is_err() {
+            self.view.load().segments().iter().for_each(|segment| segment.close_unless_recently_read());
+        }
+    }
+
     fn refresh(&self, follower_state: &mut ReadOnlyLogState) -> Result<()> {
         // Read the checkpoint before listing the directory, so that the segments which the checkpoint declares sealed
         // were already sealed when they were listed.
@@ -170,6 +182,7 @@ impl Log {
         let view = self.view.load_full();
         if segment_file_ids(&listed) == follower_state.known_files
             && !follower_state.has_last_file_outgrown_map(&listed)
+            && !listed.iter().any(|file| is_shorter_than_sealed_segment(file, &view))
         {
             catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?;
         } else {
@@ -183,13 +196,18 @@ impl Log {
             if let Some(missing) = find_missing_ranges(&context, &view, None)?.into_iter().find(is_new) {
                 return Err(missing.error);
             }
+            // A trim keeps the name of its segment, so only a checkpoint from after the listing tells its gap from a compaction's.
+            let log_start = read_checkpoint(&self.context)?.map_or(0, |checkpoint| checkpoint.log_start);
             follower_state.known_files = known_files;
             match follower {
                 Some(follower) => follower_state.active_segment_follower = follower,
                 None => catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?,
             }
+            self.view.raise_log_start(log_start.min(view.high_watermark_segment_and_end().1.offset));
             self.view.allow_offset_gaps_below(gaps_below); // before publishing segments with gaps
-            self.view.replace(&self.writer.lock(), view);
+            let mut writer = self.writer.lock();
+            writer.follow(view.active());
+            self.view.replace(&writer, view);
         }
         let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
         let first_base = self.view.damaged_ranges().iter().map(|missing| missing.from).fold(first_base, Offset::min);
@@ -217,13 +235,20 @@ impl ReadOnlyLogState {
     /// Returns the segment in `view` that corresponds to a listed file, if there is one.
     fn find_open_segment(&self, listed: &ListedSegment, view: &SegmentList) -> Option<Arc<Segment>> {
         let same = view.segments().iter().find(|segment| segment.base() == listed.id.base);
-        same.filter(|_| self.known_files.contains(&listed.id)).map(Arc::clone)
+        same.filter(|_| self.known_files.contains(&listed.id) && !is_shorter_than_sealed_segment(listed, view))
+            .map(Arc::clone)
     }
 
     /// Returns whether the last segment file in `listed` has grown larger than the memory map through which it is read.
     fn has_last_file_outgrown_map(&self, listed: &[ListedSegment]) -> bool {
         listed.last().is_some_and(|last| self.active_segment_follower.is_too_small_for(last.len))
     }
+}
+
+/// Returns whether `file` has replaced a sealed segment of `view` with a shorter one. A second replacement can reuse the inode.
+fn is_shorter_than_sealed_segment(file: &ListedSegment, view: &SegmentList) -> bool {
+    let same = view.segments_from(file.id.base).first().filter(|segment| segment.base() == file.id.base);
+    same.is_some_and(|segment| !Arc::ptr_eq(segment, view.active()) && file.len < segment.written_end().file_pos)
 }
 
 /// One pass that builds a segment list from a directory listing.

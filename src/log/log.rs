@@ -157,7 +157,7 @@ impl Log {
             ),
             group_commit,
             checkpointer: Checkpointer::new(recovered.recovery_point, recovered.recovery_point_position),
-            retention: Retention::new(),
+            retention: Retention::new(end.offset),
             cleaner_state: CleanerState::new(recovered.cleaner_offset),
             unverified_tail: UnverifiedLogTail::default(),
             leader_epochs: recovered.epochs,
@@ -298,6 +298,7 @@ impl Log {
         self.writer.lock().release_file(); // Windows cannot rename a directory with open files
         self.retire_segments(self.view.load_full().segments(), now);
         self.writer.lock().producers().abandon(self);
+        self.writer.lock().count_as_written(&self.context.disk_usage, false);
         self.context.disk_usage.replace_rolled_segments(self.view.load().segments().len() - 1, 0);
         self.context.disk_usage.remove(self.size());
     }

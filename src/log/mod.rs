@@ -75,7 +75,8 @@ mod writer;
 
 pub(crate) use backup::{copy_backup_file, write_backup_file};
 pub(crate) use clean::{
-    CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
+    COMPACTION_PROGRESS_FILE, CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats,
+    CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 pub(crate) use counts::LogCounts;
 pub(crate) use cut::{CutInstant, DeletedSegments, LogCut};

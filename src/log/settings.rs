@@ -22,6 +22,11 @@ impl Log {
         &self.context.disk_usage
     }
 
+    /// Returns the bytes of memory that the process may use, including the page cache.
+    pub(crate) fn memory_limit(&self) -> u64 {
+        self.context.open_files.memory_limit()
+    }
+
     /// Replaces the settings. Fetches, retention and all appends that start after this call use the new ones.
     ///
     /// Visible records stay visible. After a change to `fsync`, new records become visible once they are durable. After
@@ -66,8 +71,10 @@ impl Log {
         let config = self.config();
         AppendOptions {
             capacity: self.segment_bytes(),
-            // The size limit counts only batches, so preallocated space would let the directory grow far beyond it.
-            preallocate: config.get_preallocate() && self.context.disk_usage.limit_bytes().is_none(),
+            // The limits count only batches, so preallocated space would let the directory grow far beyond them.
+            preallocate: config.get_preallocate()
+                && self.context.disk_usage.limit_bytes().is_none()
+                && self.target_segment_bytes() == config.get_segment_bytes(),
             requires_sync: config.get_durability() != Durability::Os,
         }
     }

@@ -250,14 +250,16 @@ impl PartitionWriter {
             return partition.log_end().map(|end| end..end);
         }
         let batch = self.builder.finish(limits.compression, limits.level).map_err(encoding_error)?;
-        if core.engine.topics.disk_space_reserve().is_disk_full() {
-            core.engine.share_groups.reclaim_disk_space();
-        }
+        core.engine.topics.make_room();
         if !core.engine.topics.disk_usage().has_space(batch.len() as u64) {
             core.wait_for_store_space(batch.len() as u64, core.max_block_deadline())?;
         }
         let needs_fsync = partition.requires_fsync(requested)?;
-        let appended = partition.append(batch, requested, needs_fsync);
+        let mut appended = partition.append(batch, requested, needs_fsync);
+        if appended.as_ref().is_err_and(|error| *error.kind() == ErrorKind::StorageFull) {
+            core.engine.topics.reclaim_space(batch.len() as u64, None);
+            appended = partition.append(batch, requested, needs_fsync);
+        }
         partition.wake_waiters();
         let appended = appended?;
         if needs_fsync || !partition.meets_durability(appended.end_offset, requested)? {

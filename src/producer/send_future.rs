@@ -183,10 +183,10 @@ impl LocalSend<'_> {
         let (timestamp, txn) = self.core.check_record(borrowed.as_ref().unwrap_or(&self.record))?;
         let state = SendState { timestamp, txn, chosen_partition: None, deadline: self.core.max_block_deadline() };
         self.state = Some(state);
-        if self.core.engine.topics.disk_space_reserve().is_disk_full() {
-            let groups = Arc::clone(&self.core.engine.share_groups);
+        if self.core.engine.topics.needs_room() {
+            let topics = Arc::clone(&self.core.engine.topics);
             self.freeing_space = Some(self.core.engine.offload.run(move || {
-                groups.reclaim_disk_space();
+                topics.make_room();
                 Ok(())
             }));
         }

@@ -24,6 +24,12 @@ impl AppendOnlyEntryList {
         self.len.load(Ordering::Acquire)
     }
 
+    /// Returns the size of the allocated chunks in bytes.
+    pub(super) fn heap_bytes(&self) -> u64 {
+        let slots = self.len().checked_sub(1).map_or(0, |last| 2 * chunk_len(last) - FIRST_CHUNK_LEN);
+        (slots * size_of::<u64>()) as u64
+    }
+
     /// Returns the entry at `index`.
     #[inline]
     pub(super) fn get(&self, index: usize) -> Option<u64> {

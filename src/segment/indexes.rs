@@ -12,6 +12,12 @@ pub(crate) struct Indexes {
     pub(super) times: TimeIndex,
 }
 
+impl Indexes {
+    pub(super) fn heap_bytes(&self) -> u64 {
+        self.offsets.heap_bytes() + self.times.heap_bytes()
+    }
+}
+
 /// The state that a segment's writer needs to decide when the next index entry is due.
 #[derive(Debug)]
 pub(crate) struct Indexer {

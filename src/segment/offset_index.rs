@@ -31,6 +31,10 @@ pub(super) struct OffsetIndex {
 }
 
 impl OffsetIndex {
+    pub(super) fn heap_bytes(&self) -> u64 {
+        self.entries.heap_bytes()
+    }
+
     /// Appends an entry, unless its offset or file position is not greater than that of the last entry. Skipping an
     /// entry is harmless in a sparse index, but the entries must stay sorted.
     pub(super) fn push(&self, relative_offset: u32, file_pos: FilePos) {

@@ -17,8 +17,8 @@ use super::time_check;
 use super::time_index::TimeIndex;
 use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
-use crate::sync::{Arc, Mutex, OnceLock};
-use crate::sys::{FileBytes, OpenMode};
+use crate::sync::{Arc, Mutex, OnceLock, Ordering, native};
+use crate::sys::{AccessPattern, FileBytes, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// The bytes and indexes of a segment that is open for reading. It is created on the first read, and the segment drops
@@ -38,11 +38,14 @@ pub(crate) struct SegmentReader {
     index_load_lock: Mutex<()>,
     /// Cached maximum timestamp of the first batch, which never changes.
     first_timestamp: OnceLock<Timestamp>,
-    _liveness_token: Arc<ReaderLivenessToken>,
+    liveness_token: Arc<ReaderLivenessToken>,
 }
 
 /// Memory maps of at least this many bytes are unmapped on a background thread, because unmapping them is slow.
 const BACKGROUND_UNMAP_BYTES_MIN: Cap<FilePos> = Cap::new(16 << 20, 1024);
+
+/// A page table has 8 bytes for each page of 4 KiB.
+const MAPPED_BYTES_PER_PAGE_TABLE_BYTE: FilePos = 512;
 
 impl Drop for SegmentReader {
     fn drop(&mut self) {
@@ -57,8 +60,11 @@ impl Drop for SegmentReader {
 /// A token that all `SegmentReader`s of one segment share through an `Arc`, so that a `Weak` can tell whether any of
 /// them is still alive. A segment can have several readers if it was closed and reopened while fetch results still held
 /// the old one.
-#[derive(Debug)]
-pub(crate) struct ReaderLivenessToken;
+#[derive(Debug, Default)]
+pub(crate) struct ReaderLivenessToken {
+    /// Whether the segment was removed. A stale `false` only delays the release of its space.
+    pub(super) is_segment_removed: native::AtomicBool,
+}
 
 impl SegmentReader {
     /// Creates a reader of `bytes`, which must cover the segment's `.log` file at least up to `end`.
@@ -77,7 +83,7 @@ impl SegmentReader {
             indexes,
             index_load_lock: Mutex::new(()),
             first_timestamp: OnceLock::new(),
-            _liveness_token: readers,
+            liveness_token: readers,
         }
     }
 
@@ -97,6 +103,25 @@ impl SegmentReader {
     #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         self.bytes.is_mapped()
+    }
+
+    /// Returns whether the segment was removed, so that only its readers keep its disk space.
+    pub(crate) fn is_segment_removed(&self) -> bool {
+        self.liveness_token.is_segment_removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns about how much memory the reader takes that the kernel cannot reclaim, in bytes: its indexes, and the page tables of a
+    /// map that is read in full.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let page_tables =
+            if self.is_mapped() { self.bytes.published_len() / MAPPED_BYTES_PER_PAGE_TABLE_BYTE } else { 0 };
+        u64::from(page_tables) + self.indexes_if_loaded().map_or(0, Indexes::heap_bytes)
+    }
+
+    /// See [`FileBytes::expect_access`].
+    #[inline]
+    pub(crate) fn expect_access(&self, pattern: AccessPattern) {
+        self.bytes.expect_access(pattern);
     }
 
     /// Returns whether this reader uses a map of `file`.
@@ -513,7 +538,9 @@ impl SegmentReader {
             Some(indexes) => indexes,
             None => self.rebuild_indexes()?,
         };
-        Ok(self.indexes.get_or_init(|| Arc::new(indexes)))
+        let indexes = self.indexes.get_or_init(|| Arc::new(indexes));
+        self.context.open_files.on_segment_memory_added(self.memory_bytes());
+        Ok(indexes)
     }
 
     /// Loads the indexes from their files. Returns `None` unless the files are well formed, their last entries match
@@ -572,6 +599,7 @@ impl SegmentReader {
     /// lookup of an offset in between scans forward from the previous entry, reaches the header, and reports the
     /// corruption.
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
+        self.expect_access(AccessPattern::Sequential);
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
         let (mut next, mut headers) = (SegmentEnd { offset: self.base(), file_pos: 0 }, self.headers(self.end));
         let stored_index = LazyCell::new(|| self.read_offset_index().unwrap_or_default());

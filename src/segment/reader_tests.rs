@@ -34,7 +34,7 @@ fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
     let end = SegmentEnd { offset: 2 * count, file_pos: content.len() as FilePos };
     let file = disk.open(&path, OpenMode::Read).unwrap();
     let bytes = Arc::new(FileBytes::with_fixed_len(ReadMode::Mmap, file, end.file_pos).unwrap());
-    (dir, SegmentReader::new(context, Arc::new(ReaderLivenessToken), bytes, end, None))
+    (dir, SegmentReader::new(context, Arc::default(), bytes, end, None))
 }
 
 #[track_caller]

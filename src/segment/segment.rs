@@ -9,10 +9,10 @@ use super::indexes::{Indexer, Indexes};
 use super::names::{SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
 use super::reader::{ReaderLivenessToken, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
-use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
+use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak, native};
 use crate::sys::{
-    AppendFile, AppendFileOptions, Disk, DiskFile, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint,
-    WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
+    AccessPattern, AppendFile, AppendFileOptions, Disk, DiskFile, Evict, Eviction, FileBytes, HeldMemory, OpenFiles,
+    OpenMode, SyncPoint, WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -38,6 +38,8 @@ pub(crate) struct Segment {
     /// Whether the segment has been read since the cache of open segments last tried to close it. If so, it is kept
     /// open once more.
     is_recently_read: AtomicBool,
+    /// How often the sealed segment was opened for reading. A stale value only affects which segment is closed next.
+    open_count: native::AtomicU32,
     pub(super) files: Mutex<SegmentFiles>,
     /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::ReplacementSegment).
     /// Changed together with the file name, under the `files` lock.
@@ -75,7 +77,7 @@ impl SegmentFiles {
     /// reported as still in use. Creates a new token if no reader is alive.
     pub(super) fn reader_token(&mut self) -> Arc<ReaderLivenessToken> {
         self.reader_token.upgrade().unwrap_or_else(|| {
-            let readers = Arc::new(ReaderLivenessToken);
+            let readers = Arc::<ReaderLivenessToken>::default();
             self.reader_token = Arc::downgrade(&readers);
             readers
         })
@@ -191,6 +193,7 @@ impl Segment {
             visible_end: AtomicSegmentEnd::new(context.base, end).into(),
             reader: ArcSwapOption::empty(),
             is_recently_read: AtomicBool::new(false),
+            open_count: native::AtomicU32::new(0),
             files: Mutex::default(),
             has_swap_suffix: AtomicBool::new(false),
             is_dir_entry_synced: AtomicBool::new(true),
@@ -293,10 +296,10 @@ impl Segment {
         }
     }
 
-    /// Returns the end of the batches that are written now, and a reader that sees all of them.
+    /// Returns the end of the batches that are written now, and a reader for a scan of all of them.
     pub(crate) fn reader_to_end(self: &Arc<Self>) -> io::Result<(Arc<SegmentReader>, SegmentEnd)> {
         let end = self.written_end();
-        Ok((self.reader()?, end))
+        Ok((self.reader().inspect(|reader| reader.expect_access(AccessPattern::Sequential))?, end))
     }
 
     /// Opens the `.log` file with a descriptor that is never evicted. Fails with `NotFound` if the segment was removed.
@@ -348,13 +351,16 @@ impl Segment {
         self.reader.store(Some(Arc::clone(&reader)));
         drop(files);
         self.register_sealed_reader_for_eviction();
+        self.open_count.fetch_add(1, Ordering::Relaxed);
+        self.is_recently_read.store(true, Ordering::Relaxed);
         Ok(reader)
     }
 
     fn register_sealed_reader_for_eviction(self: &Arc<Self>) {
         let weak: Weak<Segment> = Arc::downgrade(self);
         let open_files = &self.context.open_files;
-        let is_mapped = self.reader.load().as_ref().is_none_or(|reader| reader.is_mapped());
+        let (is_mapped, memory_bytes) =
+            self.reader.load().as_ref().map_or((true, 0), |reader| (reader.is_mapped(), reader.memory_bytes()));
         // A segment that could not be memory-mapped keeps a file descriptor open instead, so it counts against the
         // limit on descriptors.
         let queue = if is_mapped || open_files.read_mode == ReadMode::Pread {
@@ -363,6 +369,7 @@ impl Segment {
             &open_files.handles
         };
         queue.register(weak);
+        open_files.on_segment_memory_added(memory_bytes);
     }
 
     /// Registers the memory map that [`open_active_reader`](Segment::open_active_reader) created, so that it can be
@@ -672,6 +679,11 @@ impl Segment {
         self.reader.load().is_some()
     }
 
+    /// Closes a sealed segment, unless it was read since the previous call. The next read opens it again.
+    pub(crate) fn close_unless_recently_read(&self) {
+        self.try_evict();
+    }
+
     /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a
     /// `Weak` that can be upgraded as long as any reader still holds the segment's bytes.
     pub(crate) fn mark_removed(&self) -> Weak<ReaderLivenessToken> {
@@ -680,6 +692,7 @@ impl Segment {
         files.shared_removed_flag.store(true, Ordering::Release);
         files.active = None;
         let readers = files.reader_token.clone();
+        readers.upgrade().inspect(|token| token.is_segment_removed.store(true, Ordering::Relaxed));
         drop(files);
         self.reader.store(None);
         readers
@@ -698,7 +711,15 @@ impl Segment {
     }
 }
 
+/// A scan opens a segment once, so a segment that was closed twice and is read again probably serves random reads.
+const OPEN_COUNT_OF_REUSED_SEGMENT: u32 = 3;
+
 impl Evict for Segment {
+    fn held_memory(&self) -> HeldMemory {
+        let bytes = self.reader.load().as_ref().map_or(0, |reader| reader.memory_bytes());
+        HeldMemory { bytes, is_reused: OPEN_COUNT_OF_REUSED_SEGMENT <= self.open_count.load(Ordering::Relaxed) }
+    }
+
     fn try_evict(&self) -> Eviction {
         if self.is_recently_read.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;
@@ -761,6 +782,12 @@ impl SegmentWriter {
     /// Returns whether small batches may be appended through a writable map.
     pub(crate) fn supports_write_maps(&self) -> bool {
         self.active.file.supports_write_maps()
+    }
+
+    /// See [`AppendFile::is_synced_often`].
+    #[inline]
+    pub(crate) fn is_synced_often(&self) -> bool {
+        self.active.file.is_synced_often()
     }
 
     /// See [`AppendFile::continue_after`].

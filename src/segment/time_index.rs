@@ -20,6 +20,10 @@ pub(super) struct TimeIndex {
 }
 
 impl TimeIndex {
+    pub(super) fn heap_bytes(&self) -> u64 {
+        self.timestamps.heap_bytes() + self.offsets.heap_bytes()
+    }
+
     /// Appends an entry if its timestamp is larger than that of the last entry.
     pub(super) fn push(&self, timestamp: Timestamp, relative_offset: u32) {
         if self.last().is_none_or(|(last, _)| last < timestamp) {

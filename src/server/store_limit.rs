@@ -138,9 +138,13 @@ impl StoreLimit {
         if usage.has_space(overhead + len) { Ok(()) } else { Err(usage.reject_as_full_with(overhead)) }
     }
 
-    /// Like [`check_space`](Self::check_space), but under `drop-oldest` first evicts segments if necessary, which blocks.
+    /// Like [`check_space`](Self::check_space), but first frees space if necessary, which blocks.
     /// Evicts nothing and fails with `RecordTooLarge` if `len` bytes would not fit into an empty store either.
     pub(super) fn make_space(&self, engine: &Engine, len: u64) -> Result<()> {
+        let needed = self.overhead(engine) + len;
+        if !engine.topics.disk_usage().has_space(needed) {
+            engine.topics.reclaim_space(needed, None);
+        }
         if !drops_oldest(engine) {
             return self.check_space(engine, len);
         }
@@ -156,7 +160,7 @@ impl StoreLimit {
     }
 }
 
-pub(super) fn drops_oldest(engine: &Engine) -> bool {
+fn drops_oldest(engine: &Engine) -> bool {
     engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
 }
 

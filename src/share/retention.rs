@@ -18,9 +18,9 @@ use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::Result;
-use crate::log::{SpaceReclaimUrgency, UnfinishedJobOffsets};
-use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
-use crate::topic::{Partition, none_if_unknown};
+use crate::log::{Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
+use crate::topic::{Partition, QueueSpace, none_if_unknown};
 use crate::types::Offset;
 use crate::wait::WakeDeferringMutex;
 
@@ -46,6 +46,8 @@ pub(super) struct ShareRetention {
     /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
     retaining_guard_count: AtomicUsize,
+    /// Whether such a guard has made the last deletion omit the queues. It is written under the same mutex.
+    has_omitted_queues: AtomicBool,
     /// The records that must stay although they may be finished. No other lock is taken while this one is held.
     retained_records: Mutex<Vec<Weak<RetainedRecords>>>,
     /// Held while obsolete records are deleted from `__share_group_state`.
@@ -93,6 +95,54 @@ impl ShareContext {
     }
 }
 
+impl QueueSpace for ShareGroups {
+    /// If nothing was appended to any log since the last call, no more jobs can have finished, so nothing is deleted.
+    /// Even then, this call waits for another thread that is currently freeing space.
+    #[cold]
+    fn reclaim_for_writer(&self) {
+        let mut partitions_to_wake = Vec::new();
+        {
+            let _hurry = self.context.topics.pacer().hurry();
+            let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
+            let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
+            if std::mem::replace(&mut *last, appended) != appended {
+                // Ignore errors. If there is still no space, the producer reports that itself. Any other error occurs
+                // again at the next periodic retention check.
+                let _ = self.free_space(
+                    SpaceReclaimUrgency::Full,
+                    MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM.get(),
+                    &|_| true,
+                    &mut partitions_to_wake,
+                );
+            }
+        }
+        wake_all_waiters(&partitions_to_wake);
+    }
+
+    fn delete_finished_records(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        is_included: &dyn Fn(&Log) -> bool,
+    ) -> (u64, Result<()>) {
+        let mut partitions_to_wake = Vec::new();
+        let outcome = {
+            let _hurry = (urgency == SpaceReclaimUrgency::Full).then(|| self.context.topics.pacer().hurry());
+            let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
+            self.free_space(urgency, usize::MAX, is_included, &mut partitions_to_wake)
+        };
+        wake_all_waiters(&partitions_to_wake);
+        outcome
+    }
+
+    fn has_omitted_queues(&self) -> bool {
+        self.retention.has_omitted_queues.load(Ordering::Relaxed)
+    }
+
+    fn unpin_removed_segments(&self) {
+        self.all().iter().flat_map(|group| group.share_partitions()).for_each(|share| share.unpin_removed_segments());
+    }
+}
+
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped.
     #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
@@ -112,44 +162,6 @@ impl ShareGroups {
         }
         retained.push(Arc::downgrade(&record));
         record
-    }
-
-    /// Deletes finished jobs and obsolete share state, for a producer that has found the disk full or has hit
-    /// `store.max.bytes`. The caller must not hold a lock.
-    ///
-    /// If nothing was appended to any log since the last call, no more jobs can have finished, so nothing is deleted.
-    /// Even then, this call waits for another thread that is currently freeing space.
-    #[cold]
-    pub(crate) fn reclaim_disk_space(&self) {
-        let mut partitions_to_wake = Vec::new();
-        {
-            let _hurry = self.context.topics.pacer().hurry();
-            let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
-            let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
-            if std::mem::replace(&mut *last, appended) != appended {
-                // Ignore errors. If there is still no space, the producer reports that itself. Any other error occurs
-                // again at the next periodic retention check.
-                let _ = self.free_space(
-                    SpaceReclaimUrgency::Full,
-                    MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM.get(),
-                    &mut partitions_to_wake,
-                );
-            }
-        }
-        wake_all_waiters(&partitions_to_wake);
-    }
-
-    /// Deletes the finished records of all queues, and superseded state. Returns the bytes of records freed, and the
-    /// first error.
-    pub(crate) fn delete_finished_records(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
-        let mut partitions_to_wake = Vec::new();
-        let outcome = {
-            let _hurry = (urgency == SpaceReclaimUrgency::Full).then(|| self.context.topics.pacer().hurry());
-            let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
-            self.free_space(urgency, usize::MAX, &mut partitions_to_wake)
-        };
-        wake_all_waiters(&partitions_to_wake);
-        outcome
     }
 
     /// Deletes the records in `__share_group_state` that newer snapshots have replaced. After a failure, the next call
@@ -193,21 +205,21 @@ impl ShareGroups {
         &self,
         urgency: SpaceReclaimUrgency,
         ranges_max: usize,
+        is_included: &dyn Fn(&Log) -> bool,
         partitions_to_wake: &mut Vec<Arc<Partition>>,
     ) -> (u64, Result<()>) {
         let topics = &self.context.topics;
         // Read each partition's `share_group_reset_count` before listing the share groups. That counter increases when
         // a group starts on the partition or is reset. If that happens after the listing, the changed counter keeps the
         // records that the group needs from being deleted.
-        let queues = topics
-            .job_queue_partitions()
-            .into_iter()
-            .filter(|_| self.retention.retaining_guard_count.load(Ordering::Relaxed) == 0);
+        let is_retaining = 0 < self.retention.retaining_guard_count.load(Ordering::Relaxed);
+        self.retention.has_omitted_queues.store(is_retaining, Ordering::Relaxed);
+        let queues = topics.job_queue_partitions().into_iter().filter(|_| !is_retaining);
         let queues: Vec<_> =
             queues.filter_map(|queue| Some((queue.log().ok()?.share_group_reset_count(), queue))).collect();
         let groups_by_topic = self.groups_by_topic();
         let (mut freed, mut outcome) = (0, Ok(()));
-        for (rewinds, queue) in queues {
+        for (rewinds, queue) in queues.into_iter().filter(|(_, queue)| queue.log().is_ok_and(is_included)) {
             let ranges = groups_by_topic.unfinished_offset_ranges(&queue, ranges_max, partitions_to_wake);
             let everything = || std::iter::once(0..Offset::MAX).collect();
             let mut ranges = ranges.unwrap_or_else(everything);
@@ -224,7 +236,7 @@ impl ShareGroups {
             let _pruning = self.retention.state_prune_lock.lock();
             self.prune_state_partitions(urgency, partitions_to_wake);
         }
-        topics.shrink_disk_reserve_for_queues();
+        topics.shrink_disk_reserve();
         topics.disk_space_reserve().reacquire_available_space();
         (freed, outcome)
     }

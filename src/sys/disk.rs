@@ -43,6 +43,11 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         true
     }
 
+    /// Returns the bytes that are free on the file system of `dir`, or `None` if that is unknown.
+    fn free_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
+
     /// Returns how many threads may share the work on many files. With one, the operations have a repeatable order.
     fn parallelism(&self) -> usize {
         1

@@ -55,9 +55,9 @@ pub(crate) use erased_error::as_error;
 pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file::append_file::{AppendFile, AppendFileOptions, WriteFailure};
 pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
-pub(crate) use file::file_bytes::FileBytes;
+pub(crate) use file::file_bytes::{AccessPattern, FileBytes};
 pub(crate) use file::followed_file::{FollowedFile, check_reached_device, is_sync_denied};
-pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
+pub(crate) use file::open_files::{Evict, Eviction, HeldMemory, OpenFiles};
 pub(crate) use file::pacer::IoPacer;
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;

@@ -39,6 +39,7 @@ pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome}
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
+pub(crate) use background::reclaimer::QueueSpace;
 pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
 pub(crate) use directory::backup::{create_partition_copy, reject_incomplete_backup};
 pub(crate) use directory::expected_topics::ExpectedTopic;
@@ -64,6 +65,7 @@ pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 pub(crate) use fetch::append_watch::AppendWatch;
+pub(crate) use fetch::buffer::FetchBuffer;
 pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 pub use fetch::fetcher::{Fetcher, FetcherFuture};
 pub use fetch::future::FetchFuture;

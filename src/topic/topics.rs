@@ -1,7 +1,7 @@
 //! The registry of all topics in a data directory.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::JournalReplay;
 use super::background::clock_jump::ClockJumpDetector;
@@ -17,7 +17,7 @@ use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::collections::{HashMap, HashSet};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{LastShutdown, Log, PossibleLoss, RetentionStats};
+use crate::log::{LastShutdown, Log, PossibleLoss};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
 use crate::sys::{IoPacer, SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
@@ -229,27 +229,6 @@ impl Topics {
         }
     }
 
-    /// Applies the retention settings to all partitions, and continues after a failure. Returns the total removed and
-    /// the first error.
-    pub(crate) fn enforce_retention(&self) -> (RetentionStats, Result<()>) {
-        let (mut removed, mut outcome) = (RetentionStats::default(), Ok(()));
-        self.current_time_for_retention(); // passes the current expiry time to the logs
-        for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            match self.catch_partition_panic(partition, || partition.enforce_retention(true)) {
-                Ok(some) => {
-                    removed.segments += some.segments;
-                    removed.bytes += some.bytes;
-                }
-                // Ignore the error of a partition that failed to open or was deleted. It has no segments to remove, and
-                // calls that use the partition return the error.
-                Err(_) if partition.log().is_err() => {}
-                Err(error) => outcome = outcome.and(Err(error)),
-            }
-        }
-        self.layout.open_files.forget_dropped();
-        (removed, outcome)
-    }
-
     /// Returns whether the previous process has ended in a way that can lose the page cache, or this is a backup.
     pub(crate) fn may_have_lost_unsynced_writes(&self) -> bool {
         self.has_crashed || self.restores.is_just_restored()
@@ -269,6 +248,16 @@ impl Topics {
         let state = self.clock_jump_detector.check(&*self.layout.clock);
         self.layout.usage.set_retention_clock_limit(state.expiry_time);
         state.offset_retention_restart
+    }
+
+    /// Returns the time since all periodic tasks that delete data had last run, as of the open.
+    pub(crate) fn time_since_maintenance(&self) -> Duration {
+        self.clock_jump_detector.time_since_maintenance()
+    }
+
+    /// Stores that those tasks have all run within the last `time`.
+    pub(crate) fn record_maintenance(&self, time: Duration) {
+        self.clock_jump_detector.record_maintenance(&*self.layout.clock, time);
     }
 
     /// Returns the number of consumer positions that were reset because they were past the log end.
@@ -327,6 +316,18 @@ impl Topics {
         let _ = self.layout.disk_space_reserve.reacquire(); // refill the reserve, in case disk space has been freed
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
+        }
+    }
+
+    /// Rolls the segments that are due by the wall clock, until `deadline`. Failures are retried by the next call.
+    pub(crate) fn roll_by_wall_clock(&self, deadline: Option<Instant>) {
+        for partition in self.all().iter().flat_map(|topic| &topic.partitions).take_while(|_| self.is_before(deadline))
+        {
+            let roll = |log: &Log| match log.roll_if_due_by_wall_clock(self.layout.clock.now())? {
+                true => log.seal_rolled_segments(),
+                false => Ok(()),
+            };
+            let _ = self.catch_partition_panic(partition, || partition.log().and_then(roll));
         }
     }
 

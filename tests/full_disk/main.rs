@@ -20,8 +20,8 @@ use search_size::search_size;
 use small::{FileSystem, SmallFileSystem};
 use thalweg::scheduler::{Simulation, thread, wall_clock};
 use thalweg::{
-    AutoOffsetReset, Broker, Consumer, ConsumerConfig, Durability, Error, ErrorKind, FetchOptions, Offset,
-    OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
+    AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, Error, ErrorKind, FetchOptions,
+    Offset, OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
 /// The free space that a test leaves for its records.
@@ -166,7 +166,7 @@ fn check_size_retention_frees_space(kind: FileSystem) {
 
 fn check_time_retention_frees_whole_log(kind: FileSystem) {
     let disk = SmallFileSystem::mount(kind).unwrap();
-    let broker = Broker::open(disk.data()).unwrap();
+    let broker = open_with_retention_on_request(&disk);
     broker.create_topic("t", 1, config().retention(Some(Duration::from_secs(3600)))).unwrap(); // the records have timestamps from 1970
     disk.fill_except(FREE_BYTES);
     fill(&broker, 1000);
@@ -182,11 +182,16 @@ fn check_time_retention_frees_whole_log(kind: FileSystem) {
     drop(Broker::open(disk.data()).unwrap());
 }
 
+/// Opens a broker that does not apply retention by itself, which would keep the disk from filling up.
+fn open_with_retention_on_request(disk: &SmallFileSystem) -> Broker {
+    Broker::open_with(disk.data(), BrokerConfig::new().log_retention_check_interval(Duration::MAX)).unwrap()
+}
+
 /// Repeatedly fills a disk and frees space with `free`, and checks the records and offsets each time and after a
 /// restart.
 fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker)) {
     let disk = SmallFileSystem::mount(kind).unwrap();
-    let broker = Broker::open(disk.data()).unwrap();
+    let broker = open_with_retention_on_request(&disk);
     broker.create_topic("t", 1, config).unwrap();
     let mut consumer = consumer(&broker);
     consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap(); // the first commit creates the offsets topic

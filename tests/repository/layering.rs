@@ -62,6 +62,7 @@ const THREADS: &[&str] = &[
     "ipc_broker/listener.rs",
     "sys/sync/ring_thread.rs",
     "sys/sync/sync_pool.rs",
+    "broker/idle_readers.rs",
     "topic/fetch/read_ahead.rs",
 ];
 const UNSAFE: &[&str] = &[

@@ -2,6 +2,7 @@
 
 use crate::broker::Broker;
 use crate::error::Result;
+use crate::topic::QueueSpace;
 
 /// The result of [`Broker::compact_now`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +66,8 @@ impl Broker {
         let mut deleted = Ok(());
         if self.engine().topics.all().iter().any(|topic| is_held(topic.config())) {
             // This tells the logs which records are finished. After an error, they keep more.
-            (_, deleted) = self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine);
+            (_, deleted) =
+                self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine, &|_| true);
         }
         let (cleaned, outcome) = self.engine().topics.compact_all(should_continue);
         outcome.and(deleted).map(|()| Compacted {

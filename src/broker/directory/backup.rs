@@ -149,6 +149,7 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
             async_wait_deadlines: None,
             append_watch: None,
             read_ahead: Arc::default(),
+            buffers: Default::default(),
             resets_past_log_end_count: AtomicU64::new(0),
         }),
         journaled_ends: Arc::default(),

@@ -1,6 +1,6 @@
 //! Classification of the files in a partition directory by their names.
 
-use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, QUARANTINE_SUFFIX, snapshot_offset};
+use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, COMPACTION_PROGRESS_FILE, QUARANTINE_SUFFIX, snapshot_offset};
 use crate::segment::SegmentFile;
 use crate::sys::{DiskEntry, SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
 use crate::topic::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY};
@@ -15,7 +15,7 @@ pub(in crate::check) enum FileKind {
     AbortedTransactions(Offset),
     /// A snapshot of the state of idempotent producers.
     ProducerSnapshot,
-    /// The log's checkpoint file, or its redundant copy.
+    /// The log's checkpoint file, its redundant copy, or the progress of its compaction.
     Checkpoint,
     /// The redundant copy of the topic file.
     TopicCopy,
@@ -39,7 +39,7 @@ pub(in crate::check) fn classify(name: &str) -> FileKind {
         return FileKind::Segment(found.0, found.1);
     }
     match name {
-        CHECKPOINT_FILE | CHECKPOINT_COPY_FILE => return FileKind::Checkpoint,
+        CHECKPOINT_FILE | CHECKPOINT_COPY_FILE | COMPACTION_PROGRESS_FILE => return FileKind::Checkpoint,
         TOPIC_FILE_REDUNDANT_COPY => return FileKind::TopicCopy,
         PARTITION_METADATA_FILE => return FileKind::Metadata,
         LEADER_EPOCH_FILE => return FileKind::LeaderEpochs,

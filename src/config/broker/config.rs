@@ -89,6 +89,16 @@ impl BrokerConfig {
         self.log_cleaner_backoff < NO_LIMIT
     }
 
+    /// Returns whether retention runs without being asked for.
+    pub(crate) fn has_background_retention(&self) -> bool {
+        self.get_retention_check_interval() < NO_LIMIT
+    }
+
+    /// Returns whether committed offsets are checked for expiry.
+    pub(crate) fn has_background_offset_expiry(&self) -> bool {
+        self.get_offsets_retention_check_interval() < NO_LIMIT
+    }
+
     /// Returns `log.cleaner.io.buffer.load.factor`, from 0.1 to 1.
     pub(crate) fn get_log_cleaner_io_buffer_load_factor(&self) -> f64 {
         self.log_cleaner_io_buffer_load_factor.0

@@ -257,10 +257,10 @@ settings! {
         fn log_flush_offset_checkpoint_interval(interval: Duration) = in_whole_millis(interval), get_checkpoint_interval;
 
         /// `log.retention.check.interval.ms`: how often the broker applies the retention settings of topics. Default 300000 (5
-        /// minutes), range 1 ms to no limit.
+        /// minutes), range 1 ms to no limit, which also keeps rolls, a lack of space and a close from applying them.
         ///
-        /// Shorter: space is freed sooner, but each check visits every partition. Longer: logs grow further beyond
-        /// `retention.bytes`.
+        /// Shorter: expired records are deleted sooner, but each check visits every partition. Longer: a program has more time after
+        /// an open to read the records that have expired meanwhile.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -583,8 +583,6 @@ settings! {
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.
         /// For the clients of a [server](crate::manual::server), directories, indexes and other small files count too.
-        ///
-        /// Space is freed in whole segments, so keep `segment.bytes` much smaller than this limit.
         ///
         /// ```
         /// # use thalweg::BrokerConfig;

@@ -38,8 +38,8 @@ settings! {
         /// `segment.bytes`: the size at which the active segment is closed and a new one starts. A batch must fit into one
         /// segment. Default 134217728 (128 MiB; Kafka's is 1 GiB), range 1048576 (1 MiB) to 2147483647.
         ///
-        /// Smaller: more files, more file handles and more frequent rolls. Larger: space is freed in bigger steps, and recovery
-        /// after a crash has more to scan.
+        /// Smaller: more files, more file handles and more frequent rolls. Larger: recovery after a crash has more to scan.
+        /// Segments roll earlier if retention, `store.max.bytes`, deletions or a small disk need that.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -99,7 +99,7 @@ settings! {
         /// `segment.roll.timer` (not a Kafka key): whether the active segment also rolls `segment.ms` after its first append,
         /// even if no more records arrive. Default `false`: as in Kafka, only an append rolls a segment.
         ///
-        /// With `true`, the last records of an idle partition can be compacted too. The broker checks this every
+        /// Compacted topics always behave as with `true`, so that their last records are compacted too. The broker checks this every
         /// `log.flush.offset.checkpoint.interval.ms`.
         ///
         /// ```
@@ -117,7 +117,7 @@ settings! {
         /// With `true`, durable appends are faster, because the file does not grow. A full disk is detected only at a roll or
         /// at the first append, which fails with [`ErrorKind::StorageFull`]. Each partition in use takes `segment.bytes` of
         /// disk space immediately, and recovery after a crash scans that much. The setting has no effect if the file system
-        /// cannot reserve space, or if the broker has a `store.max.bytes`.
+        /// cannot reserve space, if the broker has a `store.max.bytes`, or if `retention.bytes` makes segments roll early.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -367,7 +367,7 @@ settings! {
         /// least `min.compaction.lag.ms`.
         ///
         /// Shorter: replaced and deleted records disappear sooner, but large logs are rewritten for few records. Longer: in a
-        /// topic that rarely changes, they can stay forever.
+        /// topic that rarely changes, they stay for up to twice `segment.ms`.
         ///
         /// ```
         /// # use std::time::Duration;

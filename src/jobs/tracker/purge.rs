@@ -14,6 +14,7 @@ use crate::jobs::view::{QueueView, aborted_records, scan_records};
 use crate::schedule::ScheduledId;
 use crate::share::JobLocation;
 use crate::topic::Partition;
+use crate::topic::QueueSpace;
 use crate::types::{Offset, Timestamp};
 
 impl Tracker {
@@ -39,7 +40,7 @@ impl Tracker {
             count += self.context.shares.skip_records(self.name(), &partition, end)?;
         }
         self.on_events();
-        self.context.shares.reclaim_disk_space();
+        self.context.shares.reclaim_for_writer();
         Ok(count)
     }
 

@@ -95,7 +95,7 @@ impl Tracker {
         };
         match self.make_space(size).and_then(|()| attempt()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull => {
-                self.context.shares.reclaim_disk_space();
+                self.context.topics.reclaim_space(size, None);
                 attempt()
             }
             // A duplicate needs no space.
@@ -215,7 +215,7 @@ impl Tracker {
     pub(in crate::jobs) fn make_space(&self, size: u64) -> Result<()> {
         let topics = &self.context.topics;
         if topics.disk_space_reserve().is_disk_full() || !topics.disk_usage().has_space(size) {
-            self.context.shares.reclaim_disk_space();
+            topics.reclaim_space(size, None);
         }
         self.context.schedule.reserve_disk_space(size)
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::progress::CompactionProgress;
 use crate::error::Result;
 use crate::log::fetch::read::SegmentReadError;
 use crate::log::log::Log;
@@ -24,8 +25,10 @@ pub(crate) struct CleanableRange {
     /// Total size in bytes of the segments from the one that contains `first_dirty_offset` up to
     /// `first_uncleanable_offset`.
     pub(crate) dirty_bytes: u64,
-    /// Whether a segment has been waiting to be compacted for longer than `max.compaction.lag.ms`, or its compaction was requested.
+    /// Whether the dirty segments are due regardless of their size, because they have waited too long or were requested.
     pub(crate) is_overdue: bool,
+    /// Whether a run is due even without dirty segments, to remove expired tombstones or to finish an earlier run.
+    pub(crate) has_work_in_clean_part: bool,
 }
 
 impl CleanableRange {
@@ -70,16 +73,36 @@ pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Optio
         }
     }
     let lag_max = log.config().get_max_compaction_lag();
+    let (progress, expiry_time) = (CompactionProgress::of(log, now), log.context.disk_usage.retention_clock_time(now));
+    // The dirty ratio alone would never remove a deleted key from a large and quiet log.
+    let pause_max = log.config().get_segment_age().max(log.config().get_delete_retention());
     let is_overdue = dirty_bytes > 0
         && (first_dirty < log.cleaner_state.requested_end()
-            || oldest < now.saturating_sub(duration_to_millis(lag_max)));
+            || oldest < now.saturating_sub(duration_to_millis(lag_max))
+            || duration_to_millis(pause_max) < expiry_time.saturating_sub(progress.compacted_at));
     Ok(Some(CleanableRange {
         first_dirty_offset: first_dirty,
         first_uncleanable_offset: end,
         clean_bytes,
         dirty_bytes,
         is_overdue,
+        has_work_in_clean_part: progress.unfinished_run.is_some() || progress.tombstones_expire_at <= expiry_time,
     }))
+}
+
+impl Log {
+    /// Returns the bytes of a compacted log, including its active segment, whose compaction is neither done nor requested.
+    pub(crate) fn unrequested_dirty_bytes(&self) -> u64 {
+        let from = self.cleaner_state.first_dirty_offset().max(self.cleaner_state.requested_end());
+        let view = self.view.load();
+        let ends = view.segments().iter().map(|segment| segment.written_end()).filter(|end| from < end.offset);
+        if self.config().get_cleanup_policy().compacts() { ends.map(|end| u64::from(end.file_pos)).sum() } else { 0 }
+    }
+
+    /// Returns whether a [requested](Log::request_compaction) compaction has not finished.
+    pub(crate) fn awaits_requested_compaction(&self) -> bool {
+        self.cleaner_state.first_dirty_offset().max(self.log_start()) < self.cleaner_state.requested_end()
+    }
 }
 
 /// Returns the offset at which the last compaction ended. If that offset is no longer within the log, returns the log
@@ -122,6 +145,6 @@ fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp
 }
 
 /// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.
-pub(super) fn duration_to_millis(time: Duration) -> Timestamp {
+pub(in crate::log) fn duration_to_millis(time: Duration) -> Timestamp {
     Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX)
 }

@@ -3,7 +3,8 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use super::cleanable::{cleanable_range, durable_segments_below_lso};
+use super::cleanable::{CleanableRange, cleanable_range, durable_segments_below_lso};
+use super::progress::{CompactionProgress, UnfinishedRun};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::fetch::read::SegmentReadError;
 use crate::log::lock_order::RankedGuard;
@@ -26,6 +27,27 @@ pub(crate) struct CleanerMemoryLimit {
 /// A callback that receives the number of bytes that the cleaner reads or writes. It may sleep to limit the I/O rate,
 /// and returns `false` to abort the run.
 pub(crate) type CleanerThrottle<'a> = dyn Fn(usize) -> bool + 'a;
+
+/// The extent and the limits of a compaction run.
+#[derive(Clone, Copy)]
+pub(crate) struct CleanerOptions<'a> {
+    pub(crate) memory: CleanerMemoryLimit,
+    /// Whether the run compacts new records. Otherwise it only removes expired tombstones, or finishes an earlier run.
+    pub(crate) includes_dirty_segments: bool,
+    /// Returns whether the key scan should end with the current segment. A restart repeats the scan, so a young process keeps it short.
+    pub(crate) is_scan_time_over: &'a dyn Fn() -> bool,
+    /// Returns whether the run should pause as soon as it has stored some progress.
+    pub(crate) is_time_over: &'a dyn Fn() -> bool,
+    pub(crate) throttle: &'a CleanerThrottle<'a>,
+}
+
+/// The result of a compaction run that has not failed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CleanerOutcome {
+    pub(crate) stats: CleanerStats,
+    /// False if the run was cancelled.
+    pub(crate) is_complete: bool,
+}
 
 /// Statistics of a compaction run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +75,7 @@ impl std::ops::AddAssign for CleanerStats {
 /// The reason why a compaction run stops early.
 #[derive(Debug)]
 pub(super) enum CleanerAbort {
-    /// The run was cancelled, for example because the log is closing or retention has deleted its segments.
+    /// The run was cancelled, for example because the log is closing, or one step was, because its segment was deleted.
     Cancelled,
     Failed(Error),
     /// A batch is corrupt. `Cleaner::add_error_location` turns this into an error that names the segment and file
@@ -96,15 +118,11 @@ impl<'a> Cleaner<'a> {
     ///
     /// `CorruptRecord` for a corrupt batch, which is not rewritten and blocks compaction for as long as it is in the
     /// log. `UnsupportedCompression`, or an I/O error. The log stays consistent in every case.
-    pub(in crate::log) fn clean(
-        &self,
-        memory: CleanerMemoryLimit,
-        now: Timestamp,
-        throttle: &CleanerThrottle<'_>,
-    ) -> Result<CleanerStats> {
+    pub(in crate::log) fn clean(&self, options: CleanerOptions<'_>, now: Timestamp) -> Result<CleanerOutcome> {
         let mut stats = CleanerStats::default();
-        match self.clean_and_update_stats(&mut stats, memory, now, throttle) {
-            Ok(()) | Err(CleanerAbort::Cancelled) => Ok(stats),
+        match self.clean_and_update_stats(&mut stats, options, now) {
+            Ok(()) => Ok(CleanerOutcome { stats, is_complete: true }),
+            Err(CleanerAbort::Cancelled) => Ok(CleanerOutcome { stats, is_complete: false }),
             Err(CleanerAbort::Failed(error)) => Err(error),
             Err(CleanerAbort::Malformed(malformed)) => Err(self.corruption_error(None, 0, malformed)), // unreachable: callees add the location
         }
@@ -113,30 +131,63 @@ impl<'a> Cleaner<'a> {
     fn clean_and_update_stats(
         &self,
         stats: &mut CleanerStats,
-        memory: CleanerMemoryLimit,
+        options: CleanerOptions<'_>,
         now: Timestamp,
-        throttle: &CleanerThrottle<'_>,
     ) -> std::result::Result<(), CleanerAbort> {
+        let log = self.log;
         self.resolve_interrupted_replacement()?;
-        self.log.seal_rolled_segments()?;
-        let Some(cleanable) = cleanable_range(self.log, now)? else { return Ok(()) };
-        let key_scan = self.scan_keys(&cleanable, memory, throttle)?;
+        log.seal_rolled_segments()?;
+        let cleanable = cleanable_range(log, now)?.ok_or(CleanerAbort::Cancelled)?;
+        let CleanableRange { first_dirty_offset: first_dirty, first_uncleanable_offset: cleanable_end, .. } = cleanable;
+        let mut progress = CompactionProgress::of(log, now);
+        let earlier_run = progress.unfinished_run.filter(|run| run.cleaned_below <= cleanable_end);
+        let (cleaned_below, end) = match earlier_run {
+            Some(run) => (run.cleaned_below, run.scanned_below.min(cleanable_end).max(first_dirty)),
+            None if options.includes_dirty_segments => (0, cleanable_end),
+            None => (0, first_dirty),
+        };
+        let key_scan = self.scan_keys(first_dirty.max(cleaned_below).min(end)..end, options)?;
         stats.bytes_read += key_scan.bytes_read;
-        let view = self.log.view.load_full();
-        let segments =
-            durable_segments_below_lso(self.log, &view).take_while(|(segment, _)| segment.base() < key_scan.end_offset);
+        let scanned_below = key_scan.end_offset;
+        let view = log.view.load_full();
+        let segments = durable_segments_below_lso(log, &view)
+            .skip_while(|(_, next_base)| *next_base <= cleaned_below)
+            .take_while(|(segment, _)| segment.base() < scanned_below);
         let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
         drop(view);
         // The key scan can end within the last segment, whose aborted records are removed beyond that point too.
-        self.allow_offset_gaps_below(segments.last().map_or(0, |(_, end)| *end).max(key_scan.end_offset))?;
+        self.allow_offset_gaps_below(segments.last().map_or(0, |(_, end)| *end).max(scanned_below))?;
         let mut filter = self.compaction_filter(key_scan, now)?;
-        while !segments.is_empty() {
-            let count = self.clean_segment_group(&segments, &mut filter, stats, throttle)?;
-            segments.drain(..count); // lets the replaced segments be freed
+        if earlier_run.is_some() {
+            crate::sync::count_rare_path("an interrupted compaction continues", || true);
+            filter.continue_earlier_run(progress.tombstones_expire_at);
         }
-        self.log.aborted_transactions.on_compacted(filter.key_scan_end_offset());
-        self.checkpoint_cleaner_offset(filter.key_scan_end_offset())?;
+        while !segments.is_empty() {
+            let count = self.clean_next_segments(&segments, &mut filter, stats, options)?;
+            segments.drain(..count); // lets the replaced segments be freed
+            progress.tombstones_expire_at = filter.tombstones_expire_at();
+            if let Some((next, _)) = segments.first() {
+                progress.unfinished_run = Some(UnfinishedRun { cleaned_below: next.base(), scanned_below });
+                progress.store(log);
+                if (options.is_time_over)() {
+                    return Err(CleanerAbort::Cancelled);
+                }
+            }
+        }
+        log.aborted_transactions.on_compacted(scanned_below);
+        self.checkpoint_cleaner_offset(scanned_below)?;
+        let compacted_at = if first_dirty < scanned_below { now } else { progress.compacted_at.min(now) };
+        CompactionProgress { compacted_at, tombstones_expire_at: filter.tombstones_expire_at(), unfinished_run: None }
+            .store(log);
+        if scanned_below < end {
+            log.cleaner_state.request_below(end); // the rest may be below the dirty ratio
+        }
         Ok(())
+    }
+
+    /// Returns whether retention or the application has deleted all records of a sealed segment.
+    pub(super) fn is_deleted(&self, segment: &Segment) -> bool {
+        segment.written_end().offset <= self.log.log_start()
     }
 
     /// Passes the number of `bytes` read or written to the `throttle` callback, and returns whether compaction may
@@ -177,7 +228,8 @@ impl<'a> Cleaner<'a> {
         };
         let mut abort = None;
         let scan = scan_until(file, 0..end, offsets, |file_pos, batch| {
-            if !self.should_continue(throttle, batch.size()) {
+            // The open file would keep the space of a deleted segment.
+            if !self.should_continue(throttle, batch.size()) || self.is_deleted(segment) {
                 abort = Some(CleanerAbort::Cancelled);
                 return ControlFlow::Break(());
             }

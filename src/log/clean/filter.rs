@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::cleanable::duration_to_millis;
-use super::cleaner::{Cleaner, CleanerAbort, CleanerStats, CleanerThrottle};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerOptions, CleanerStats, CleanerThrottle};
 use super::finished_jobs::UnfinishedJobOffsets;
 use super::key_scan::CompactionKeyScan;
 use super::offset_map::OffsetMap;
@@ -12,6 +12,7 @@ use super::swap::SegmentGroup;
 use crate::collections::{FastState, HashMap, HashSet};
 use crate::log::producer::aborted_txns::{BatchCompactionDisposition, read_marker};
 use crate::log::producer::manager::LastProducerBatch;
+use crate::log::retention::delete_segments::largest_timestamp;
 use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
 use crate::segment::{Segment, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
@@ -41,6 +42,12 @@ pub(super) struct CompactionRecordFilter {
     /// The ids of the producers for which the filter has seen a transactional batch since their last commit or abort
     /// marker.
     producers_in_transaction: HashSet<i64, FastState>,
+    /// Whether the filter starts in the middle of the log, and so cannot know which transactions still have records.
+    keeps_all_markers: bool,
+    /// Whether several segments may be merged into one.
+    merges_segments: bool,
+    /// The earliest delete horizon of the tombstones that were retained.
+    earliest_delete_horizon: Timestamp,
     batch_filter: BatchFilter,
 }
 
@@ -55,6 +62,20 @@ impl CompactionRecordFilter {
     /// Returns the end (exclusive) of the offsets whose keys the first pass of compaction has scanned.
     pub(super) fn key_scan_end_offset(&self) -> Offset {
         self.key_scan.end_offset
+    }
+
+    /// Prepares the filter for the rest of an interrupted run, whose tombstones expire from `tombstones_expire_at` on.
+    pub(super) fn continue_earlier_run(&mut self, tombstones_expire_at: Timestamp) {
+        (self.keeps_all_markers, self.earliest_delete_horizon) = (true, tombstones_expire_at);
+    }
+
+    pub(super) fn keep_all_markers(&mut self) {
+        self.keeps_all_markers = true;
+    }
+
+    /// Returns the earliest time at which one of the tombstones that were retained so far may be removed.
+    pub(super) fn tombstones_expire_at(&self) -> Timestamp {
+        self.earliest_delete_horizon
     }
 
     /// Estimates how many bytes of `segment` compaction will retain, assuming that all records have the same size.
@@ -139,6 +160,7 @@ impl CompactionRecordFilter {
             None => true,
             Some(ControlType::Abort | ControlType::Commit) => {
                 !marker.producer_id().is_some_and(|producer_id| self.producers_in_transaction.remove(&producer_id))
+                    && !self.keeps_all_markers
             }
             Some(ControlType::Other(_)) => false,
         })
@@ -166,6 +188,9 @@ impl Cleaner<'_> {
             delete_horizon,
             last_batch_by_producer: producers,
             producers_in_transaction,
+            keeps_all_markers: false,
+            merges_segments: true,
+            earliest_delete_horizon: Timestamp::MAX,
             batch_filter: thinner,
         })
     }
@@ -190,21 +215,57 @@ impl Cleaner<'_> {
         })
     }
 
+    /// Like [`clean_segment_group`](Self::clean_segment_group), but skips the segments that are deleted before it has replaced them.
+    pub(super) fn clean_next_segments(
+        &self,
+        segments: &[(Arc<Segment>, Offset)],
+        filter: &mut CompactionRecordFilter,
+        stats: &mut CleanerStats,
+        options: CleanerOptions<'_>,
+    ) -> Result<usize, CleanerAbort> {
+        let count_deleted = || segments.iter().take_while(|(segment, _)| self.is_deleted(segment)).count();
+        if let count @ 1.. = count_deleted() {
+            return Ok(count);
+        }
+        let (before, index) = (*stats, filter.retained_offsets_index);
+        let producers_in_transaction = filter.producers_in_transaction.clone();
+        let cleaned = self.clean_segment_group(segments, filter, stats, options);
+        let Err(CleanerAbort::Cancelled) = cleaned else { return cleaned };
+        *stats = CleanerStats { bytes_read: stats.bytes_read, ..before };
+        let count = count_deleted();
+        if count == 0 || !self.should_continue(options.throttle, 0) {
+            return cleaned;
+        }
+        (filter.retained_offsets_index, filter.producers_in_transaction) = (index, producers_in_transaction);
+        filter.merges_segments = false; // each deletion would undo the work on a whole group again
+        Ok(count)
+    }
+
+    /// Returns whether merging `next` into the group that starts with `first` delays the expiry of the group by little. Segments
+    /// are merged only within fixed eighths of `retention.ms`, so that repeated merges do not add up.
+    fn expire_together(&self, first: &Arc<Segment>, next: &Arc<Segment>, now: Timestamp) -> bool {
+        let retention = self.log.config().get_retention().filter(|_| self.log.config().get_cleanup_policy().deletes());
+        retention.is_none_or(|retention| {
+            let period_of = |segment| largest_timestamp(segment, now) / (duration_to_millis(retention) / 8).max(1);
+            period_of(next) <= period_of(first)
+        })
+    }
+
     /// Compacts the first few `segments` into one new segment that replaces them, and returns how many were processed.
     /// It takes as many segments as are expected to fit into one after compaction. Each segment is paired with the base
     /// offset of the segment after it.
     ///
     /// Corresponds to Kafka's `Cleaner.groupSegmentsBySize`, which groups by the size before compaction instead.
-    pub(super) fn clean_segment_group(
+    fn clean_segment_group(
         &self,
         segments: &[(Arc<Segment>, Offset)],
         filter: &mut CompactionRecordFilter,
         stats: &mut CleanerStats,
-        throttle: &CleanerThrottle<'_>,
+        CleanerOptions { throttle, is_time_over, .. }: CleanerOptions<'_>,
     ) -> Result<usize, CleanerAbort> {
         let Some((first, _)) = segments.first() else { return Ok(0) };
         let mut output = CleanerOutput::new(self, first, throttle);
-        let before = *stats;
+        let (before, bytes_max) = (*stats, self.log.target_segment_bytes());
         let mut group = SegmentGroup { segments: Vec::new(), next_segment_base_offset: first.base() };
         for (number, (segment, next_base)) in segments.iter().enumerate() {
             if number > 0 {
@@ -217,8 +278,11 @@ impl Cleaner<'_> {
                     filter.estimate_retained_bytes(segment, *next_base) + filter.estimate_retained_bytes(next, *end);
                 let has_batches = next.written_end().file_pos > 0; // the last batch marks the end of the group
                 has_batches
-                    && output.len() + expected <= u64::from(self.log.segment_bytes())
+                    && filter.merges_segments
+                    && output.len() + expected <= bytes_max
                     && end - 1 - first.base() <= Offset::from(i32::MAX)
+                    && self.expire_together(first, next, filter.now)
+                    && !is_time_over()
             });
             self.clean_segment(segment, next.is_none(), filter, &mut output, stats, throttle)?;
             if next.is_none() {
@@ -303,7 +367,7 @@ impl Cleaner<'_> {
                 file_pos = next;
                 continue;
             }
-            if !self.should_continue(throttle, header.size()) {
+            if !self.should_continue(throttle, header.size()) || self.is_deleted(segment) {
                 return Err(CleanerAbort::Cancelled);
             }
             stats.bytes_read += header.size() as u64;
@@ -370,7 +434,7 @@ impl Cleaner<'_> {
             is_obsolete_txn_marker: is_obsolete_marker,
         };
         let mut thinner = std::mem::take(&mut filter.batch_filter);
-        let mut count = 0;
+        let (mut count, mut has_tombstone) = (0, false);
         let filtered = thinner.filter(batch, options, |record| {
             let number = numbers.next().unwrap_or(u32::MAX);
             let is_retained = match disposition {
@@ -383,8 +447,14 @@ impl Cleaner<'_> {
                 _ => filter.is_latest_for_key(record, number) && (record.value().is_some() || !is_due),
             };
             count += u64::from(!is_retained);
+            has_tombstone |= is_retained && record.value().is_none() && record.offset() < filter.key_scan_end_offset();
             is_retained
         });
+        if let Some(horizon) =
+            batch.delete_horizon().or(options.delete_horizon).filter(|_| has_tombstone && !batch.is_control())
+        {
+            filter.earliest_delete_horizon = filter.earliest_delete_horizon.min(horizon);
+        }
         match filtered? {
             FilteredBatch::Unchanged => output.retain_batch(file_pos, batch)?,
             FilteredBatch::Rewritten(filtered) => output.write(&filtered)?,

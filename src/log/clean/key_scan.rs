@@ -1,14 +1,16 @@
 //! The first pass of compaction, which finds the latest offset of every key in the dirty range.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
-use super::cleanable::{CleanableRange, durable_segments_below_lso};
-use super::cleaner::{Cleaner, CleanerAbort, CleanerMemoryLimit, CleanerThrottle};
+use super::cleanable::durable_segments_below_lso;
+use super::cleaner::{Cleaner, CleanerAbort, CleanerOptions, CleanerThrottle};
 use super::offset_map::{OffsetMap, OffsetMapFull};
 use super::spilled_keys::{SpilledKeys, SupersededRecords};
 use crate::log::producer::aborted_txns::BatchCompactionDisposition;
 use crate::record::{Batch, Decompressor, Record};
-use crate::segment::{CLEANED_SUFFIX, SegmentFile, with_suffix};
+use crate::segment::{CLEANED_SUFFIX, Segment, SegmentFile, with_suffix};
+use crate::sync::Arc;
+use crate::sys::DiskFile;
 use crate::types::Offset;
 
 /// The result of the first pass of compaction.
@@ -27,7 +29,7 @@ pub(super) struct CompactionKeyScan {
 }
 
 impl Cleaner<'_> {
-    /// Finds the latest offset of each key in the dirty (not yet compacted) range of the log. The memory limit may end
+    /// Finds the latest offset of each key in `dirty`, which is not compacted yet. The limits on memory and time may end
     /// the scan early, but at least one key is always scanned.
     ///
     /// Follows Kafka's `Cleaner.buildOffsetMap`. Unlike Kafka, this spills the keys to a temporary file when the offset
@@ -35,55 +37,54 @@ impl Cleaner<'_> {
     /// log.
     pub(super) fn scan_keys(
         &self,
-        cleanable: &CleanableRange,
-        memory: CleanerMemoryLimit,
-        throttle: &CleanerThrottle<'_>,
+        dirty: Range<Offset>,
+        options: CleanerOptions<'_>,
     ) -> Result<CompactionKeyScan, CleanerAbort> {
-        let scan = self.scan_keys_in_memory(cleanable, memory, throttle)?;
-        if scan.end_offset == cleanable.first_uncleanable_offset {
+        let scan = self.scan_keys_in_memory(dirty.clone(), options)?;
+        if scan.end_offset == dirty.end || (options.is_scan_time_over)() {
             return Ok(scan);
         }
         let (end, bytes) = (scan.end_offset, scan.bytes_read);
         drop(scan); // frees the offset map for the next scan
-        let scan = match self.scan_keys_with_spill(cleanable, memory, throttle)? {
+        let scan = match self.scan_keys_with_spill(dirty.end, options)? {
             Some(scan) if end < scan.end_offset => scan,
-            _ => self.scan_keys_in_memory(cleanable, memory, throttle)?,
+            _ => self.scan_keys_in_memory(dirty, options)?,
         };
         Ok(CompactionKeyScan { bytes_read: scan.bytes_read + bytes, ..scan })
     }
 
     fn scan_keys_in_memory(
         &self,
-        cleanable: &CleanableRange,
-        memory: CleanerMemoryLimit,
-        throttle: &CleanerThrottle<'_>,
+        dirty: Range<Offset>,
+        CleanerOptions { memory, is_scan_time_over, throttle, .. }: CleanerOptions<'_>,
     ) -> Result<CompactionKeyScan, CleanerAbort> {
-        let CleanableRange { first_dirty_offset: first_dirty, first_uncleanable_offset: end, .. } = *cleanable;
-        let last = OffsetMap::new(first_dirty, memory.dedupe_buffer_bytes, memory.load_factor);
+        let last = OffsetMap::new(dirty.start, memory.dedupe_buffer_bytes, memory.load_factor);
         let mut scan = CompactionKeyScan {
             offset_map: last,
-            first_dirty_offset: first_dirty,
-            end_offset: end,
+            first_dirty_offset: dirty.start,
+            end_offset: dirty.end,
             bytes_read: 0,
             superseded: None,
         };
         let mut decompressor = Decompressor::default();
         let view = self.log.view.load_full();
-        for (segment, _) in durable_segments_below_lso(self.log, &view)
-            .filter(|(segment, next)| first_dirty < *next && segment.base() < end)
+        for (segment, next_base) in durable_segments_below_lso(self.log, &view)
+            .filter(|(segment, next)| !dirty.is_empty() && dirty.start < *next && segment.base() < dirty.end)
         {
-            let (mut full, file) = (None, self.open_for_cleaning(segment)?);
-            self.for_each_segment_batch(segment, &*file, throttle, |_, batch| {
-                scan.bytes_read += batch.size() as u64;
-                if batch.last_offset() < first_dirty {
-                    return Ok(ControlFlow::Continue(()));
-                }
-                self.for_each_committed_record(batch, &mut decompressor, |record| match record.key() {
-                    Some(key) if first_dirty <= record.offset() => {
-                        full = scan.offset_map.put(key, record.offset()).err();
-                        if full.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            let mut full = None;
+            self.scan_unless_deleted(segment, throttle, &mut |file| {
+                self.for_each_segment_batch(segment, file, throttle, |_, batch| {
+                    scan.bytes_read += batch.size() as u64;
+                    if batch.last_offset() < dirty.start {
+                        return Ok(ControlFlow::Continue(()));
                     }
-                    _ => ControlFlow::Continue(()),
+                    self.for_each_committed_record(batch, &mut decompressor, |record| match record.key() {
+                        Some(key) if dirty.contains(&record.offset()) => {
+                            full = scan.offset_map.put(key, record.offset()).err();
+                            if full.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                        }
+                        _ => ControlFlow::Continue(()),
+                    })
                 })
             })?;
             full = full.or_else(|| scan.offset_map.flush_pending().err());
@@ -91,18 +92,35 @@ impl Cleaner<'_> {
                 scan.end_offset = offset;
                 break;
             }
+            if is_scan_time_over() {
+                scan.end_offset = next_base.min(dirty.end);
+                break;
+            }
         }
         Ok(scan)
     }
 
-    /// Scans the keys of the log from its first segment, and deduplicates them through a temporary file instead of in
+    /// Calls `scan` with the file of `segment`. A segment that is deleted meanwhile does not end the run: its keys no longer matter,
+    /// because all earlier records are deleted too.
+    fn scan_unless_deleted(
+        &self,
+        segment: &Arc<Segment>,
+        throttle: &CleanerThrottle<'_>,
+        scan: &mut dyn FnMut(&dyn DiskFile) -> Result<(), CleanerAbort>,
+    ) -> Result<(), CleanerAbort> {
+        match self.open_for_cleaning(segment).and_then(|file| scan(&*file)) {
+            Err(CleanerAbort::Cancelled) if self.is_deleted(segment) && self.should_continue(throttle, 0) => Ok(()),
+            scanned => scanned,
+        }
+    }
+
+    /// Scans the keys of the log from its first segment to `dirty_end`, and deduplicates them through a temporary file instead of in
     /// memory. Stops early if there are too many keys even for that. Returns `None` if the file cannot be created,
-    /// written or read.
+    /// written or read, or if the time is over.
     fn scan_keys_with_spill(
         &self,
-        cleanable: &CleanableRange,
-        memory: CleanerMemoryLimit,
-        throttle: &CleanerThrottle<'_>,
+        dirty_end: Offset,
+        CleanerOptions { memory, is_scan_time_over, throttle, .. }: CleanerOptions<'_>,
     ) -> Result<Option<CompactionKeyScan>, CleanerAbort> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
@@ -110,31 +128,36 @@ impl Cleaner<'_> {
         // The name is free, because compaction has not written any segment yet.
         let path = with_suffix(&self.log.context.segment_context(first.base()).path(SegmentFile::Log), CLEANED_SUFFIX);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
-        let (mut end, mut bytes, mut decompressor) = (cleanable.first_uncleanable_offset, 0, Decompressor::default());
+        let (mut end, mut bytes, mut decompressor) = (dirty_end, 0, Decompressor::default());
         let mut written = Ok(());
-        for (segment, _) in durable_segments_below_lso(self.log, &view)
-            .take_while(|(segment, _)| segment.base() < cleanable.first_uncleanable_offset)
+        for (segment, _) in
+            durable_segments_below_lso(self.log, &view).take_while(|(segment, _)| segment.base() < dirty_end)
         {
-            let file = self.open_for_cleaning(segment)?;
-            let is_cold = file.is_mostly_uncached();
-            keys.begin_segment(segment.base());
-            self.for_each_segment_batch(segment, &*file, throttle, |_, batch| {
-                bytes += batch.size() as u64;
-                let Some(first) = keys.assign_record_ordinals(batch.record_count()) else {
-                    end = batch.base_offset();
-                    return Ok(ControlFlow::Break(()));
-                };
-                let mut numbers = first..;
-                self.for_each_committed_record(batch, &mut decompressor, |record| {
-                    let (number, key) = (numbers.next().unwrap_or(first), record.key());
-                    written = key.map_or(Ok(()), |key| keys.put(key, number));
-                    if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                })
-            })?;
-            if is_cold {
-                let _ = file.drop_cache(); // keeps cold data out of the page cache
+            if is_scan_time_over() {
+                return Ok(None);
             }
-            if written.is_err() || end < cleanable.first_uncleanable_offset {
+            keys.begin_segment(segment.base());
+            self.scan_unless_deleted(segment, throttle, &mut |file| {
+                let is_cold = file.is_mostly_uncached();
+                self.for_each_segment_batch(segment, file, throttle, |_, batch| {
+                    bytes += batch.size() as u64;
+                    let Some(first) = keys.assign_record_ordinals(batch.record_count()) else {
+                        end = batch.base_offset().min(dirty_end); // a continued run can end inside a segment
+                        return Ok(ControlFlow::Break(()));
+                    };
+                    let mut numbers = first..;
+                    self.for_each_committed_record(batch, &mut decompressor, |record| {
+                        let (number, key) = (numbers.next().unwrap_or(first), record.key());
+                        written = key.map_or(Ok(()), |key| keys.put(key, number));
+                        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                    })
+                })?;
+                if is_cold {
+                    let _ = file.drop_cache(); // keeps cold data out of the page cache
+                }
+                Ok(())
+            })?;
+            if written.is_err() || end < dirty_end {
                 break;
             }
         }

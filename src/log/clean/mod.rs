@@ -11,7 +11,7 @@
 //!    is not rewritten.
 //! 3. The new segment replaces the group ([`swap`]).
 //!
-//! Steps 2 and 3 also remove the [finished jobs](finished_jobs) of a queue.
+//! Steps 2 and 3 also remove the [finished jobs](finished_jobs) of a queue, and [trim](trim) the first segment of a log.
 //!
 //! # Invariants
 //!
@@ -20,7 +20,7 @@
 //!   misses only records that a later record supersedes.
 //! - Only segments below the recovery point are compacted, so nothing that is being appended to or could still be lost.
 //! - The checkpoint allows offset gaps before the first gap is created, and records the cleaner offset after the last
-//!   one. An interrupted run is repeated.
+//!   one. An interrupted run continues at its first unfinished group, also in a later process ([`progress`]).
 //! - A batch with a wrong checksum aborts the run and is never rewritten. Earlier groups may already have been
 //!   compacted.
 //! - The header of the last batch in a group is always retained, because it marks the end of the offsets that the new
@@ -29,7 +29,7 @@
 //! # Concurrency
 //!
 //! A log has one run at a time. It does not hold the writer lock while it scans or copies segments, so appends and
-//! fetches continue. The run is cancelled if retention or topic deletion removes its segments. Closing the log waits
+//! fetches continue. The run skips the segments that retention deletes meanwhile. Closing or deleting the log waits
 //! for the run to stop, which happens at the next batch. A slice of a replaced segment stays readable.
 
 mod cleanable;
@@ -41,17 +41,22 @@ mod finished_jobs;
 mod key_scan;
 mod offset_map;
 mod output;
+mod progress;
+#[cfg(test)]
+mod progress_tests;
 mod spilled_keys;
 mod state;
 mod swap;
 #[cfg(test)]
 mod tests;
+mod trim;
 
 pub(crate) use cleanable::CleanableRange;
-pub(super) use cleanable::cleanable_range;
+pub(super) use cleanable::{cleanable_range, duration_to_millis};
 pub(super) use cleaner::Cleaner;
-pub(crate) use cleaner::{CleanerMemoryLimit, CleanerStats, CleanerThrottle};
+pub(crate) use cleaner::{CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
 pub(super) use finished_jobs::remove_finished_jobs;
 pub(crate) use finished_jobs::{SpaceReclaimUrgency, UnfinishedJobOffsets};
+pub(crate) use progress::COMPACTION_PROGRESS_FILE;
 pub(super) use state::CleanerState;
 pub(super) use swap::complete_segment_swaps;

@@ -3,6 +3,7 @@
 use std::thread::{self, ThreadId};
 
 use super::finished_jobs::RewriteEstimateCache;
+use super::progress::CompactionProgress;
 use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 use crate::types::Offset;
@@ -15,6 +16,10 @@ pub(in crate::log) struct CleanerState {
     first_dirty_offset: AtomicI64,
     /// The offsets below this one are compacted regardless of the dirty ratio.
     requested_end: AtomicI64,
+    /// `None` until its file has been read.
+    progress: Mutex<Option<CompactionProgress>>,
+    /// The records below this offset were removed from the first segment, or cannot be. It saves repeated attempts.
+    trimmed_below: AtomicI64,
     /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
@@ -31,6 +36,8 @@ impl CleanerState {
         CleanerState {
             first_dirty_offset: AtomicI64::new(offset),
             requested_end: AtomicI64::new(0),
+            progress: Mutex::default(),
+            trimmed_below: AtomicI64::new(0),
             stopped: AtomicBool::new(false),
             busy: RankedMutex::new(LockRank::Cleaning, ()),
             cleaner_thread: Mutex::default(),
@@ -48,11 +55,23 @@ impl CleanerState {
     }
 
     pub(in crate::log) fn request_below(&self, end: Offset) {
-        self.requested_end.store(end, Ordering::Relaxed);
+        self.requested_end.fetch_max(end, Ordering::Relaxed);
     }
 
     pub(super) fn requested_end(&self) -> Offset {
         self.requested_end.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn progress(&self) -> MutexGuard<'_, Option<CompactionProgress>> {
+        self.progress.lock()
+    }
+
+    pub(super) fn trimmed_below(&self) -> Offset {
+        self.trimmed_below.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_trimmed_below(&self, offset: Offset) {
+        self.trimmed_below.store(offset, Ordering::Relaxed);
     }
 
     /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.

@@ -91,6 +91,19 @@ impl CompletedFetch {
         self.validated_records.is_empty() && self.first_unvalidated_batch.is_end_of(&self.fetched)
     }
 
+    /// Returns whether the fetch keeps the disk space of a segment that was deleted or replaced.
+    pub(crate) fn pins_removed_segment(&self) -> bool {
+        self.fetched.segment_slices().iter().any(|slice| slice.pins_removed_segment())
+    }
+
+    /// Copies the batches of removed segments to the heap, so that their disk space can be freed.
+    pub(crate) fn unpin_removed_segments(&mut self) {
+        if self.pins_removed_segment() {
+            self.fetched.unpin_removed_segments();
+            self.validated_records.unpin_removed_segments();
+        }
+    }
+
     /// Returns the size of the fetch in bytes.
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.fetched.len()

@@ -85,6 +85,11 @@ impl Records {
         self.start.record_position_and_remaining = Some((0, count));
     }
 
+    /// Copies the batches of removed segments to the heap.
+    pub(in crate::log) fn unpin_removed_segments(&mut self) {
+        self.slices = self.slices.iter().map(SegmentSlice::to_unpinned).collect();
+    }
+
     /// Attaches the buffer that holds the decompressed records.
     pub(in crate::log) fn set_decompressed(&mut self, decompressed: Arc<DecompressedBuffer>) {
         self.decompressed = Some(decompressed);

@@ -20,6 +20,7 @@ use crate::log::view::SegmentList;
 use crate::record::{Batch, Batches, HEADER_LEN};
 use crate::segment::{ReadFailure, Segment, SegmentEnd};
 use crate::sync::Arc;
+use crate::sys::AccessPattern;
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The result of a fetch: slices of the log, each a sequence of whole batches. Nothing has been decoded yet, and
@@ -188,6 +189,15 @@ impl Fetched {
         }
     }
 
+    /// Announces that the fetched segments are being read once, from the device.
+    pub(crate) fn expect_cold_scan(&self) {
+        for slice in self.slices.iter() {
+            if let SliceSource::Mapped(segment) = &slice.segment {
+                segment.expect_access(AccessPattern::ColdScan);
+            }
+        }
+    }
+
     /// Sets the stop reason to `Transaction` if the fetch has reached a last stable offset below the high watermark.
     pub(in crate::log) fn mark_if_stopped_at_lso(self) -> Self {
         let is_held = self.last_stable_offset <= self.next_offset && self.last_stable_offset < self.high_watermark;
@@ -215,6 +225,11 @@ impl Fetched {
     #[inline]
     pub(in crate::log) fn segment_slices(&self) -> &InlineList<SegmentSlice> {
         &self.slices
+    }
+
+    /// Copies the batches of removed segments to the heap.
+    pub(in crate::log) fn unpin_removed_segments(&mut self) {
+        self.slices = self.slices.iter().map(SegmentSlice::to_unpinned).collect();
     }
 
     /// Returns the base offset of the first batch or segment after the fetched batches, if the fetch has read that far.
@@ -417,6 +432,8 @@ impl Log {
         end: SegmentEnd,
     ) -> std::result::Result<FetchStopReason, SegmentReadError> {
         let reader = segment.reader().map_err(SegmentReadError::Io)?;
+        let is_point_read = *bytes_left <= FetchBudget::SINGLE_BATCH_BYTES_MAX;
+        reader.expect_access(if is_point_read { AccessPattern::Random } else { AccessPattern::Sequential });
         let offset = fetched.next_offset;
         let found = reader
             .find_batch_with_index_check(offset, end)
@@ -427,6 +444,7 @@ impl Log {
         if first.size() > *bytes_left && !at_least_one_batch {
             return Ok(FetchStopReason::Budget);
         }
+        reader.expect_access(AccessPattern::for_read_of(first.size()));
         let limit = (*bytes_left).max(first.size());
         let to = reader.last_batch_boundary_within(from, &first, limit, end).map_err(SegmentReadError::Io)?;
         fetched.following_batch_base_offset = None;

@@ -76,6 +76,23 @@ impl SegmentSlice {
         Ok(SegmentSlice { segment, range })
     }
 
+    /// Returns whether the slice keeps the disk space of a segment that was deleted or replaced.
+    pub(in crate::log) fn pins_removed_segment(&self) -> bool {
+        matches!(&self.segment, SliceSource::Mapped(segment) if segment.is_segment_removed())
+    }
+
+    /// Returns a slice with the same bytes that keeps no removed segment.
+    pub(in crate::log) fn to_unpinned(&self) -> Self {
+        match &self.segment {
+            SliceSource::Mapped(segment) if segment.is_segment_removed() => CopiedRange::read(
+                segment,
+                self.range.clone(),
+            )
+            .map_or_else(|_| self.clone(), |copy| Self { segment: SliceSource::CopiedRange(copy), ..self.clone() }),
+            _ => self.clone(),
+        }
+    }
+
     /// Creates a slice of batches that belong to no log. Returns `None` if they are too large for a slice.
     pub(in crate::log) fn in_memory(bytes: Vec<u8>) -> Option<Self> {
         let range = 0..FilePos::try_from(bytes.len()).ok()?;

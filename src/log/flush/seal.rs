@@ -239,6 +239,8 @@ impl Checkpointer {
             open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(open, error))?; // also syncs its name
             self.publish_checkpoint(&mut sealed, old_recovery_point, None);
         }
+        // The position at the end of a rolled segment would be wrong once that segment is compacted or trimmed.
+        sealed.take_if(|position| position.base < open.base());
         let (base, end) = sealed.map_or((open.base(), open.written_end()), |position| (position.base, position.end));
         store_checkpoint(log, build_checkpoint(log, recovery_point, log_start, base, end))?;
         log.group_commit.advance_durable_offset_to_log_start(log_start);

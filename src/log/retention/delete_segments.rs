@@ -16,8 +16,9 @@
 //! A slice of a deleted segment stays readable. The file is unlinked immediately, and its space is freed when the last
 //! slice is dropped.
 
+use super::segment_size::{age_to_roll_for_expiry, should_roll_for_deletion};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps};
+use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps, duration_to_millis};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::log::log::{Log, LogContext};
@@ -70,9 +71,21 @@ pub(in crate::log) struct Retention {
     /// The number of times that a share group has started or been reset on this log. When it changes, any set of
     /// unfinished offsets that was computed earlier is outdated.
     share_group_reset_count: AtomicU64,
+    /// The log end offset when the log was opened.
+    end_at_open: Offset,
 }
 
 impl Log {
+    /// Returns whether the log still has records that an earlier process has appended.
+    pub(crate) fn has_records_of_earlier_process(&self) -> bool {
+        self.log_start() < self.retention.end_at_open
+    }
+
+    /// Returns whether this process has appended to the log.
+    pub(crate) fn has_records_of_this_process(&self) -> bool {
+        self.retention.end_at_open < self.log_end()
+    }
+
     /// Fails if [`delete_records`](Log::delete_records) would refuse the offset `before`.
     pub(crate) fn check_records_can_be_deleted(&self, before: Offset) -> Result<()> {
         let policy = self.config().get_cleanup_policy();
@@ -95,8 +108,9 @@ impl Log {
 impl Retention {
     /// Creates the retention state of a newly opened log. It assumes that share groups have not finished any record
     /// yet.
-    pub(in crate::log) fn new() -> Self {
+    pub(in crate::log) fn new(end_at_open: Offset) -> Self {
         Retention {
+            end_at_open,
             removing: RankedMutex::new(LockRank::Removing, false),
             share_finished_below: AtomicI64::new(0),
             share_group_reset_count: AtomicU64::new(0),
@@ -146,8 +160,8 @@ impl Retention {
         Ok(log.log_start())
     }
 
-    /// Deletes the segments that the topic's settings allow at `now`. Applies `retention.ms` only if `expire_by_age` is
-    /// set.
+    /// Deletes the segments that the topic's settings allow at `now`. Unless `expire_by_age` is set, it
+    /// applies only `retention.bytes`, and keeps the active segment.
     ///
     /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It first deletes the segments below the log start offset, then
     /// those that exceed `retention.bytes`, and then those that exceed `retention.ms`. Each step starts at the oldest
@@ -169,6 +183,9 @@ impl Retention {
         let mut removed = remove_records_below(log, log.log_start(), now)?;
         let log_end = log.log_end(); // read before the segments are examined
         removed += remove_first_segments(log, self.count_segments_to_remove(log, now, expire_by_age), log_end, now)?;
+        if expire_by_age {
+            roll_for_expiry(log, now)?;
+        }
         Ok(removed)
     }
 
@@ -230,7 +247,8 @@ impl Retention {
         }
         let view = log.view.load_full();
         let end = self.deletable_end_offset(log);
-        let candidates = || view.segments().iter().take_while(deletable_below_predicate(end));
+        let count_max = view.segments().len() - usize::from(!expire_by_age);
+        let candidates = || view.segments().iter().take(count_max).take_while(deletable_below_predicate(end));
         let by_size = log.config().get_retention_bytes().map_or(0, |limit| {
             let mut excess = log.size().saturating_sub(limit);
             candidates()
@@ -287,9 +305,26 @@ pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: 
     if limit.is_zero() && log.is_job_queue() {
         return true;
     }
-    let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
     let now = log.context.disk_usage.retention_clock_time(now);
-    now.saturating_sub(largest_timestamp(segment, now)) > limit
+    now.saturating_sub(largest_timestamp(segment, now)) > duration_to_millis(limit)
+}
+
+/// Rolls the active segment if it is [too old](age_to_roll_for_expiry) for `retention.ms`. New records would otherwise keep its first
+/// batch until `segment.ms` has passed. Queues remove their finished jobs from any segment instead.
+fn roll_for_expiry(log: &Log, now: Timestamp) -> Result<()> {
+    let limit = log.config().get_retention().filter(|_| log.config().get_cleanup_policy().deletes());
+    let Some(limit) = limit.filter(|_| !log.is_job_queue()) else { return Ok(()) };
+    let now = log.context.disk_usage.retention_clock_time(now);
+    let mut writer = log.writer.lock();
+    let age = age_to_roll_for_expiry(limit, writer.end().file_pos, log.view.load().segments().len());
+    let is_due =
+        |age| writer.first_timestamp().is_some_and(|first| first < now.saturating_sub(duration_to_millis(age)));
+    if writer.is_closed() || !age.is_some_and(is_due) {
+        return Ok(());
+    }
+    roll_for_deletion(log, &mut writer)?;
+    drop(writer);
+    log.seal_rolled_segments()
 }
 
 /// Returns the largest record timestamp of a segment, or the file's modification time if no record has one.
@@ -332,7 +367,7 @@ fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
 fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<RetentionStats> {
     let log_start = log.log_start();
     let (moves_start, to) = (log_start < to, to.max(log_start));
-    let has_rolled = match roll_if_all_records_below(log, to) {
+    let has_rolled = match roll_if_mostly_below(log, to) {
         Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
@@ -357,11 +392,10 @@ fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<Retenti
     remove_segments_below_log_start(log, now)
 }
 
-/// Rolls if all records of the active segment are below `to`. Returns whether it rolled.
-fn roll_if_all_records_below(log: &Log, to: Offset) -> Result<bool> {
+/// Rolls if all records of the active segment are below `to`, or half of those of a large one. Returns whether it rolled.
+fn roll_if_mostly_below(log: &Log, to: Offset) -> Result<bool> {
     let mut writer = log.writer.lock();
-    let end = writer.end();
-    if writer.is_closed() || end.file_pos == 0 || to < end.offset {
+    if writer.is_closed() || !should_roll_for_deletion(log.view.load().active().base(), writer.end(), to) {
         return Ok(false);
     }
     roll_for_deletion(log, &mut writer).map(|()| true)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`delete_segments`] | deletion by age, by size and on request |
 //! | [`deleted_ranges`] | the offsets that were deleted recently, for detecting the loss of unread records |
+//! | [`segment_size`] | how early a segment rolls, so that limits can be kept |
 //! | [`usage`] | the total size of the logs in a data directory, and its limit |
 //! | [`workspace`] | the disk space that a queue reserves, so that it can be drained on a full disk |
 //!
@@ -18,5 +19,6 @@
 
 pub(super) mod delete_segments;
 mod deleted_ranges;
+mod segment_size;
 pub(super) mod usage;
 mod workspace;

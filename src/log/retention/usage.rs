@@ -30,6 +30,13 @@ pub(crate) struct DiskUsage {
     producer_states: AtomicUsize,
     /// The number of segments in all logs that are not active. A stale value is as harmless as for `bytes`.
     rolled_segments: AtomicUsize,
+    /// The number of logs that this process has appended to. A stale value only changes when a segment rolls.
+    written_log_count: AtomicU64,
+    /// The number of times that the start of a log has advanced. Like `total_appended_bytes`, it shows that more may be freed.
+    deletion_count: AtomicU64,
+    /// The size that the logs could reach on their file system, or 0 if that is unknown. A stale value only changes when a segment
+    /// rolls.
+    disk_capacity_bytes: AtomicU64,
     /// The size limit in bytes, if there is one.
     limit_bytes: Option<u64>,
     /// The mutex for the condition variable `space_freed`. A waiting thread holds it from checking `bytes` until it
@@ -199,6 +206,31 @@ impl DiskUsage {
         self.rolled_segments.load(Ordering::Relaxed)
     }
 
+    /// Records that this process has begun to append to a log, or that such a log was deleted.
+    pub(in crate::log) fn change_written_log_count(&self, change: i64) {
+        self.written_log_count.fetch_add(change.cast_unsigned(), Ordering::Relaxed);
+    }
+
+    /// Records how many bytes are free on the file system, if that is known.
+    pub(crate) fn set_free_disk_bytes(&self, free: Option<u64>) {
+        self.disk_capacity_bytes
+            .store(free.map_or(0, |free| free.saturating_add(self.bytes()).max(1)), Ordering::Relaxed);
+    }
+
+    /// Returns the size in bytes that the logs could reach on their file system.
+    pub(super) fn disk_capacity_bytes(&self) -> u64 {
+        Some(self.disk_capacity_bytes.load(Ordering::Relaxed)).filter(|bytes| 0 < *bytes).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn written_log_count(&self) -> u64 {
+        self.written_log_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns a number that changes with every append and every deletion of records.
+    pub(crate) fn change_count(&self) -> u64 {
+        self.total_appended_bytes().wrapping_add(self.deletion_count.load(Ordering::Relaxed))
+    }
+
     /// Adds an appended batch of `bytes` to the total.
     pub(in crate::log) fn add_appended(&self, bytes: u64) {
         self.add(bytes);
@@ -235,6 +267,7 @@ impl DiskUsage {
 
     /// Records that the offsets `deleted` were deleted from the start of a log.
     pub(in crate::log) fn record_deleted(&self, partition: &TopicPartition, deleted: Range<Offset>) {
+        self.deletion_count.fetch_add(1, Ordering::Relaxed);
         self.deletions.record(partition, deleted);
     }
 
@@ -314,7 +347,7 @@ mod tests {
     #[test]
     fn deleted_segment_occupies_disk_space_until_readers_drop_it() {
         let (usage, first, second) =
-            (DiskUsage::default(), Arc::new(ReaderLivenessToken), Arc::new(ReaderLivenessToken));
+            (DiskUsage::default(), Arc::<ReaderLivenessToken>::default(), Arc::<ReaderLivenessToken>::default());
         usage.track_deleted_segment_in_use(Weak::new(), 1000, 0);
         assert_eq!(usage.deleted_space_in_use(0), DeletedSpaceInUse::default());
         usage.track_deleted_segment_in_use(Arc::downgrade(&first), 10, 1000);

@@ -122,7 +122,7 @@ impl Log {
             || self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit),
             is_disk_full,
         )?;
-        self.grow_queue_disk_workspace(batch.len());
+        self.grow_disk_workspace(batch.len());
         Ok(appended)
     }
 
@@ -305,6 +305,7 @@ impl Log {
     /// on disk.
     fn open_for_writing(&self, writer: &mut LogWriter) -> Result<bool> {
         if writer.segment_writer.is_none() {
+            writer.count_as_written(&self.context.disk_usage, true);
             if !self.unverified_tail.can_append_to(self, &writer.active) {
                 self.check_not_failed()?; // the verification may have failed the log
                 return self.roll(writer).map(|()| true);

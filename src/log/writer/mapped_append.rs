@@ -2,12 +2,12 @@
 //!
 //! It is used only with durability `os`. The settings, the age and the capacity of the segment are checked once, when
 //! the [write map](crate::sys::WriteMap) is opened, instead of for each append. The map is closed by a roll, by a
-//! change of settings, by closing the log, and after a period without use.
+//! change of settings, by closing the log, after a period without use, and while the segment is synced after every few bytes.
 
 use super::{AppendInfo, LogWriter};
 use crate::log::Log;
 use crate::record::{self, BatchHeader};
-use crate::segment::MAPPED_APPEND_BYTES_MAX;
+use crate::segment::{MAPPED_APPEND_BYTES_MAX, SegmentWriter};
 use crate::types::{Durability, Offset, Timestamp, TimestampType};
 
 /// Number of small batches that are written with `pwrite` before appends switch to a writable memory map. Opening that
@@ -94,6 +94,7 @@ impl Log {
         if mapped.batch_bytes_max < batch.len()
             || self.fatal_error.get().is_some()
             || segment_writer.check_eviction_sync().is_err()
+            || segment_writer.is_synced_often()
         {
             return None;
         }
@@ -124,6 +125,9 @@ impl Log {
         if size > MAPPED_APPEND_BYTES_MAX as usize {
             return writer.close_write_map(); // it may have passed the end of the write map
         }
+        if writer.segment_writer.as_ref().is_some_and(SegmentWriter::is_synced_often) {
+            return writer.close_write_map();
+        }
         let mapped = &mut writer.mapped_append_state;
         mapped.small_pwrite_count = mapped.small_pwrite_count.saturating_add(1);
         if mapped.small_pwrite_count == WRITES_BEFORE_MAPPING {
@@ -141,10 +145,10 @@ impl Log {
         }
         writer.mapped_append_state.small_pwrite_count = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
         let config = self.config();
-        if self.should_roll_queue_segment_early(writer.end().file_pos) {
+        if self.should_roll_early(writer.end().file_pos) {
             return; // the next batch takes the regular path, which rolls
         }
-        self.grow_queue_disk_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
+        self.grow_disk_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
         // A writable memory map allocates file space ahead of the appends. Open one only if the disk space reserve is
         // intact or can be refilled first.
         let may_map = config.get_durability() == Durability::Os
@@ -334,6 +338,25 @@ mod tests {
         builder.push(1000, None, Some(b"x"), std::iter::empty());
         log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap_err();
         assert_eq!(log.log_end(), 81);
+    }
+
+    /// A sync after a mapped write would write a whole folio to the device.
+    #[test]
+    fn appends_avoid_the_map_while_they_are_synced_singly() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
+        let append_some = |count| (0..count).for_each(|_| _ = append(&log, log.log_end() as i32, 1000, 1000));
+        append_some(20);
+        if !has_write_map(&log) {
+            return crate::sys::HostFeature::MappedAppends.skip_test(dir.path());
+        }
+        for round in 0..20 {
+            append_some(2);
+            assert_eq!(has_write_map(&log), round < 3);
+            log.sync_to(log.log_end()).unwrap();
+        }
+        append_some(300);
+        assert!(has_write_map(&log));
     }
 
     #[test]

@@ -22,6 +22,7 @@ use std::time::Duration;
 use self::mapped_append::MappedAppendState;
 use super::cut::JoinedCuts;
 use super::producer::manager::ProducerStateManager;
+use super::retention::usage::DiskUsage;
 use crate::segment::{Segment, SegmentEnd, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -51,6 +52,8 @@ pub(super) struct LogWriter {
     producers: ProducerStateManager,
     /// The state for appending small batches through a writable memory map, without a system call.
     mapped_append_state: MappedAppendState,
+    /// Whether the log is counted among those that this process has appended to.
+    is_counted_as_written: bool,
     /// Whether appends fail with `Closed`. It is set at the close, or shortly before.
     rejects_appends: bool,
     /// Whether the log has been closed.
@@ -70,6 +73,7 @@ impl LogWriter {
             failed_batch_crc: None,
             producers,
             mapped_append_state: MappedAppendState::default(),
+            is_counted_as_written: false,
             rejects_appends: false,
             closed: false,
             cuts: JoinedCuts::default(),
@@ -84,6 +88,18 @@ impl LogWriter {
     /// Returns the state of the idempotent producers.
     pub(super) fn producers(&mut self) -> &mut ProducerStateManager {
         &mut self.producers
+    }
+
+    /// Sets whether `usage` counts the log among those that this process has appended to.
+    pub(super) fn count_as_written(&mut self, usage: &DiskUsage, is_written: bool) {
+        if std::mem::replace(&mut self.is_counted_as_written, is_written) != is_written {
+            usage.change_written_log_count(if is_written { 1 } else { -1 });
+        }
+    }
+
+    /// Replaces the active segment of a read-only log, which would otherwise keep its first one open forever.
+    pub(super) fn follow(&mut self, active: &Arc<Segment>) {
+        self.active = Arc::clone(active);
     }
 
     /// Returns whether the log has been closed.

@@ -32,7 +32,7 @@ impl Log {
         // exceeded `segment.bytes` when it was opened.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(file_pos) + batch.size() as u64 > u64::from(capacity)
-            || self.should_roll_queue_segment_early(file_pos)
+            || self.should_roll_early(file_pos)
             || INTERNAL_SEGMENT_BYTES_MAX.get() < file_pos && self.partition().topic().starts_with("__");
         let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
         full || is_offset_overflow || writer.must_roll || (file_pos > 0 && self.must_roll_by_age(writer, batch, now))
@@ -42,7 +42,7 @@ impl Log {
     /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
     fn must_roll_by_age(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
         let age_max = self.segment_age_max_ms(writer);
-        let age = match first_timestamp(writer) {
+        let age = match writer.first_timestamp() {
             Some(timestamp) => batch.max_timestamp().saturating_sub(timestamp),
             None => now.saturating_sub(writer.first_append_time.unwrap_or(now)),
         };
@@ -54,10 +54,11 @@ impl Log {
     /// wall clock.
     pub(super) fn max_timestamp_before_roll(&self, writer: &mut LogWriter) -> Option<Timestamp> {
         let age_max = self.segment_age_max_ms(writer);
-        first_timestamp(writer).map(|first| first.saturating_add(age_max))
+        writer.first_timestamp().map(|first| first.saturating_add(age_max))
     }
 
-    /// Rolls the active segment if `segment.roll.timer` is set and the segment is older than `segment.ms` at `now`.
+    /// Rolls the active segment if it is older than `segment.ms` at `now`, and `segment.roll.timer` is set or the log is compacted.
+    /// A quiet compacted log would otherwise keep its deleted keys forever.
     /// Returns whether it rolled. If so, [`seal_rolled_segments`](Log::seal_rolled_segments) should be called later.
     /// Also closes the segment's writable memory map if it is idle.
     ///
@@ -68,12 +69,13 @@ impl Log {
         let mut writer = self.writer.lock();
         self.close_idle_write_map(&mut writer);
         let is_empty = writer.active.written_end().file_pos == 0;
-        if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.fatal_error.get().is_some() {
+        let has_timer = self.config().get_segment_roll_timer() || self.config().get_cleanup_policy().compacts();
+        if !has_timer || is_empty || writer.closed || self.fatal_error.get().is_some() {
             return Ok(false);
         }
         // If this process has not appended to the segment yet, measure its age from the timestamp of its first batch.
         // Use `now` instead if that timestamp is in the future.
-        let written = first_timestamp(&writer).filter(|timestamp| *timestamp <= now).unwrap_or(now);
+        let written = writer.first_timestamp().filter(|timestamp| *timestamp <= now).unwrap_or(now);
         let began = *writer.first_append_time.get_or_insert(written);
         if now.saturating_sub(began) <= self.segment_age_max_ms(&mut writer) {
             return Ok(false);
@@ -163,11 +165,13 @@ impl Log {
     }
 }
 
-/// Returns the largest timestamp of the active segment's first batch.
-fn first_timestamp(writer: &LogWriter) -> Option<Timestamp> {
-    match &writer.segment_writer {
-        Some(segment_writer) => segment_writer.first_timestamp(),
-        None => writer.active.reader().ok()?.first_timestamp(writer.active.written_end()),
+impl LogWriter {
+    /// Returns the largest timestamp of the active segment's first batch.
+    pub(in crate::log) fn first_timestamp(&self) -> Option<Timestamp> {
+        match &self.segment_writer {
+            Some(segment_writer) => segment_writer.first_timestamp(),
+            None => self.active.reader().ok()?.first_timestamp(self.active.written_end()),
+        }
     }
 }
 

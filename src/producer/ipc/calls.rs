@@ -171,15 +171,15 @@ fn make_space(engine: &Engine, size: usize) -> Result<()> {
     if engine.topics.disk_usage().has_space(size as u64) {
         return Ok(());
     }
-    engine.share_groups.reclaim_disk_space();
+    engine.topics.reclaim_space(size as u64, None);
     engine.schedule.reserve_disk_space(size as u64)
 }
 
-/// Runs `append`. If the disk is full, it deletes finished jobs and runs it once more.
+/// Runs `append`. If the disk is full, it frees space and runs it once more.
 fn retry_on_full_disk<T>(engine: &Engine, mut append: impl FnMut() -> Result<T>) -> Result<T> {
     match append() {
         Err(error) if *error.kind() == ErrorKind::StorageFull => {
-            engine.share_groups.reclaim_disk_space();
+            engine.topics.reclaim_space(0, None);
             append()
         }
         appended => appended,

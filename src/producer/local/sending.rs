@@ -415,8 +415,8 @@ impl ProducerCore {
                 &created
             }
         };
-        if self.engine.topics.disk_space_reserve().is_disk_full() && !attempt.is_async {
-            self.engine.share_groups.reclaim_disk_space();
+        if !attempt.is_async {
+            self.engine.topics.make_room();
         }
         let usage = self.engine.topics.disk_usage();
         if usage.limit_bytes().is_some() && !usage.has_space(size as u64 + queue.queued_bytes()) {

@@ -6,10 +6,13 @@ use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
 use crate::error::Result;
 
-/// How often a sender that is blocked by `store.max.bytes` tries to free space by deleting finished queue jobs.
+/// How often a sender that is blocked by `store.max.bytes` tries to free space.
 const DISK_SPACE_RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Makes `size` bytes available in a full store. It first deletes finished jobs, and then applies `store.full.policy`.
+/// How long a sender without a deadline waits for a compaction that can free space.
+const COMPACTION_WAIT: Duration = Duration::from_secs(60);
+
+/// Makes `size` bytes available in a full store. It first frees the data that was given up, and then applies `store.full.policy`.
 /// The policy `block` waits until `deadline`, or forever if that is `None`. The caller must hold no lock.
 ///
 /// # Errors
@@ -19,7 +22,7 @@ const DISK_SPACE_RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 pub(in crate::producer) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
     let usage = engine.topics.disk_usage();
     let has_reclaimed = || {
-        engine.share_groups.reclaim_disk_space();
+        engine.topics.reclaim_space(size, deadline.or_else(|| engine.clock.instant().checked_add(COMPACTION_WAIT)));
         usage.has_space(size)
     };
     if has_reclaimed() {

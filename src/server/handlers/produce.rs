@@ -14,7 +14,6 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, KafkaString, OutlineReader, ProduceRequest,
     RequestHeader, RequestOutline, Response, ResponseBuilder, text, wire,
 };
-use crate::server::store_limit::drops_oldest;
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition, PendingWrite, is_internal};
@@ -186,6 +185,10 @@ async fn append_partition_batch(
     let producer_id = BatchHeader::from_prefix_unchecked(batch).and_then(BatchHeader::producer_id);
     let _permit = producer_id.map(|id| client.admit_producer(id, [&**partition])).transpose()?;
     let (engine, len) = (client.engine(), batch.len() as u64);
+    if engine.topics.needs_room() {
+        let make_room = || engine.topics.make_room();
+        client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, make_room).await;
+    }
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
         _ => {
@@ -196,16 +199,14 @@ async fn append_partition_batch(
                 .await
         }
     };
-    // If the append failed because `store.max.bytes` is reached and the policy is `DropOldest`, delete the oldest
-    // segments and append again. Under other policies the client gets a retriable error, and retries until there is
-    // space.
-    if let Some(store) = client.server_context.store_limit.as_ref().filter(|_| drops_oldest(engine))
+    // If the append failed because `store.max.bytes` is reached, free space and append again. If that is not enough, the client gets a
+    // retriable error, and retries until there is space.
+    if let Some(store) = &client.server_context.store_limit
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
-        let evict_and_append =
-            || store.make_space(engine, len).and_then(|()| append(client, request, partition, batch));
+        let free_and_append = || store.make_space(engine, len).and_then(|()| append(client, request, partition, batch));
         appended =
-            client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, evict_and_append).await;
+            client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, free_and_append).await;
     }
     let failure = |error: Error| {
         if matches!(error.kind(), ErrorKind::StoreFull { .. }) {

@@ -149,6 +149,13 @@ const REUSED_CHANGES_MAX: usize = 16;
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl SharePartition {
+    /// Discards the buffered records if they keep the space of a removed segment, unless a member is reading them.
+    pub(super) fn unpin_removed_segments(&self) {
+        if let Some(mut reader) = self.reader.try_lock() {
+            reader.unpin_removed_segments();
+        }
+    }
+
     pub(super) fn new(
         group: &Arc<ShareGroup>,
         partition: Arc<Partition>,

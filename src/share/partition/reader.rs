@@ -83,6 +83,13 @@ impl BufferedRecordReader {
         drop(self.reservation.take());
     }
 
+    /// Discards the buffered records if they keep the space of a removed segment.
+    pub(super) fn unpin_removed_segments(&mut self) {
+        if self.queue.as_ref().is_some_and(CompletedFetch::pins_removed_segment) {
+            self.discard_buffer();
+        }
+    }
+
     /// Reserves the memory of the buffered records from `budget`, or discards them if they do not fit.
     #[cfg(feature = "server")]
     pub(super) fn charge_to(&mut self, budget: &crate::sync::Arc<BufferBudget>, is_mapped: bool) {

@@ -9,7 +9,7 @@ use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
 use crate::cap::Cap;
-use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering, native};
 use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
 use crate::sys::space::reserve::is_disk_full_error;
@@ -43,6 +43,8 @@ pub(crate) struct AppendFile {
     len_at_last_sync: AtomicU32,
     /// Number of bytes that the last sync covered. It predicts the size of the next one, for the same decision.
     bytes_in_last_sync: AtomicU32,
+    /// The number of consecutive commits that covered few bytes. A stale value only affects how the next append is written.
+    small_commit_count: native::AtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -114,6 +116,12 @@ const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: Cap<FilePos> = Cap::new(256 * 1024, 512)
 /// up to twice as large as the previous one. Each map ends at a multiple of its size, so that it covers whole page
 /// cache folios.
 const WRITE_MAP_BYTES_MIN_MAX: [u64; 2] = [16 << 10, 4 << 20];
+
+/// A commit of fewer bytes than this is small compared with the folios that a write through a map makes dirty.
+const SMALL_COMMIT_BYTES: Cap<FilePos> = Cap::new(256 << 10, 1024);
+
+/// The number of consecutive small commits from which appends avoid the writable map.
+const SMALL_COMMITS_FOR_PWRITE: u32 = 3;
 
 /// The ways in which an append can fail.
 #[derive(Debug)]
@@ -189,6 +197,7 @@ impl AppendFile {
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
+            small_commit_count: native::AtomicU32::new(0),
             writes_zeros_ahead: requires_sync,
             journal_tail: JournalTail::default(),
         })
@@ -380,6 +389,14 @@ impl AppendFile {
         !self.writes_zeros_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
     }
 
+    /// Returns whether callers keep syncing the file after few bytes. Appends should then use `pwrite`, after which a sync writes
+    /// only the modified blocks.
+    #[inline]
+    pub(crate) fn is_synced_often(&self) -> bool {
+        SMALL_COMMITS_FOR_PWRITE <= self.small_commit_count.load(Ordering::Relaxed)
+            && self.unsynced_len() < SMALL_COMMIT_BYTES.get()
+    }
+
     /// Creates a writable memory map of the space after the appended bytes. Successive maps grow, up to a limit. The
     /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
@@ -488,7 +505,10 @@ impl AppendFile {
         failed: &mut bool,
     ) -> io::Result<()> {
         if point == SyncPoint::Commit {
-            self.handle.open_files.pacer.on_commit_ended(self.bytes_in_last_sync.load(Ordering::Relaxed).into());
+            let bytes = self.bytes_in_last_sync.load(Ordering::Relaxed);
+            self.handle.open_files.pacer.on_commit_ended(bytes.into());
+            let count = self.small_commit_count.load(Ordering::Relaxed).saturating_add(1);
+            self.small_commit_count.store(if bytes < SMALL_COMMIT_BYTES.get() { count } else { 0 }, Ordering::Relaxed);
         }
         if synced.is_ok() {
             self.journal_tail.on_sync_succeeded(started);

@@ -53,7 +53,7 @@ impl DropQueue {
     }
 
     /// Returns once all values that were queued before the call are dropped.
-    pub(super) fn drop_pending(&self) {
+    pub(crate) fn drop_pending(&self) {
         let _dropping = self.dropping.lock();
         let pending = std::mem::take(&mut self.state.lock().pending);
         drop(pending);

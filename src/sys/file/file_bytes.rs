@@ -24,6 +24,26 @@ enum ByteSource {
     Read(PreadSource),
 }
 
+/// How a map is about to be read, which decides how much a page fault loads from the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AccessPattern {
+    /// A fault loads one page.
+    Random = 1,
+    /// A fault also loads the surrounding pages, which is the kernel's default.
+    Sequential = 2,
+    /// A fault loads the following pages, and the pages that were read are evicted first. They would otherwise displace those that
+    /// were loaded ahead.
+    ColdScan = 3,
+}
+
+impl AccessPattern {
+    /// Returns the pattern of a read of one range with `len` bytes. A few pages load faster singly than with all their neighbours.
+    #[inline]
+    pub(crate) fn for_read_of(len: usize) -> Self {
+        if len <= 32 << 10 { AccessPattern::Random } else { AccessPattern::Sequential }
+    }
+}
+
 /// A file that is read with `pread`.
 #[derive(Debug)]
 struct PreadSource {
@@ -126,6 +146,15 @@ impl FileBytes {
     #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         matches!(self.0, ByteSource::Mapped(_))
+    }
+
+    /// Announces a read of the map. Long reads suffer far more from the wrong choice than short ones, so the highest pattern that was
+    /// announced stays in force. A map therefore costs few system calls.
+    #[inline]
+    pub(crate) fn expect_access(&self, pattern: AccessPattern) {
+        if let ByteSource::Mapped(map) = &self.0 {
+            map.expect_access(pattern);
+        }
     }
 
     /// Returns whether this view is a map of `file`.

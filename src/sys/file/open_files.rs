@@ -1,4 +1,4 @@
-//! Limits on the number of open file descriptors and maps.
+//! Limits on the number of open file descriptors and maps, and on the memory of open segments.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -6,11 +6,11 @@ use std::fmt;
 use super::deferred_drop::DropQueue;
 use super::pacer::IoPacer;
 use crate::cap::Cap;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak, native};
 use crate::sys::file_system::maps_allowed;
 use crate::sys::running_mark::RunningMarker;
 use crate::sys::sync::sync_times::SyncTimes;
-use crate::sys::system::handles_allowed;
+use crate::sys::system::{handles_allowed, memory_allowed};
 use crate::types::ReadMode;
 
 /// A resource that can be closed to stay within a limit, and reopened later.
@@ -18,7 +18,29 @@ pub(crate) trait Evict: fmt::Debug + Send + Sync {
     /// Closes this descriptor or memory map, unless it is in use, was used since the previous call, or is locked by
     /// another thread. May block, because the file may have to be synced first.
     fn try_evict(&self) -> Eviction;
+
+    /// Returns the memory that an eviction would free. It must not block.
+    fn held_memory(&self) -> HeldMemory {
+        HeldMemory::default()
+    }
 }
+
+/// The memory that an open resource holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HeldMemory {
+    pub(crate) bytes: u64,
+    /// Whether the resource was needed again after earlier evictions.
+    pub(crate) is_reused: bool,
+}
+
+/// The most memory for the indexes and page tables of all sealed segments, in bytes.
+const SEGMENT_MEMORY_BYTES_MAX: Cap<u64> = Cap::new(256 << 20, 32 << 10);
+
+/// The part of that for the segments that are not reused, such as those that were only written or scanned.
+const SCANNED_SEGMENT_MEMORY_BYTES_MAX: Cap<u64> = Cap::new(6 << 20, 8 << 10);
+
+/// Those limits are checked whenever this many bytes have been added, because a check visits every open segment.
+const SEGMENT_MEMORY_CHECK_BYTES: Cap<u64> = Cap::new(512 << 10, 4 << 10);
 
 /// The result of an eviction attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +89,33 @@ impl EvictionQueue {
         }
     }
 
+    /// Evicts the oldest resources until all hold at most `bytes_max`, and those that are not reused at most `unreused_bytes_max`.
+    /// A resource that was used since the previous attempt stays open.
+    fn limit_memory(&self, bytes_max: u64, unreused_bytes_max: u64) {
+        let memory_of = |resource: &Weak<dyn Evict>| resource.upgrade().map(|it| it.held_memory()).unwrap_or_default();
+        let unreused_bytes_of = |memory: HeldMemory| if memory.is_reused { 0 } else { memory.bytes };
+        let all = self.open.lock().clone(); // an upgrade can end in a drop, which must happen unlocked
+        let (mut bytes, mut unreused_bytes) = (0, 0);
+        for memory in all.iter().map(memory_of) {
+            (bytes, unreused_bytes) = (bytes + memory.bytes, unreused_bytes + unreused_bytes_of(memory));
+        }
+        for _ in 1..all.len() {
+            if bytes <= bytes_max && unreused_bytes <= unreused_bytes_max {
+                return;
+            }
+            let Some(candidate) = self.open.lock().pop_front() else { return };
+            let memory = memory_of(&candidate);
+            let is_kept = memory.is_reused && bytes <= bytes_max
+                || candidate.upgrade().is_some_and(|candidate| candidate.try_evict() == Eviction::Keep);
+            if is_kept {
+                self.open.lock().push_back(candidate);
+            } else {
+                bytes = bytes.saturating_sub(memory.bytes);
+                unreused_bytes = unreused_bytes.saturating_sub(unreused_bytes_of(memory));
+            }
+        }
+    }
+
     fn forget_dropped(&self) {
         let mut open = self.open.lock();
         open.retain(|resource| 0 < resource.strong_count());
@@ -95,6 +144,10 @@ pub(crate) struct OpenFiles {
     pub(crate) handles: EvictionQueue,
     /// Maps of sealed segments, or their descriptors in `pread` mode.
     pub(crate) sealed_segment_maps: EvictionQueue,
+    /// The bytes that sealed segments have loaded since their memory was last checked.
+    unchecked_memory_bytes: native::AtomicU64,
+    /// See [`memory_limit`](OpenFiles::memory_limit).
+    memory_limit: native::OnceLock<u64>,
     /// Maps of active segments.
     pub(crate) active_segment_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
@@ -139,6 +192,8 @@ impl OpenFiles {
             read_mode,
             handles,
             sealed_segment_maps: maps,
+            unchecked_memory_bytes: native::AtomicU64::new(0),
+            memory_limit: native::OnceLock::new(),
             active_segment_maps,
             drop_queue: DropQueue::default(),
             running_marker: RunningMarker::default(),
@@ -153,6 +208,21 @@ impl OpenFiles {
     #[cfg(feature = "server")]
     pub(crate) fn reads_use_mmap(&self) -> bool {
         self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_mmap_ever_failed()
+    }
+
+    /// Returns the bytes of memory that the process may use, including the page cache. The first call asks the system.
+    pub(crate) fn memory_limit(&self) -> u64 {
+        *self.memory_limit.get_or_init(memory_allowed)
+    }
+
+    /// Records that an open segment holds `bytes` of memory, and closes sealed segments if they hold too much.
+    pub(crate) fn on_segment_memory_added(&self, bytes: u64) {
+        if SEGMENT_MEMORY_CHECK_BYTES.get() <= self.unchecked_memory_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes {
+            self.unchecked_memory_bytes.store(0, Ordering::Relaxed);
+            let bytes_max = SEGMENT_MEMORY_BYTES_MAX.get().min(self.memory_limit() / 4);
+            let unreused_bytes_max = SCANNED_SEGMENT_MEMORY_BYTES_MAX.get().min(self.memory_limit() / 16);
+            self.sealed_segment_maps.limit_memory(bytes_max, unreused_bytes_max);
+        }
     }
 
     /// Returns how many files an operation on many partitions may keep open in order to sync them together.
@@ -206,9 +276,14 @@ mod tests {
         open: AtomicBool,
         used: AtomicBool,
         pinned: bool,
+        is_reused: AtomicBool,
     }
 
     impl Evict for FakeResource {
+        fn held_memory(&self) -> HeldMemory {
+            HeldMemory { bytes: 100, is_reused: self.is_reused.load(Ordering::Relaxed) }
+        }
+
         fn try_evict(&self) -> Eviction {
             if self.pinned {
                 return Eviction::Forget;
@@ -222,7 +297,7 @@ mod tests {
     }
 
     fn open(queue: &EvictionQueue, pinned: bool) -> Arc<FakeResource> {
-        let resource = Arc::new(FakeResource { open: true.into(), used: false.into(), pinned });
+        let resource = Arc::new(FakeResource { open: true.into(), pinned, ..FakeResource::default() });
         let weak: Weak<dyn Evict> = Arc::downgrade(&(Arc::clone(&resource) as Arc<dyn Evict>));
         queue.register(weak);
         resource
@@ -242,6 +317,18 @@ mod tests {
         assert_eq!(resources.iter().map(is_open).collect::<Vec<_>>(), [true, false, true]);
         assert!(is_open(&more));
         assert_eq!(queue.len(), 3);
+    }
+
+    #[test]
+    fn reused_resources_are_evicted_only_beyond_the_larger_memory_limit() {
+        let queue = EvictionQueue::new(100);
+        let resources: Vec<_> = (0..10).map(|_| open(&queue, false)).collect();
+        let (reused, scanned) = resources.split_at(4);
+        reused.iter().for_each(|resource| resource.is_reused.store(true, Ordering::Relaxed));
+        queue.limit_memory(1000, 200);
+        assert_eq!((open_count(reused), open_count(scanned)), (4, 2));
+        queue.limit_memory(300, 200);
+        assert_eq!(open_count(&resources), 3);
     }
 
     #[test]

@@ -41,6 +41,10 @@ impl Mapping {
         match *self {}
     }
 
+    pub(crate) fn expect_access(&self, _pattern: crate::sys::AccessPattern) {
+        match *self {}
+    }
+
     pub(crate) fn was_page_missing(&self, _position: FilePos) -> bool {
         match *self {}
     }

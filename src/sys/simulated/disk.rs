@@ -309,6 +309,11 @@ impl Disk for SimulatedDisk {
         true
     }
 
+    fn free_bytes(&self, _dir: &Path) -> Option<u64> {
+        let state = self.state.lock();
+        state.capacity.map(|capacity| capacity.saturating_sub(state.used_bytes))
+    }
+
     fn background_size_divisor(&self) -> u32 {
         self.state.lock().background_size_divisor
     }

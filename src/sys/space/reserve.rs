@@ -59,7 +59,7 @@ struct ReserveFile {
     base_bytes: u64,
     /// The size that `base_bytes` is raised to once the disk has space, if it is currently smaller.
     base_target_bytes: u64,
-    queue_disk_workspace_bytes: u64,
+    disk_workspace_bytes: u64,
     /// Current length of the reserve file in bytes.
     len: u64,
 }
@@ -251,24 +251,24 @@ impl DiskSpaceReserve {
         }
     }
 
-    /// Raises the disk space that is reserved for draining job queues to `bytes`. If the disk has no space for that,
+    /// Raises the disk space that is reserved for draining queues and for compaction to `bytes`. If the disk has no space for that,
     /// sets `is_depleted`, so that the allocation is retried before the next ordinary write.
-    pub(crate) fn grow_queue_disk_workspace(&self, bytes: u64) {
+    pub(crate) fn grow_disk_workspace(&self, bytes: u64) {
         let mut held = self.resources.lock();
-        let Some(file) = held.space.as_mut().filter(|file| file.queue_disk_workspace_bytes < bytes) else { return };
-        (file.base_bytes, file.queue_disk_workspace_bytes) = (file.base_bytes.max(file.base_target_bytes), bytes);
+        let Some(file) = held.space.as_mut().filter(|file| file.disk_workspace_bytes < bytes) else { return };
+        (file.base_bytes, file.disk_workspace_bytes) = (file.base_bytes.max(file.base_target_bytes), bytes);
         if self.reacquire_locked(&mut held).is_err() {
             self.mark_depleted();
         }
     }
 
     /// Lowers the disk space that is reserved for draining queues to `bytes`.
-    pub(crate) fn shrink_queue_disk_workspace(&self, bytes: u64) {
+    pub(crate) fn shrink_disk_workspace(&self, bytes: u64) {
         let mut held = self.resources.lock();
-        let Some(file) = held.space.as_mut().filter(|file| bytes < file.queue_disk_workspace_bytes) else { return };
+        let Some(file) = held.space.as_mut().filter(|file| bytes < file.disk_workspace_bytes) else { return };
         let left = file.len.min(file.base_bytes + bytes);
         if left == file.len || file.file.set_len(left).is_ok() {
-            (file.queue_disk_workspace_bytes, file.len) = (bytes, left);
+            (file.disk_workspace_bytes, file.len) = (bytes, left);
         }
     }
 }
@@ -296,7 +296,7 @@ impl ReserveFile {
         let len = file.len()?;
         let (base, base_target_bytes) = (len.min(bytes), bytes.min(UNDERSIZED_RESERVE_TARGET_BYTES));
         let mut reserve =
-            ReserveFile { file, base_bytes: base, base_target_bytes, queue_disk_workspace_bytes: len - base, len };
+            ReserveFile { file, base_bytes: base, base_target_bytes, disk_workspace_bytes: len - base, len };
         let mut target = bytes;
         while reserve.base_bytes < target {
             match reserve.grow_to(target) {
@@ -309,7 +309,7 @@ impl ReserveFile {
     }
 
     fn target_len(&self) -> u64 {
-        self.base_bytes + self.queue_disk_workspace_bytes
+        self.base_bytes + self.disk_workspace_bytes
     }
 
     fn is_fully_allocated(&self) -> bool {
@@ -320,8 +320,8 @@ impl ReserveFile {
         let kept = match allowance {
             DiskReserveAllowance::All => 0,
             DiskReserveAllowance::Half => self.base_bytes / 2,
-            DiskReserveAllowance::Move => self.base_bytes / 2 + self.queue_disk_workspace_bytes / 4,
-            DiskReserveAllowance::Push => self.target_len() - self.queue_disk_workspace_bytes / 4,
+            DiskReserveAllowance::Move => self.base_bytes / 2 + self.disk_workspace_bytes / 4,
+            DiskReserveAllowance::Push => self.target_len() - self.disk_workspace_bytes / 4,
         };
         let len = self.len.saturating_sub(RELEASE_STEP_BYTES);
         if self.len <= kept || self.file.set_len(len).is_err() {
@@ -336,7 +336,7 @@ impl ReserveFile {
             self.grow_to(self.target_len())?;
         }
         if self.base_bytes < self.base_target_bytes
-            && self.grow_to(self.base_target_bytes + self.queue_disk_workspace_bytes).is_ok()
+            && self.grow_to(self.base_target_bytes + self.disk_workspace_bytes).is_ok()
         {
             self.base_bytes = self.base_target_bytes;
         }

@@ -13,7 +13,8 @@ use super::directory_lock::{DeviceAndInode, device_and_inode};
 use super::map_count::MmapPermit;
 #[cfg(target_os = "linux")]
 use super::page_cache::CacheProbe;
-use crate::sync::{Arc, AtomicU32, Ordering};
+use crate::sync::{Arc, AtomicU32, Ordering, native};
+use crate::sys::AccessPattern;
 use crate::types::FilePos;
 
 /// A read-only map of the first `capacity` bytes of a file, of which the first [`published`](Mapping::published) are
@@ -39,6 +40,8 @@ pub(crate) struct Mapping {
     /// Number of readable bytes, shared by all maps of an active file. The writer stores it with release ordering after
     /// its write returns, and readers load it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
+    /// The highest [`AccessPattern`] that was announced, or 0. A stale value only repeats a hint.
+    access_pattern: native::AtomicU32,
     /// Declared after `map`, so that the permit is released only after the file is unmapped.
     _permit: MmapPermit,
 }
@@ -101,6 +104,7 @@ impl Mapping {
             #[cfg(target_os = "linux")]
             page_cache_probe: CacheProbe::new(file),
             published: Arc::clone(published),
+            access_pattern: native::AtomicU32::new(0),
             _permit: permit,
         })
     }
@@ -138,6 +142,38 @@ impl Mapping {
         self.map.get(range.start as usize..range.end as usize)
     }
 
+    /// See [`FileBytes::expect_access`](crate::sys::FileBytes::expect_access).
+    #[inline]
+    pub(crate) fn expect_access(&self, pattern: AccessPattern) {
+        if self.access_pattern.load(Ordering::Relaxed) < pattern as u32 {
+            self.change_access_pattern(pattern);
+        }
+    }
+
+    #[cold]
+    fn change_access_pattern(&self, pattern: AccessPattern) {
+        let previous = self.access_pattern.fetch_max(pattern as u32, Ordering::SeqCst);
+        if previous != 0 || pattern != AccessPattern::Sequential {
+            self.advise_access_pattern();
+        }
+    }
+
+    /// Passes the pattern in force to the kernel. It repeats that if another thread's hint may have arrived in between.
+    fn advise_access_pattern(&self) {
+        let mut advised = None;
+        loop {
+            let pattern = self.access_pattern.load(Ordering::SeqCst);
+            if advised.replace(pattern) == Some(pattern) {
+                return;
+            }
+            let _ = self.map.advise(match pattern {
+                _ if pattern == AccessPattern::Random as u32 => Advice::Random,
+                _ if pattern == AccessPattern::ColdScan as u32 => Advice::Sequential,
+                _ => Advice::Normal,
+            });
+        }
+    }
+
     /// Returns whether all pages of `range` are known to be in memory, so that reading them does not wait for the
     /// device. Does not access the mapped bytes.
     #[cfg(target_os = "linux")]
@@ -167,6 +203,7 @@ impl Mapping {
     /// instead of raising a signal.
     pub(crate) fn populate(&self, range: Range<FilePos>) -> io::Result<()> {
         let bytes = self.slice(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        self.expect_access(AccessPattern::for_read_of(range.len()));
         #[cfg(target_os = "linux")]
         match self.populate_in_kernel(range.start as usize, range.len()) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {} // Linux before 5.14
@@ -182,14 +219,15 @@ impl Mapping {
     #[cfg(target_os = "linux")]
     fn populate_in_kernel(&self, start: usize, len: usize) -> io::Result<()> {
         const HUGE_PAGE_BYTES: usize = 2 << 20;
-        let hint = |hints: [Advice; 2]| {
-            if HUGE_PAGE_BYTES <= len {
-                hints.into_iter().for_each(|advice| _ = self.map.advise(advice));
-            }
-        };
-        hint([Advice::Sequential, Advice::HugePage]);
+        let is_long = HUGE_PAGE_BYTES <= len;
+        if is_long {
+            [Advice::Sequential, Advice::HugePage].into_iter().for_each(|advice| _ = self.map.advise(advice));
+        }
         let outcome = self.map.advise_range(Advice::PopulateRead, start, len);
-        hint([Advice::Normal, Advice::NoHugePage]);
+        if is_long {
+            let _ = self.map.advise(Advice::NoHugePage);
+            self.advise_access_pattern();
+        }
         outcome
     }
 }

@@ -113,6 +113,10 @@ impl Disk for RealDisk {
         mount(dir).is_some_and(|found| dir.parent().and_then(mount) == Some(found))
     }
 
+    fn free_bytes(&self, dir: &Path) -> Option<u64> {
+        crate::sys::free_bytes(&self.open_dir(dir).ok()?)
+    }
+
     fn parallelism(&self) -> usize {
         crate::sys::parallel::threads_for_real_files()
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::sync::{Condvar, Mutex};
 
-/// An interruptible sleep for a background thread. It ends early when a segment is sealed, on an interrupt, or at
+/// An interruptible sleep for a background thread. It ends early when a segment is sealed, when space is needed, on an interrupt, or at
 /// shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct CleanerSignal {
@@ -27,6 +27,8 @@ struct CleanerSignalState {
     stopped: bool,
     /// Whether a compacted log has sealed a segment since the last call to [`CleanerSignal::take_segment_sealed_flag`].
     segment_sealed: bool,
+    /// Whether the reclaimer has got work since the last call to [`CleanerSignal::take_space_request`].
+    is_space_requested: bool,
     /// Whether the current or next call to `throttle_until` should return immediately.
     interrupted: bool,
 }
@@ -43,11 +45,22 @@ impl CleanerSignal {
         std::mem::take(&mut self.state.lock().segment_sealed)
     }
 
-    /// Sleeps until `deadline`, or indefinitely if it is `None`, but wakes early when a segment is sealed. Returns
+    /// Wakes the cleaner because the reclaimer has work.
+    pub(in crate::topic) fn request_space(&self) {
+        self.state.lock().is_space_requested = true;
+        self.changed.notify_all();
+    }
+
+    /// Returns whether the reclaimer has got work since the previous call.
+    pub(crate) fn take_space_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().is_space_requested)
+    }
+
+    /// Sleeps until `deadline`, or indefinitely if it is `None`, but wakes early when there is work. Returns
     /// false at shutdown.
-    pub(crate) fn wait_for_sealed_segment_until(&self, deadline: Option<Instant>) -> bool {
+    pub(crate) fn wait_for_work_until(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
-        if !state.stopped && !state.segment_sealed {
+        if !state.stopped && !state.segment_sealed && !state.is_space_requested {
             match deadline {
                 Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
                 None => self.changed.wait(&mut state),
@@ -57,11 +70,13 @@ impl CleanerSignal {
     }
 
     /// Sleeps until `deadline` to limit the rate of compaction I/O, or returns immediately if `deadline` is `None`.
-    /// Only `interrupt` or `stop` ends the sleep early.
+    /// A sealed segment does not end this sleep.
     pub(crate) fn throttle_until(&self, deadline: Option<Instant>) -> ThrottleSleepOutcome {
         let mut state = self.state.lock();
         if let Some(deadline) = deadline {
-            self.changed.wait_while_until(&mut state, |state| !state.stopped && !state.interrupted, deadline);
+            let sleeps =
+                |state: &mut CleanerSignalState| !state.stopped && !state.interrupted && !state.is_space_requested;
+            self.changed.wait_while_until(&mut state, sleeps, deadline);
         }
         match (state.stopped, std::mem::take(&mut state.interrupted)) {
             (true, _) => ThrottleSleepOutcome::Stopped,
@@ -71,7 +86,7 @@ impl CleanerSignal {
     }
 
     /// Makes the current or next call to `throttle_until` return, so that a cancelled compaction stops promptly.
-    pub(in crate::topic) fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         self.state.lock().interrupted = true;
         self.changed.notify_all();
     }

@@ -9,12 +9,13 @@
 //! believed-ms=102650000
 //! jump=1766479790000,1766508590000,102650000,true
 //! forward-ms=1766508590000
+//! maintained-ms=1766508400000
 //! crc32=b1e3e9f2
 //! ```
 //!
 //! Each `jump` line holds the fields of one [`ClockJump`] whose new time is not trusted yet. `jumped-ms` and
 //! `believed-ms` repeat the latest jump in the format of earlier releases, which have no `jump` lines. A missing file
-//! means that no jump is known.
+//! means that no jump is known. `maintained-ms` tells a close whether retention and expiry are overdue. Earlier releases omit it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -86,7 +87,9 @@ impl ClockHistoryFile {
                 restarts_offset_retention: true,
             }));
         }
-        let history = ClockHistory { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
+        let time = |key| value(key).and_then(|at| at.parse().ok());
+        let maintained_at = time("maintained-ms").unwrap_or(now.wall);
+        let history = ClockHistory { last, jumps, last_forward: time("forward-ms"), maintained_at };
         let is_same_boot = self.boot.is_some() && value("boot") == self.boot.as_deref();
         Some(if is_same_boot { history } else { history.rebase_uptimes_after_reboot(now) })
     }
@@ -94,7 +97,7 @@ impl ClockHistoryFile {
     /// Replaces the file, durably if `should_sync` is set. Returns whether that has succeeded, and logs a failure.
     pub(in crate::topic) fn store(
         &self,
-        ClockHistory { last, jumps, last_forward }: &ClockHistory,
+        ClockHistory { last, jumps, last_forward, maintained_at }: &ClockHistory,
         should_sync: bool,
     ) -> bool {
         let boot = self.boot.as_deref().unwrap_or_default();
@@ -109,6 +112,7 @@ impl ClockHistoryFile {
         if let Some(at) = last_forward {
             text += &format!("forward-ms={at}\n");
         }
+        text += &format!("maintained-ms={maintained_at}\n");
         text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
         let store = || -> io::Result<()> {
             let temp_path = self.dir.join(WALL_CLOCK_TEMP);

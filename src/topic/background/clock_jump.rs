@@ -43,6 +43,8 @@ pub(in crate::topic) struct ClockHistory {
     /// The wall time right after the latest forward jump of the clock, however long ago that was. It is used to
     /// recognize recurring jumps.
     pub(in crate::topic) last_forward: Option<Timestamp>,
+    /// The wall time since which retention and expiry have all run, or at which that was first unknown.
+    pub(in crate::topic) maintained_at: Timestamp,
 }
 
 /// The result of checking the wall clock for jumps: the times that retention and expiry must use.
@@ -93,7 +95,7 @@ impl ClockHistory {
     }
 
     fn new(now: ClockReading) -> Self {
-        ClockHistory { last: now, jumps: Vec::new(), last_forward: None }
+        ClockHistory { last: now, jumps: Vec::new(), last_forward: None, maintained_at: now.wall }
     }
 
     /// Records the clock reading `now`. Returns whether the wall clock has jumped, that is, whether it has advanced by
@@ -176,6 +178,7 @@ impl ClockJumpDetector {
             found => (ClockHistory::new(now), found.and_then(Result::err)),
         };
         history.update(now);
+        history.maintained_at = history.maintained_at.min(now.wall); // the clock may have been set back
         let is_stored = file.store(&history, history.last_forward.is_some() || !history.jumps.is_empty()); // sync if it replaces a file that may record a jump
         let retry_at = Mutex::new((!is_stored && !history.jumps.is_empty()).then_some(now.uptime));
         (ClockJumpDetector { history: Mutex::new(history), file, retry_at }, damaged)
@@ -192,6 +195,20 @@ impl ClockJumpDetector {
             *retry_at = (!is_stored).then(|| now.uptime + STORE_RETRY_DELAY);
         }
         history.check_result()
+    }
+
+    /// Returns the time from the last maintenance to the last reading of the clock.
+    pub(in crate::topic) fn time_since_maintenance(&self) -> Duration {
+        let history = self.history.lock();
+        Duration::from_millis(u64::try_from(history.last.wall.saturating_sub(history.maintained_at)).unwrap_or(0))
+    }
+
+    /// Stores that the last maintenance was `time` ago. After a failure, the next process repeats it.
+    pub(in crate::topic) fn record_maintenance(&self, clock: &dyn Clock, time: Duration) {
+        let mut history = self.history.lock();
+        history.update(ClockReading::read(clock));
+        history.maintained_at = history.last.wall.saturating_sub(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        self.file.store(&history, true); // the clean shutdown that may follow declares the file intact
     }
 }
 

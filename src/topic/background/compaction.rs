@@ -7,8 +7,8 @@ use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle};
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
+use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering};
 use crate::topic::partition::Partition;
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
@@ -20,6 +20,25 @@ const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(3600);
 /// compacting one.
 const DIRTY_RATIO_RANKING_TTL: Duration = Duration::from_secs(1);
 
+/// A key scan in the background may take half as long as the process has run, but at least this long.
+const SCAN_TIME_MIN: Cap<Duration> = Cap::new(Duration::from_millis(100), Duration::ZERO);
+
+/// How long after its deadline a run may take to finish its segment. Without that, a slow device would never see progress.
+const OVERRUN_MAX: Duration = Duration::from_secs(5);
+
+/// How often a thread that waits for another one's compaction checks whether it still has to.
+const WAIT_STEP: Duration = Duration::from_millis(10);
+
+/// How much of a log a compaction covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Extent {
+    /// Only its expired tombstones, or the rest of an interrupted run.
+    CleanPart,
+    /// Also as many dirty segments as the process is likely to live for.
+    SomeDirtySegments,
+    Everything,
+}
+
 /// The broker-wide state of compaction. Only one compaction runs at a time, because they share one memory budget.
 #[derive(Debug)]
 pub(crate) struct CompactionManager {
@@ -29,6 +48,10 @@ pub(crate) struct CompactionManager {
     /// Held for the duration of a compaction.
     compaction_lock: Mutex<()>,
     state: Mutex<CompactionState>,
+    run_ended: Condvar,
+    opened_at: OnceLock<Instant>,
+    /// The deadline for all runs, once the broker is closing.
+    close_deadline: OnceLock<Instant>,
     /// Bytes that the current compaction has read and written. The compacting thread updates it, and only statistics
     /// read it.
     current_compaction_io_bytes: AtomicU64,
@@ -36,6 +59,8 @@ pub(crate) struct CompactionManager {
 
 #[derive(Debug, Default)]
 struct CompactionState {
+    /// Whether a run was too slow for its deadline. Runs with deadlines then leave the work to the cleaner thread until one completes.
+    has_overrun: bool,
     compaction_count: u64,
     total: CleanerStats,
     last_run: Option<Instant>,
@@ -56,7 +81,7 @@ struct CompactionFailure {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CompactionStats {
-    /// Number of partition compactions that succeeded.
+    /// Number of partition compactions that ran to their end. One that a close or a deletion has interrupted does not count.
     pub runs: u64,
     /// Time since the last successful compaction ended, or `None` if there has been none.
     pub last_run: Option<Duration>,
@@ -102,12 +127,30 @@ impl CompactionManager {
             backoff: config.get_log_cleaner_backoff(),
             compaction_lock,
             state,
+            run_ended: Condvar::new(),
+            opened_at: OnceLock::new(),
+            close_deadline: OnceLock::new(),
             current_compaction_io_bytes,
         }
     }
 
+    pub(super) fn on_opened(&self, now: Instant) {
+        let _ = self.opened_at.set(now);
+    }
+
+    fn effective_deadline(&self, deadline: Option<Instant>) -> Option<Instant> {
+        deadline.into_iter().chain(self.close_deadline.get().copied()).min()
+    }
+
     /// Compacts one partition and records the outcome in the statistics. The caller must hold `compaction_lock`.
-    fn run(&self, partition: &Partition, clock: &dyn Clock, throttle: &CleanerThrottle<'_>) -> Result<CleanerStats> {
+    fn run(
+        &self,
+        partition: &Partition,
+        clock: &dyn Clock,
+        extent: Extent,
+        deadline: Option<Instant>,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<CleanerStats> {
         self.current_compaction_io_bytes.store(0, Ordering::Relaxed);
         self.state.lock().partition_being_compacted = Some(partition.name().clone());
         let read_dirty_bytes = || {
@@ -115,37 +158,57 @@ impl CompactionManager {
             Some(cleanable?.dirty_bytes)
         };
         let before = read_dirty_bytes();
-        let cleaned = partition.log().and_then(|log| {
-            log.clean(self.memory, clock.now(), &|bytes| {
+        let (started, opened_at) = (clock.instant(), self.opened_at.get().filter(|_| extent != Extent::Everything));
+        let scan_time = opened_at.map(|at| (started.saturating_duration_since(*at) / 2).max(SCAN_TIME_MIN.get()));
+        let deadline = || self.effective_deadline(deadline);
+        let scan_end = || {
+            let half_way = deadline().map(|deadline| started + deadline.saturating_duration_since(started) / 2);
+            scan_time.map(|time| started + time).into_iter().chain(half_way).min()
+        };
+        let has_passed = |time: Option<Instant>| time.is_some_and(|time| time < clock.instant());
+        let options = CleanerOptions {
+            memory: self.memory,
+            includes_dirty_segments: extent != Extent::CleanPart,
+            is_scan_time_over: &|| has_passed(scan_end()),
+            is_time_over: &|| has_passed(deadline()),
+            throttle: &|bytes| {
                 self.current_compaction_io_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                throttle(bytes)
-            })
-        });
+                let has_overrun = has_passed(deadline().map(|deadline| deadline + OVERRUN_MAX));
+                if has_overrun {
+                    self.state.lock().has_overrun = true;
+                }
+                !has_overrun && throttle(bytes)
+            },
+        };
+        let cleaned = partition.log().and_then(|log| log.clean_with(options, clock.now()));
         // An error caused by a concurrent deletion of the topic is not a failure.
-        let cleaned = if partition.check_exists().is_err() { Ok(CleanerStats::default()) } else { cleaned };
+        let cleaned = if partition.check_exists().is_err() { Ok(CleanerOutcome::default()) } else { cleaned };
         // After a failure, report how many bytes still need compaction. Use the larger of the counts from before and
         // after the attempt. The count from before may miss a segment that was just rolled, and the count from after is
         // unavailable if the log has failed.
         let dirty_bytes = if cleaned.is_err() { before.max(read_dirty_bytes()).unwrap_or(0) } else { 0 };
         self.record_outcome(partition.name(), dirty_bytes, &cleaned, clock.instant());
-        cleaned
+        self.run_ended.notify_all();
+        cleaned.map(|outcome| outcome.stats)
     }
 
     fn record_outcome(
         &self,
         partition: &TopicPartition,
         dirty_bytes: u64,
-        outcome: &Result<CleanerStats>,
+        outcome: &Result<CleanerOutcome>,
         now: Instant,
     ) {
         let mut state = self.state.lock();
         state.partition_being_compacted = None;
+        state.has_overrun &= outcome.as_ref().is_ok_and(|outcome| !outcome.is_complete);
         match outcome {
-            Ok(cleaned) => {
+            Ok(CleanerOutcome { stats, is_complete: false }) => state.total += *stats,
+            Ok(CleanerOutcome { stats, is_complete: true }) => {
                 state.failed.remove(partition);
                 state.compaction_count += 1;
                 state.last_run = Some(now);
-                state.total += *cleaned;
+                state.total += *stats;
             }
             Err(error) => {
                 let tries = state.failed.get(partition).map_or(1, |failure| failure.tries.saturating_add(1));
@@ -209,8 +272,53 @@ impl Topics {
     ///
     /// The selection follows Kafka's `LogCleanerManager.grabFilthiestCompactedLog`.
     pub(crate) fn compact_dirtiest_logs(&self, throttle: &CleanerThrottle<'_>) -> bool {
-        let Some(_running) = self.compaction.compaction_lock.try_lock() else { return false };
-        let now = self.layout.clock.instant();
+        self.try_compact_dirtiest_logs(None, throttle) == Some(true)
+    }
+
+    /// Compacts the logs that are due, without throttling, while `is_needed` returns true. It starts on no segment after `deadline`.
+    /// If another thread is compacting, it waits for that until `wait_until`. The cleaner thread continues what is left.
+    pub(crate) fn compact_until(&self, deadline: Instant, wait_until: Instant, is_needed: &dyn Fn() -> bool) {
+        let (compaction, clock) = (&self.compaction, &self.layout.clock);
+        // The waits are counted, because a simulated clock may stand still.
+        let mut waits = 0..wait_until.saturating_duration_since(clock.instant()).as_millis() / WAIT_STEP.as_millis();
+        while is_needed() {
+            let is_left_to_cleaner = compaction.state.lock().has_overrun;
+            let compacted =
+                if is_left_to_cleaner { None } else { self.try_compact_dirtiest_logs(Some(deadline), &|_| true) };
+            match compacted {
+                Some(true) => self.flusher().cleaner_signal.notify_segment_sealed(), // it may have found the lock taken
+                None if waits.next().is_some() && self.is_before(Some(wait_until)) => {
+                    _ = compaction.run_ended.wait_for(&mut compaction.state.lock(), WAIT_STEP)
+                }
+                Some(false) | None => return,
+            }
+        }
+    }
+
+    /// Lets compaction finish before a close. No thread starts on a segment after `deadline`.
+    pub(crate) fn compact_before_close(&self, deadline: Instant) {
+        let _ = self.compaction.close_deadline.set(deadline);
+        self.flusher().cleaner_signal.interrupt(); // ends a throttled pause
+        // Sealing makes the rolled segments cleanable.
+        let has_unsealed =
+            |partition: &Arc<Partition>| partition.log().is_ok_and(|log| log.has_unsealed_rolled_segments());
+        self.compacted_partitions().filter(has_unsealed).for_each(|partition| partition.seal_rolled_segments());
+        self.compact_until(deadline, deadline + OVERRUN_MAX, &|| true);
+    }
+
+    /// Returns whether a close is waiting for compaction, which should then not be throttled.
+    pub(crate) fn is_compacting_before_close(&self) -> bool {
+        self.compaction.close_deadline.get().is_some()
+    }
+
+    /// Returns `None` if another thread is compacting.
+    fn try_compact_dirtiest_logs(&self, deadline: Option<Instant>, throttle: &CleanerThrottle<'_>) -> Option<bool> {
+        let _running = self.compaction.compaction_lock.try_lock()?;
+        let (now, has_time) =
+            (self.layout.clock.instant(), || self.is_before(self.compaction.effective_deadline(deadline)));
+        if !has_time() {
+            return Some(false);
+        }
         let compacted_partitions: Vec<_> = self.compacted_partitions().collect();
         self.compaction.retain_failures_only_for(&compacted_partitions);
         let candidates =
@@ -218,17 +326,20 @@ impl Topics {
         let dirty = candidates.filter_map(|partition| {
             let cleanable = self.cleanable_range(&partition).ok()??; // `cleanable` records its own failures
             let ratio_min = partition.log().ok()?.config().get_min_cleanable_dirty_ratio();
-            (cleanable.is_overdue || ratio_min < cleanable.dirty_ratio()).then_some((partition, cleanable))
+            let is_dirty = cleanable.is_overdue || ratio_min < cleanable.dirty_ratio();
+            let extent = if is_dirty { Extent::SomeDirtySegments } else { Extent::CleanPart };
+            (is_dirty || cleanable.has_work_in_clean_part).then_some((partition, cleanable, extent))
         });
         let mut dirty: Vec<_> = dirty.collect();
-        dirty.sort_by(|(_, a), (_, b)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
-        for (partition, _) in &dirty {
-            let _ = self.compact(partition, throttle); // a failure is recorded and retried later
-            if DIRTY_RATIO_RANKING_TTL < self.layout.clock.instant().saturating_duration_since(now) || !throttle(0) {
+        dirty.sort_by(|(_, a, _), (_, b, _)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
+        for (partition, _, extent) in &dirty {
+            let _ = self.compact(partition, *extent, deadline, throttle); // a failure is recorded and retried later
+            let is_outdated = DIRTY_RATIO_RANKING_TTL < self.layout.clock.instant().saturating_duration_since(now);
+            if is_outdated || !has_time() || !throttle(0) {
                 break;
             }
         }
-        !dirty.is_empty()
+        Some(!dirty.is_empty())
     }
 
     /// Compacts every compacted log, regardless of its dirty ratio. Continues after a failure, and returns the totals
@@ -257,7 +368,7 @@ impl Topics {
                 return Err(Error::new(ErrorKind::Closed));
             }
             let running = self.compaction.compaction_lock.lock();
-            *total += self.compact(partition, &|_| should_continue())?;
+            *total += self.compact(partition, Extent::Everything, None, &|_| should_continue())?;
             drop(running);
             // Stop when no dirty data is left below `end`, because it was compacted or because retention deleted it.
             // Segments that were sealed during this call lie above `end`, and are left for a later compaction.
@@ -285,9 +396,17 @@ impl Topics {
         })
     }
 
-    fn compact(&self, partition: &Partition, throttle: &CleanerThrottle<'_>) -> Result<CleanerStats> {
+    fn compact(
+        &self,
+        partition: &Partition,
+        extent: Extent,
+        deadline: Option<Instant>,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<CleanerStats> {
         self.current_time_for_retention();
-        self.catch_partition_panic(partition, || self.compaction.run(partition, &*self.layout.clock, throttle))
+        self.catch_partition_panic(partition, || {
+            self.compaction.run(partition, &*self.layout.clock, extent, deadline, throttle)
+        })
     }
 
     /// Returns the current compaction statistics.

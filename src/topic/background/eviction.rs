@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::log::{DiskUsage, Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
@@ -15,6 +16,9 @@ use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
+
+/// How long an eviction waits for a compaction that may make it unnecessary.
+const COMPACTION_WAIT: Duration = Duration::from_secs(60);
 
 impl Topics {
     /// Returns the space accounting for all logs.
@@ -52,17 +56,16 @@ impl Topics {
         }
     }
 
-    /// Shrinks the disk space that is preallocated for rewriting the segments of job queues on a full disk. It keeps as
-    /// much as the most demanding queue partition needs.
-    pub(crate) fn shrink_disk_reserve_for_queues(&self) {
+    /// Shrinks the disk space that is preallocated for rewriting the segments of logs on a full disk. It keeps as
+    /// much as the most demanding partition needs.
+    pub(crate) fn shrink_disk_reserve(&self) {
         let needed = self
-            .job_queue_partitions()
+            .all_partitions()
             .iter()
             .filter_map(|partition| partition.log().ok())
-            .filter(|log| log.is_job_queue())
-            .map(Log::required_queue_disk_workspace)
+            .map(Log::required_disk_workspace)
             .max();
-        self.layout.disk_space_reserve.shrink_queue_disk_workspace(needed.unwrap_or(0));
+        self.layout.disk_space_reserve.shrink_disk_workspace(needed.unwrap_or(0));
     }
 
     /// Deletes the oldest segments until `bytes_needed` more bytes, plus some headroom, fit within the store's size
@@ -80,6 +83,8 @@ impl Topics {
     /// It is called again after each deleted segment.
     pub(crate) fn evict_oldest_segments_with(&self, bytes_needed: u64, overhead: &dyn Fn() -> u64) -> Result<()> {
         let usage = self.disk_usage();
+        let deadline = self.layout.clock.instant() + COMPACTION_WAIT;
+        self.reclaim_from_logs(bytes_needed.saturating_add(overhead()), false, Some(deadline)); // live records go last
         let (eviction, has_space) = {
             let _guard = usage.lock_eviction();
             if usage.has_space(bytes_needed.saturating_add(overhead())) {

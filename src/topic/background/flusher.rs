@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::cleaner_signal::CleanerSignal;
+use super::reclaimer::SpaceReclaimer;
 use super::seal_thread::{SealTask, SealThread};
 use super::sync_thread::SyncThread;
 use crate::log::{JournalContext, SharedJournal};
@@ -19,8 +20,9 @@ pub(crate) struct Flusher {
     pub(crate) seal_thread: SealThread,
     /// Makes several partitions durable with one fsync.
     pub(crate) journal: SharedJournal<Partition>,
-    /// Wakes the cleaner thread when a flush seals a segment of a compacted log.
+    /// Wakes the cleaner thread when a flush seals a segment of a compacted log, or when `reclaimer` has work.
     pub(crate) cleaner_signal: CleanerSignal,
+    pub(in crate::topic) reclaimer: SpaceReclaimer,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +58,7 @@ impl Flusher {
             sync_thread: SyncThread::new(max_open_files),
             seal_thread: SealThread::default(),
             cleaner_signal: CleanerSignal::default(),
+            reclaimer: SpaceReclaimer::default(),
         }
     }
 

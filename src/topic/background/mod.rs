@@ -5,7 +5,8 @@
 //! | [`flusher`], [`sync_thread`] | syncs that no caller waits for, and group commits under load |
 //! | [`seal_thread`] | sealing rolled segments |
 //! | [`compaction`], [`cleaner_signal`] | choosing the next log to compact, and waking the cleaner |
-//! | [`eviction`] | freeing space at the size limit or on a full disk |
+//! | [`reclaimer`] | deciding which disk space to free next |
+//! | [`eviction`] | dropping live records at the size limit |
 //! | [`clock_jump`], [`clock_file`] | preventing early expiry when the wall clock jumps |
 //!
 //! # Invariants
@@ -24,5 +25,6 @@ pub(super) mod clock_jump;
 pub(super) mod compaction;
 mod eviction;
 pub(super) mod flusher;
+pub(super) mod reclaimer;
 pub(super) mod seal_thread;
 mod sync_thread;

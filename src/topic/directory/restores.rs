@@ -132,7 +132,7 @@ impl RestoreHistory {
         }
     }
 
-    pub(in crate::topic) fn is_just_restored(&self) -> bool {
+    pub(crate) fn is_just_restored(&self) -> bool {
         self.is_just_restored
     }
 

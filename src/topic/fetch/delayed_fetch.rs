@@ -8,6 +8,7 @@ use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{FetchBudget, FetchStopReason, Fetched};
 use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::topic::fetch::buffer::FetchBuffers;
 use crate::topic::fetch::read_ahead::ReadAheadQueue;
 use crate::topic::partition::Partition;
 use crate::types::Offset;
@@ -25,6 +26,7 @@ pub(crate) struct FetchLimits {
     /// The announcements of the directory's writer, if that is another process.
     pub(crate) append_watch: Option<Box<dyn AppendWatch>>,
     pub(crate) read_ahead: Arc<ReadAheadQueue>,
+    pub(crate) buffers: FetchBuffers,
     /// Number of consumer positions that were reset because they were past the log end. Consumers increment it, and
     /// only statistics read it.
     pub(crate) resets_past_log_end_count: AtomicU64,

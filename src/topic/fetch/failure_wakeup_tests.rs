@@ -24,7 +24,8 @@ fn pending_fetch(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>,
     let faults = disk.faults();
     let broker =
         Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
-    let config = TopicConfig::new().durability(Durability::Os).retention_bytes(Some(0));
+    let retention_bytes = (segment_bytes < 1 << 20).then_some(0); // it would roll a large segment early
+    let config = TopicConfig::new().durability(Durability::Os).retention_bytes(retention_bytes);
     let config = config.internal_segment_bytes(segment_bytes);
     broker.create_topic("t", 1, config).unwrap();
     let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
@@ -56,7 +57,7 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
 fn retention_wakes_waiting_fetch_even_if_file_removal_fails() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_remove_error.lock() = Some(io::ErrorKind::Other);
-    partition.enforce_retention(true).unwrap_err();
+    partition.enforce_retention().unwrap_err();
     assert_eq!(partition.log_start().unwrap(), 3);
     let Poll::Ready(outcome) = poll(&mut future) else { panic!("the fetch at offset 0 was not woken") };
     assert!(matches!(outcome.unwrap_err().kind(), ErrorKind::OffsetOutOfRange { .. }));
@@ -67,7 +68,7 @@ fn retention_wakes_waiting_fetch_even_if_file_removal_fails() {
 fn log_failure_during_retention_wakes_a_waiting_fetch() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
-    partition.enforce_retention(true).unwrap_err();
+    partition.enforce_retention().unwrap_err();
     partition.log().unwrap().check_not_failed().unwrap_err();
     assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }

@@ -12,6 +12,7 @@
 //! Fetches write nothing, so a crash leaves nothing of them.
 
 pub(super) mod append_watch;
+pub(super) mod buffer;
 pub(super) mod delayed_fetch;
 #[cfg(test)]
 mod failure_wakeup_tests;

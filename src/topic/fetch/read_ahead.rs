@@ -11,11 +11,18 @@ use crate::sync::{Arc, Condvar, Mutex, Weak, thread};
 use crate::topic::partition::Partition;
 use crate::types::{FilePos, Offset};
 
-/// The number of bytes that are loaded ahead of a reader.
-const READ_AHEAD_BYTES: FilePos = 16 << 20;
+/// The most bytes that are loaded ahead of one reader.
+const WINDOW_BYTES_MAX: u64 = 16 << 20;
 
-/// A reader makes one check or request per this many bytes.
-const STEP_BYTES: usize = 4 << 20;
+/// The kernel's own read-ahead loads about this much, so a smaller window is not worth a request.
+const WINDOW_BYTES_MIN: u64 = 256 << 10;
+
+/// The most bytes that are loaded ahead of all readers together. Pages that do not fit into memory would be evicted before their use,
+/// and read twice, so it is also at most an eighth of the memory limit.
+const TOTAL_BYTES_MAX: u64 = 1 << 30;
+
+/// A reader makes this many checks or requests per window.
+const STEPS_PER_WINDOW: u64 = 4;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -26,24 +33,32 @@ pub(crate) struct ReadAhead {
     next_offset: Offset,
     bytes_until_step: usize,
     /// Set by the first page that was missing, until the reader seeks or catches up. Later checks would only find loaded pages.
-    is_cold: bool,
+    /// It is a clone of [`ReadAheadQueue::cold_readers`].
+    cold_token: Option<Arc<()>>,
 }
 
 impl ReadAhead {
     /// Records a fetch, and has the bytes after it loaded if the reader will need them.
     pub(crate) fn on_fetch(&mut self, partition: &Arc<Partition>, fetched: &Fetched) {
         if fetched.offset() != std::mem::replace(&mut self.next_offset, fetched.next_offset()) {
-            (self.bytes_until_step, self.is_cold) = (0, false);
+            (self.bytes_until_step, self.cold_token) = (0, None);
         } else if fetched.stop_reason() != FetchStopReason::Budget {
-            self.is_cold = false;
+            self.cold_token = None;
         } else if let Some(left) = self.bytes_until_step.checked_sub(fetched.len()) {
             self.bytes_until_step = left;
         } else {
-            self.bytes_until_step = STEP_BYTES;
-            self.is_cold = self.is_cold || fetched.is_page_missing_ahead(READ_AHEAD_BYTES);
-            if self.is_cold {
-                partition.fetch_limits().read_ahead.request(partition, self.next_offset);
+            let queue = &partition.fetch_limits().read_ahead;
+            let window = queue.window_bytes(partition);
+            self.bytes_until_step = (window.max(WINDOW_BYTES_MIN) / STEPS_PER_WINDOW) as usize;
+            if self.cold_token.is_none() && fetched.is_page_missing_ahead(window.max(WINDOW_BYTES_MIN) as FilePos) {
+                self.cold_token = Some(Arc::clone(&queue.cold_readers));
             }
+            if self.cold_token.is_some() && WINDOW_BYTES_MIN <= window {
+                queue.request(partition, self.next_offset);
+            }
+        }
+        if self.cold_token.is_some() {
+            fetched.expect_cold_scan();
         }
     }
 }
@@ -57,9 +72,22 @@ pub(crate) struct ReadAheadQueue {
     /// At most one request per partition. `None` while there is no thread.
     requests: Mutex<Option<VecDeque<Request>>>,
     requested: Condvar,
+    /// Its reference count tells how many readers share the budget.
+    cold_readers: Arc<()>,
+}
+
+/// Returns how many bytes to load ahead of each of `readers` readers, in a process that may use `memory_limit` bytes.
+fn window_bytes(memory_limit: u64, readers: u64) -> u64 {
+    // The first readers get no more than a quarter each, because others may be about to start.
+    (TOTAL_BYTES_MAX.min(memory_limit / 8) / readers.max(4)).min(WINDOW_BYTES_MAX)
 }
 
 impl ReadAheadQueue {
+    fn window_bytes(&self, partition: &Partition) -> u64 {
+        let readers = Arc::strong_count(&self.cold_readers) as u64 - 1;
+        partition.opened_log().map_or(0, |log| window_bytes(log.memory_limit(), readers))
+    }
+
     fn request(self: &Arc<Self>, partition: &Arc<Partition>, offset: Offset) {
         let (mut requests, partition) = (self.requests.lock(), Arc::downgrade(partition));
         if requests.is_none() {
@@ -79,7 +107,7 @@ impl ReadAheadQueue {
     fn run(&self) {
         while let Some((partition, offset)) = self.wait_for_request() {
             if let Some(partition) = partition.upgrade() {
-                let _ = partition.warm_up(offset, READ_AHEAD_BYTES as usize); // the reader will meet the same error
+                let _ = partition.warm_up(offset, self.window_bytes(&partition) as usize); // the reader will meet the same error
             }
         }
     }
@@ -94,5 +122,18 @@ impl ReadAheadQueue {
             *requests = None;
         }
         request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_together_load_at_most_an_eighth_of_the_memory_ahead() {
+        assert_eq!(window_bytes(u64::MAX, 16), WINDOW_BYTES_MAX);
+        for (limit, readers) in [(64 << 20, 1), (64 << 20, 16), (1 << 30, 1000), (u64::MAX, 10_000)] {
+            assert!(readers * window_bytes(limit, readers) <= TOTAL_BYTES_MAX.min(limit / 8));
+        }
     }
 }

@@ -76,7 +76,16 @@ impl Partition {
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
         let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
-        let appended = self.validate_and_append(&mut batch.to_vec(), false, None, append)?;
+        let attempt = || self.validate_and_append(&mut batch.to_vec(), false, None, append);
+        let reclaimer = &self.flusher.reclaimer;
+        if reclaimer.is_behind() {
+            reclaimer.topics().inspect(|topics| topics.make_room());
+        }
+        let appended = attempt().or_else(|error| {
+            let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
+            reclaimer.topics().filter(|_| is_full).ok_or(error)?.reclaim_space(batch.len() as u64, None);
+            attempt()
+        })?;
         let end = appended.last_offset + 1;
         if waits && !self.meets_durability(end, Durability::Os)? {
             self.sync_to(end)?;

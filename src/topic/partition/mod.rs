@@ -31,6 +31,7 @@ pub(crate) use self::retention::{DeletionObserver, SharedDeletionObserver};
 pub(crate) use self::syncs::UnwrittenProducerBatches;
 use super::background::flusher::{FlushUrgency, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
+use super::topic_name::is_internal;
 use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -322,6 +323,13 @@ impl Partition {
         let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
+                if *error.kind() == ErrorKind::StorageFull {
+                    self.flusher.reclaimer.on_disk_full();
+                    // The cleaner thread itself appends to internal topics when it frees space, so it would never rest.
+                    if !is_internal(self.name().topic()) {
+                        self.flusher.cleaner_signal.request_space();
+                    }
+                }
                 if log.has_unsynced_failed_write() {
                     self.flush_state.request_segment_seal(); // or the next append would have to sync
                     self.request_flush(FlushUrgency::Now, Duration::ZERO);
@@ -335,6 +343,9 @@ impl Partition {
         };
         if appended.has_rolled_segment {
             self.flush_state.request_segment_seal();
+            if self.flusher.reclaimer.on_rolled(self, log) {
+                self.flusher.cleaner_signal.request_space();
+            }
         } else if appended.wants_checkpoint {
             self.request_checkpoint();
         }

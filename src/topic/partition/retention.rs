@@ -7,6 +7,7 @@ use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
 use crate::error::Result;
 use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, OnceLock, Weak};
+use crate::topic::topic_name::is_internal;
 use crate::types::{Offset, Timestamp};
 
 /// The layer that must store something before the records of a queue are deleted.
@@ -56,16 +57,18 @@ impl Partition {
         self.fail_if_topic_deleted(log_start)
     }
 
-    /// Deletes the segments that the topic's retention settings allow. Time-based retention applies only if `by_age` is
-    /// set.
-    pub(in crate::topic) fn enforce_retention(&self, by_age: bool) -> Result<RetentionStats> {
-        let removed = self.log()?.enforce_retention(self.clock.now(), by_age);
+    /// Deletes the records that the topic's retention settings allow, and returns the bytes freed.
+    pub(in crate::topic) fn enforce_retention(&self) -> Result<u64> {
+        let (log, now) = (self.log()?, self.clock.now());
+        let deleted = log.enforce_retention(now, true);
+        let trims = deleted.is_ok() && log.needs_trim_for_retention_bytes() && !is_internal(self.name().topic());
+        let trimmed = if trims { log.trim_first_segment(true, now) } else { Ok(0) };
         // Wake the partition's waiters if segments were deleted, and also after an error. A failed call may still have
         // moved the log start, or marked the log as failed.
-        if !matches!(removed, Ok(RetentionStats { segments: 0, .. })) {
+        if trims || !matches!(deleted, Ok(RetentionStats { segments: 0, .. })) {
             self.wake_all();
         }
-        self.fail_if_topic_deleted(removed)
+        self.fail_if_topic_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + trimmed?)))
     }
 
     /// Frees the space of a queue's completed records, and returns the bytes freed. The caller must wake the waiters.

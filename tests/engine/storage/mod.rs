@@ -14,4 +14,6 @@ mod preallocated_tail;
 mod read_only;
 mod record_durability;
 mod retention;
+mod short_lives;
 mod size_limit;
+mod space;

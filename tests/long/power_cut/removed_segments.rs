@@ -69,8 +69,10 @@ fn first_failure(skipped_sync: Option<SyncPoint>) -> (Option<String>, usize) {
         let errors: Vec<_> = found.findings.iter().filter(is_hole).collect();
         reappeared += found.findings.iter().filter(|found| found.what.contains("below the log start")).count();
         let repaired = repair(&after, &RepairOptions::new().cut_damage(true)).unwrap();
-        let partition = Broker::open(&after).unwrap().partition(&name).unwrap();
-        let ends = (partition.log_start().unwrap(), partition.log_end().unwrap());
+        // The records of the simulated clock are so old that a close can expire them.
+        let broker = Broker::open(&after).unwrap();
+        let ends = broker.partition(&name).map(|log| (log.log_start().unwrap(), log.log_end().unwrap())).unwrap();
+        drop(broker);
         let is_left = verify(&after).unwrap().findings.iter().any(|found| found.what.contains("below the log start"));
         if ends != (START, COUNT) || !errors.is_empty() || is_left {
             return (Some(format!("seed {seed}: {ends:?}, {errors:?}\n{repaired}")), reappeared);

@@ -19,16 +19,6 @@ macro_rules! known_faults {
 }
 
 known_faults! {
-    /// Retention never runs in a process that is closed before the first check.
-    ShortRunsNeverApplyRetention,
-    /// A full store refuses records while retention could free its space at the next check.
-    FullStoreWaitsForRetentionCheck,
-    /// A full store refuses records while deleted ones fill an active segment.
-    DeletedRecordsFillStore,
-    /// With `compact,delete`, a record outlives `retention.ms`, because merging renews the age of its segment.
-    CompactedStateNeverExpires,
-    /// A log that gets no new records keeps its tombstones.
-    IdleTopicKeepsTombstones,
     /// No new job starts while the limit of waiting jobs is reached.
     RetriesStopHealthyJobs,
     /// The reason for a failure is cut short while many jobs have one.

@@ -55,6 +55,8 @@ const RARE_PATHS: &[&str] = &[
     "compaction removes a tombstone",
     "retention deletes by size",
     "retention deletes by age",
+    "a segment is trimmed",
+    "an interrupted compaction continues",
     "a full store drops a segment",
     "a full store refuses a record",
 ];

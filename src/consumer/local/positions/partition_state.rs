@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::is_placeholder_for_new_partition;
 use crate::log::{CompletedFetch, Fetched, OffsetSpec, Records};
 use crate::sync::Arc;
-use crate::topic::{ConsumerReadPosition, Partition, ReadAhead};
+use crate::topic::{ConsumerReadPosition, FetchBuffer, Partition, ReadAhead};
 use crate::types::{Offset, Timestamp};
 
 /// The state of a partition that is assigned to a consumer.
@@ -21,7 +21,7 @@ pub(crate) struct PartitionState {
     /// Whether the application has paused the partition.
     is_paused: bool,
     /// Records that were fetched but not returned yet, starting at `position`.
-    buffer: Option<Box<CompletedFetch>>,
+    buffer: FetchBuffer,
     read_ahead: ReadAhead,
     /// The number of records that polls have returned.
     records_consumed: u64,
@@ -45,7 +45,7 @@ impl PartitionState {
             isolation_level,
             position,
             is_paused,
-            buffer: None,
+            buffer: FetchBuffer::default(),
             read_ahead: ReadAhead::default(),
             records_consumed: 0,
         }
@@ -81,22 +81,22 @@ impl PartitionState {
 
     /// Returns whether fetches can ignore the partition until the application resumes it.
     pub(super) fn is_paused_and_skippable(&self) -> bool {
-        self.is_paused && self.buffer.is_none() && self.position.offset().is_some()
+        self.is_paused && self.buffer.is_empty() && self.position.offset().is_some()
     }
 
     /// Returns whether the partition has buffered records that a poll may return.
     pub(crate) fn has_returnable_records(&self) -> bool {
-        self.buffer.is_some() && self.is_fetchable()
+        !self.buffer.is_empty() && self.is_fetchable()
     }
 
     /// Returns the size, in bytes, of the fetched batches that the partition's buffer keeps in memory.
     pub(crate) fn fetched_bytes(&self) -> usize {
-        self.buffer.as_ref().map_or(0, |buffer| buffer.fetched_bytes())
+        self.buffer.fetched_bytes()
     }
 
     /// Discards the buffered records.
     pub(super) fn discard_buffered_records(&mut self) {
-        self.buffer = None;
+        self.buffer.clear();
     }
 
     /// Moves the position to the next offset of a fetch that returned no records. Such a fetch can still advance, when
@@ -111,7 +111,7 @@ impl PartitionState {
     pub(crate) fn set_buffer(&mut self, fetched: Fetched, checks_crcs: bool) {
         self.read_ahead.on_fetch(&self.partition, &fetched);
         self.publish_read_progress(Some(fetched.next_offset()));
-        self.buffer = Some(Box::new(CompletedFetch::new(fetched, checks_crcs)));
+        self.buffer.fill(&self.partition, CompletedFetch::new(fetched, checks_crcs));
     }
 
     /// Takes up to `count` buffered records, and advances the position past them. The buffer is dropped once it is
@@ -120,12 +120,7 @@ impl PartitionState {
         &mut self,
         count: usize,
     ) -> Result<Option<(Records, PartitionRecordsMetadata)>> {
-        let Some(buffer) = &mut self.buffer else { return Ok(None) };
-        let taken = buffer.take(count);
-        if taken.is_err() || buffer.is_empty() {
-            self.buffer = None;
-        }
-        let records = taken?;
+        let Some(records) = self.buffer.take(count).transpose()? else { return Ok(None) };
         let next = records.next_offset();
         let leader_epoch = self.partition.leader_epoch_at(next - 1);
         self.position = Position::At(next, leader_epoch);
@@ -153,7 +148,7 @@ impl PartitionState {
     /// Sets the position, and discards the buffered records.
     pub(super) fn move_to(&mut self, position: Position) {
         self.position = position;
-        self.buffer = None;
+        self.buffer.clear();
         self.publish_read_progress(position.offset());
     }
 

@@ -3,6 +3,7 @@
 use super::{FetchStopReason, Fetched};
 use crate::log::fetch::slice::{InlineList, SegmentSlice, SliceSource};
 use crate::log::log::Log;
+use crate::sys::AccessPattern;
 use crate::types::{FilePos, Offset};
 
 impl Log {
@@ -28,7 +29,9 @@ impl Log {
         let segment = view.segments_from(offset).first()?;
         let end = if segment.base() == end_base { visible_end } else { segment.visible_end() };
         let reader = segment.reader().ok()?;
+        reader.expect_access(AccessPattern::Random);
         let (file_pos, batch) = reader.find_intact_batch(offset, end)?;
+        reader.expect_access(AccessPattern::for_read_of(batch.size()));
         let (range, next_offset) = (file_pos..file_pos + batch.size() as FilePos, batch.next_offset());
         let is_last = range.end == end.file_pos;
         if batch.base_offset() < offset_gaps_allowed_below

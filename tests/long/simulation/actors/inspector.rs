@@ -10,9 +10,7 @@ use thalweg::{ErrorKind, FetchOptions, TopicPartition};
 use super::Actors;
 use super::jobs::QUEUE;
 use super::readers::read_to_end;
-use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
-use crate::models::jobs::recurring::RECURRENCE_MS;
 use crate::models::read::Read;
 use crate::models::space::Waste;
 use crate::models::topics::{CHANGING, Place, STABLE, TOPICS, partition_name};
@@ -108,10 +106,7 @@ impl Actors<'_> {
         let start = log.log_start().ok()?;
         let oldest = log.fetch(start, &FetchOptions::new().max_bytes(plan.segment_bytes as usize + 1000)).ok()?;
         let has_waste = plan.segment_bytes < oldest.len() as u64 && oldest.next_offset() <= finished_below;
-        // A check omits the queues while a recurring job is being pushed. With equal intervals, that can happen to every check.
-        let may_omit_queue =
-            plan.has(Feature::Recurring) && plan.retention_interval.as_millis() as i64 == RECURRENCE_MS;
-        let may_keep_job = may_omit_queue || self.process.models().jobs.may_keep_finished_job();
+        let may_keep_job = self.process.models().jobs.may_keep_finished_job();
         let (oldest, bound) =
             ((has_waste && !may_keep_job).then_some(start), plan.retention_interval + Duration::from_secs(3));
         assert!(!self.is_overdue(Waste::FinishedJobs, oldest, Need::Queue, bound), "finished jobs keep their space");
@@ -201,7 +196,7 @@ impl Actors<'_> {
         let (start, before) = (self.process.now(), self.broker.stats());
         let is_nearly_full = limit < before.bytes + bytes as u64 + limit / 2;
         is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
-        let [deleted, expired] = if is_nearly_full { self.bytes_given_up() } else { [0, 0] };
+        let given_up_before = if is_nearly_full { self.bytes_given_up() } else { 0 };
         let (result, after) = (send(), self.broker.stats());
         match result.as_ref().map_err(thalweg::Error::kind) {
             Ok(()) => {
@@ -215,28 +210,32 @@ impl Actors<'_> {
             }
             Err(ErrorKind::StoreFull { used, .. }) => {
                 reach("a full store refuses a record");
-                let symptom =
-                    |given_up| format!("a record is refused although {given_up} of {used} bytes are given up");
-                if limit / 3 + bytes as u64 <= deleted {
-                    KnownFault::DeletedRecordsFillStore.report(symptom(deleted));
-                } else if limit / 3 + bytes as u64 <= expired {
-                    KnownFault::FullStoreWaitsForRetentionCheck.report(symptom(expired));
-                }
+                // Other senders can take the space that this call has freed, and give up more.
+                let given_up = given_up_before.min(self.bytes_given_up());
+                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                assert!(
+                    given_up < limit / 3 + bytes as u64
+                        || has_freed
+                        || self.process.is_disturbed(Need::Everything, start),
+                    "a record is refused although {given_up} of {used} bytes are given up"
+                );
             }
             Err(_) => {}
         }
         result
     }
 
-    /// Returns the bytes that are below the start of their log, and those that `retention.bytes` gives up.
-    fn bytes_given_up(&self) -> [u64; 2] {
-        let (process, mut given_up) = (self.process, [0, 0]);
+    /// Returns the bytes that are below the start of their log, or that `retention.bytes` gives up.
+    fn bytes_given_up(&self) -> u64 {
+        let (process, mut given_up) = (self.process, 0);
         for (read, size) in self.places().filter_map(|place| self.measure_log(place)) {
             let settings: Vec<_> = process.models().logs.topics.settings_since(read.place.0, read.start).collect();
             let kept =
                 settings.iter().map(|it| it.retention_bytes.map_or(size, |limit| limit + it.segment_bytes)).max();
-            given_up[0] += if 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
-            given_up[1] += size.saturating_sub(kept.unwrap_or(size));
+            // A segment is not trimmed if it has transactions, or while its log is being compacted.
+            let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
+            let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
+            given_up += deleted.max(size.saturating_sub(kept.unwrap_or(size)));
         }
         given_up
     }

@@ -291,11 +291,6 @@ impl Logs {
         self.records[number].written
     }
 
-    /// Returns whether a record was written to a log between these two times before `now`.
-    pub(super) fn was_written(&self, place: Place, ago: std::ops::Range<Duration>, now: Moment) -> bool {
-        self.records_in(place).any(|(_, record)| record.written.is_some_and(|at| ago.contains(&now.free_since(at))))
-    }
-
     pub(crate) fn check_read(&mut self, read: &Read, now: Moment) {
         for number in self.check_read_since(read, now, now) {
             self.records[number].compacted.get_or_insert(now);

@@ -14,7 +14,6 @@ use super::read::{Read, Seen};
 use super::topics::{CHANGING, EXPIRY_STEP, Place, Settings};
 use super::{Environment, Restart};
 use crate::history::Moment;
-use crate::known_faults::KnownFault;
 use crate::plan::Feature;
 
 /// The free time that maintenance may take beyond its interval.
@@ -144,9 +143,7 @@ impl Space {
         };
         let expired = read.records.first().filter(has_expired);
         if self.is_overdue(Waste::BeyondAge(place), expired.map(|it| it.offset), Need::Append(place), bound, now) {
-            let symptom = format!("record#{} has outlived retention.ms by {bound:?}", expired.unwrap().number);
-            assert!(plan.has(Feature::Compaction), "{symptom}");
-            KnownFault::CompactedStateNeverExpires.report(symptom);
+            panic!("record#{} has outlived retention.ms by {bound:?}", expired.unwrap().number);
         }
     }
 
@@ -168,11 +165,7 @@ impl Space {
         }
         let (oldest, bound) = (tombstone.map(|it| it.offset), COMPACTION_TIME + compaction_time + EXPIRY_STEP);
         if self.is_overdue(Waste::Tombstone(place), oldest, Need::Append(place), bound, now) {
-            let symptom =
-                format!("the tombstone record#{} has outlived delete.retention.ms", tombstone.unwrap().number);
-            let is_idle = !logs.was_written(place, COMPACTION_TIME..COMPACTION_TIME + EXPIRY_STEP, now);
-            assert!(is_idle, "{symptom}");
-            KnownFault::IdleTopicKeepsTombstones.report(symptom);
+            panic!("the tombstone record#{} has outlived delete.retention.ms", tombstone.unwrap().number);
         }
     }
 
@@ -201,17 +194,17 @@ impl Space {
         let known = known.filter(|known| !self.environment.faults.disturbs(need, known.since.unwrap_or_default()));
         let mut overdue = known.unwrap_or(Overdue { oldest, in_earlier_processes: Duration::ZERO, since: None });
         let time = now.free_since(*overdue.since.get_or_insert(now));
-        if bound < time + overdue.in_earlier_processes && time < bound {
-            KnownFault::ShortRunsNeverApplyRetention
-                .report(format_args!("{waste:?} has stayed through several closes"));
-        }
+        assert!(overdue.in_earlier_processes < bound, "{waste:?} has stayed through several closes");
         self.overdue.insert(waste, overdue);
         bound < time
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
-        let faults = &self.environment.faults;
-        let can_be_caught_up = |since| restart.is_after_close && !faults.disturbs(Need::Everything, since);
+        let Environment { faults, clock, .. } = &*self.environment;
+        // A close tells by the wall clock whether maintenance is overdue.
+        let can_be_caught_up = |since| {
+            restart.is_after_close && !faults.disturbs(Need::Everything, since) && !clock.has_jumped_back_since(since)
+        };
         self.overdue.retain(|_, overdue| overdue.since.is_some_and(can_be_caught_up));
         for overdue in self.overdue.values_mut() {
             overdue.in_earlier_processes += restart.stopped.free_since(overdue.since.take().unwrap());

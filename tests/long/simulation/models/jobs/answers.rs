@@ -65,7 +65,13 @@ impl Jobs {
         };
         let held: BTreeSet<_> =
             self.jobs.iter().filter(holds_key).filter_map(|job| job.options.key).chain([key]).collect();
-        assert!(held.len() <= self.environment.plan.unique_keys_max, "job#{number} exceeds queue.unique.max.keys");
+        // A replacement takes over the key of its predecessor, even if a revived job has put the queue beyond its limit.
+        let is_taken_over = self.jobs[..number].iter().any(|job| job.options.key == Some(key) && job.ended.is_none());
+        let has_revived_keys = self.find(is_revived).is_some();
+        assert!(
+            is_taken_over && has_revived_keys || held.len() <= self.environment.plan.unique_keys_max,
+            "job#{number} exceeds queue.unique.max.keys"
+        );
     }
 
     /// Returns whether a job may have died, or may have succeeded without a window.

@@ -1,0 +1,128 @@
+//! Trimming: rewriting the first segment of a log without the records that are deleted, or beyond `retention.bytes`.
+//!
+//! Retention frees only whole segments. When space is short, the rest of the first one must not keep new records out. The segment
+//! keeps its name and is replaced as in a compaction, so it then starts with an offset gap.
+
+use std::ops::ControlFlow;
+
+use super::cleanable::durable_segments_below_lso;
+use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
+use super::finished_jobs::UnfinishedJobOffsets;
+use super::output::CleanerOutput;
+use super::swap::SegmentGroup;
+use crate::error::Result;
+use crate::log::log::Log;
+use crate::log::producer::aborted_txns::BatchCompactionDisposition;
+use crate::segment::{Segment, SegmentEnd};
+use crate::sync::Arc;
+use crate::types::{Offset, Timestamp};
+
+/// A trim must free a quarter of what it copies, and at least this many bytes unless the store is tiny.
+const FREED_BYTES_MIN: u64 = 4 << 10;
+
+impl Log {
+    /// Returns about how many bytes [`trim_first_segment`](Log::trim_first_segment) would free.
+    pub(crate) fn trimmable_bytes(&self, applies_size_limit: bool) -> u64 {
+        self.plan_trim(applies_size_limit).map_or(0, |(_, kept)| kept.file_pos.into())
+    }
+
+    /// Rewrites the first segment without its records below the log start offset, if that frees enough. With `applies_size_limit`,
+    /// it first advances that offset as far as `retention.bytes` allows. Returns the bytes freed.
+    ///
+    /// A segment with live aborted records stays as it is, because a rewritten segment has no transaction index.
+    pub(crate) fn trim_first_segment(&self, applies_size_limit: bool, now: Timestamp) -> Result<u64> {
+        // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.
+        let Some(cleaner) = Cleaner::try_acquire(self) else { return Ok(0) };
+        let Some((first, kept)) = self.plan_trim(applies_size_limit) else { return Ok(0) };
+        match cleaner.trim(&first, kept, now) {
+            Ok(freed) => Ok(freed),
+            Err(CleanerAbort::Failed(error)) => Err(error),
+            Err(CleanerAbort::Cancelled | CleanerAbort::Malformed(_)) => Ok(0),
+        }
+    }
+
+    /// Returns the first segment, with the first offset to keep and the position of its batch.
+    fn plan_trim(&self, applies_size_limit: bool) -> Option<(Arc<Segment>, SegmentEnd)> {
+        let first = Arc::clone(self.view.load().segments().first()?);
+        let (mut start, trimmed_below) = (self.log_start(), self.cleaner_state.trimmed_below().max(first.base()));
+        let excess = if applies_size_limit { self.excess_bytes() } else { 0 };
+        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
+        if excess == 0 && start <= trimmed_below || !is_writable || self.config().get_retention_share_hold() {
+            return None;
+        }
+        let (end, reader) = (first.visible_end(), first.reader().ok()?);
+        if let Some(header) = reader.headers(end).header_at(0).ok()?.filter(|header| header.size() as u64 <= excess) {
+            let excess = usize::try_from(excess).unwrap_or(usize::MAX);
+            start = start.max(reader.last_batch_boundary_within(0, header, excess, end).ok()?.offset);
+        }
+        let file_pos = reader.find_batch(start, end).ok()?.map_or(end.file_pos, |(file_pos, _)| file_pos);
+        let freed_min = FREED_BYTES_MIN.min(self.disk_usage().limit_bytes().unwrap_or(u64::MAX) / 32);
+        let is_worthwhile = freed_min <= u64::from(file_pos) && (end.file_pos - file_pos) / 4 <= file_pos;
+        (trimmed_below < start && is_worthwhile).then_some((first, SegmentEnd { offset: start, file_pos }))
+    }
+}
+
+impl Cleaner<'_> {
+    fn trim(&self, first: &Arc<Segment>, kept: SegmentEnd, now: Timestamp) -> std::result::Result<u64, CleanerAbort> {
+        let (log, size) = (self.log, u64::from(first.written_end().file_pos));
+        let start = log.delete_records(kept.offset, now)?;
+        if first.is_removed() {
+            return Ok(size);
+        }
+        if Arc::ptr_eq(first, log.view.load().active()) {
+            log.roll_now()?;
+        }
+        log.sync_to(first.written_end().offset)?;
+        log.seal_rolled_segments()?;
+        let view = log.view.load_full();
+        let durable = durable_segments_below_lso(log, &view).next().filter(|(segment, _)| Arc::ptr_eq(segment, first));
+        let (_, next_base) = durable.ok_or(CleanerAbort::Cancelled)?;
+        drop(view);
+        let freed = match self.has_uncommitted_records_from(first, start)? {
+            true => 0,
+            false => self.rewrite_from(first, start, next_base, now)?,
+        };
+        log.cleaner_state.set_trimmed_below(start);
+        Ok(freed)
+    }
+
+    fn has_uncommitted_records_from(
+        &self,
+        segment: &Arc<Segment>,
+        start: Offset,
+    ) -> std::result::Result<bool, CleanerAbort> {
+        let mut is_found = false;
+        self.for_each_segment_batch(segment, &*self.open_for_cleaning(segment)?, &|_| true, |_, batch| {
+            is_found = start <= batch.last_offset()
+                && !batch.is_control()
+                && self.log.aborted_transactions.compaction_disposition(self.log, batch)?
+                    != BatchCompactionDisposition::Committed;
+            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(is_found)
+    }
+
+    /// Replaces `segment` with its records from `start` on, and returns the bytes freed.
+    fn rewrite_from(
+        &self,
+        segment: &Arc<Segment>,
+        start: Offset,
+        next_base: Offset,
+        now: Timestamp,
+    ) -> std::result::Result<u64, CleanerAbort> {
+        self.resolve_interrupted_replacement()?;
+        self.allow_offset_gaps_below(next_base)?;
+        let kept = UnfinishedJobOffsets::new(std::iter::once(start..Offset::MAX).collect(), 0);
+        let mut filter = self.finished_jobs_filter(&kept, next_base, now)?;
+        filter.keep_all_markers(); // the empty last batch of a producer can stay, and needs its marker
+        let mut output = CleanerOutput::new(self, segment, &|_| true);
+        self.clean_segment(segment, true, &mut filter, &mut output, &mut CleanerStats::default(), &|_| true)?;
+        let replacements = output.finish(segment)?;
+        if replacements.is_empty() {
+            return Ok(0);
+        }
+        crate::sync::count_rare_path("a segment is trimmed", || true);
+        let group = SegmentGroup { segments: vec![Arc::clone(segment)], next_segment_base_offset: next_base };
+        self.replace_segments(&group, replacements, now).map(|(before, after)| before.saturating_sub(after))
+    }
+}

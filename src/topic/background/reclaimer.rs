@@ -1,0 +1,436 @@
+//! The owner of the decision which disk space to free next.
+//!
+//! | occasion | what is freed | by whom |
+//! |---|---|---|
+//! | a log rolls beyond `retention.bytes` | its oldest segments | the cleaner thread, or the writers if it falls behind |
+//! | a retention check, or a close that catches up on one | finished jobs, and segments by size and by age | the cleaner or the closing thread |
+//! | the store or the disk is full | the steps below | the thread that needs the space, and the cleaner thread |
+//!
+//! When space is short, the steps run in this order, which is that of their cost, until one has freed enough:
+//!
+//! 1. Remove the finished jobs of queues, and delete the segments that retention gives up.
+//! 2. Trim the first segments of the logs, starting with the one that frees most.
+//! 3. Compact, regardless of the dirty ratio.
+//!
+//! Only then may `store.full.policy` refuse a record or [evict](super::eviction) live ones.
+//!
+//! An application must be able to read expired records, or to change its settings, before the first retention check. Until then, a log
+//! expires by age only if this process has written all of it, and has run for its whole `retention.ms`.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use crate::cap::Cap;
+use crate::config::BrokerConfig;
+use crate::error::Result;
+use crate::log::{Log, SpaceReclaimUrgency};
+use crate::random::random_u64;
+use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering, Weak, native};
+use crate::topic::partition::Partition;
+use crate::topic::topic_name::is_internal;
+use crate::topic::topics::Topics;
+
+/// How much to free on a full disk, whose free space is unknown.
+const FULL_DISK_TARGET_BYTES: u64 = 4 << 20;
+
+/// The logs are not searched again within this time, unless they have changed.
+const SEARCH_REUSE_TIME: Duration = Duration::from_millis(100);
+
+/// How long a writer compacts or waits for compaction even if it has no time, since the alternative is to refuse its record.
+const WRITER_COMPACTION_TIME: Duration = Duration::from_secs(1);
+
+/// An internal log with few new bytes is compacted for space at most this often, because it grows even while the store is full.
+const SMALL_COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// On a full disk, a log with fewer new bytes is not compacted for space, because its roll would use up the disk space reserve.
+const FULL_DISK_DIRTY_BYTES_MIN: Cap<u64> = Cap::new(256 << 10, 1024);
+
+/// The layer that knows which records of queues are finished. Its calls can wake tasks, so the caller must hold no lock.
+pub(crate) trait QueueSpace: Send + Sync {
+    /// Deletes superseded state, and the finished records of the queues that `is_included` accepts when their turn comes. Returns the
+    /// bytes of records freed, and the first error.
+    fn delete_finished_records(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        is_included: &dyn Fn(&Log) -> bool,
+    ) -> (u64, Result<()>);
+
+    /// Does the same for a writer that lacks space, with less delay for the workers.
+    fn reclaim_for_writer(&self);
+
+    /// Returns whether a deletion has had to omit the queues, and should be repeated.
+    fn has_omitted_queues(&self) -> bool;
+
+    /// Discards the buffered records that keep the space of removed segments.
+    fn unpin_removed_segments(&self);
+}
+
+/// The state behind [`Topics::reclaim_space`] and its relatives. It frees nothing until it is [attached](Topics::attach_reclaimer).
+#[derive(Debug, Default)]
+pub(crate) struct SpaceReclaimer {
+    context: OnceLock<ReclaimContext>,
+    /// The partitions that have rolled beyond `retention.bytes`. Each stays here until its deletion has finished.
+    oversized: Mutex<VecDeque<Weak<Partition>>>,
+    /// Held while `oversized` is worked off.
+    deleting: Mutex<()>,
+    /// Whether one of those partitions has rolled again, so that writers must help. Reading a stale value delays that by a batch.
+    is_behind: native::AtomicBool,
+    /// Whether an append has found the disk full since the last search.
+    has_found_disk_full: AtomicBool,
+    /// Whether a retention check has run in this process.
+    has_checked_retention: AtomicBool,
+    /// Held while the logs are searched for space. No waiter is woken meanwhile, because a woken task may need space too.
+    search: Mutex<SearchHistory>,
+}
+
+#[derive(Debug)]
+struct ReclaimContext {
+    topics: Weak<Topics>,
+    queues: Weak<dyn QueueSpace>,
+    opened_at: Instant,
+    /// Whether retention and compaction may run without being asked for.
+    applies_retention: bool,
+    compacts: bool,
+}
+
+#[derive(Debug, Default)]
+struct SearchHistory {
+    /// The time of the last search if it has freed too little, and the counts of changes to the logs and the topics that it has seen.
+    last_search: Option<(Instant, [u64; 2])>,
+    last_compaction_request: Option<Instant>,
+}
+
+impl SpaceReclaimer {
+    /// Returns whether writers must help retention before they append more.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Queues a partition that has rolled, if that lets retention delete a segment. Returns whether it has.
+    pub(in crate::topic) fn on_rolled(&self, partition: &Arc<Partition>, log: &Log) -> bool {
+        if !self.applies_retention() || !log.has_excess_segment() {
+            return false;
+        }
+        let (is_far_beyond, partition) = (log.is_far_beyond_retention_bytes(), Arc::downgrade(partition));
+        let mut oversized = self.oversized.lock();
+        // The first entry may be in progress, and have missed this roll.
+        let (is_first, is_waiting) = (
+            oversized.front().is_some_and(|first| first.ptr_eq(&partition)),
+            oversized.iter().skip(1).any(|other| other.ptr_eq(&partition)),
+        );
+        if is_far_beyond && (is_first || is_waiting) {
+            self.is_behind.store(true, Ordering::Relaxed);
+        }
+        oversized.extend((!is_waiting).then_some(partition));
+        true
+    }
+
+    /// Records that an append has failed because the disk is full.
+    pub(in crate::topic) fn on_disk_full(&self) {
+        self.has_found_disk_full.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the topics, for a partition that needs space. There are none for a read-only broker.
+    pub(in crate::topic) fn topics(&self) -> Option<Arc<Topics>> {
+        self.context.get()?.topics.upgrade()
+    }
+
+    fn queues(&self) -> Option<Arc<dyn QueueSpace>> {
+        self.context.get()?.queues.upgrade()
+    }
+
+    fn applies_retention(&self) -> bool {
+        self.context.get().is_some_and(|context| context.applies_retention)
+    }
+}
+
+impl Topics {
+    fn reclaimer(&self) -> &SpaceReclaimer {
+        &self.flusher().reclaimer
+    }
+
+    /// Lets the reclaimer work. With the settings of a tool, it frees only what the application has finished or deleted.
+    pub(crate) fn attach_reclaimer(
+        self: &Arc<Self>,
+        queues: Weak<dyn QueueSpace>,
+        config: &BrokerConfig,
+        opened_at: Instant,
+    ) {
+        let _ = self.reclaimer().context.set(ReclaimContext {
+            topics: Arc::downgrade(self),
+            queues,
+            opened_at,
+            applies_retention: config.has_background_retention() && !config.is_for_tool(),
+            compacts: config.has_background_compaction() && !config.is_for_tool(),
+        });
+        self.compaction.on_opened(opened_at);
+        self.measure_free_disk_space();
+    }
+
+    /// Lets the size of segments follow the free space, which other programs change too. Call it about once a second.
+    pub(crate) fn measure_free_disk_space(&self) {
+        self.disk_usage().set_free_disk_bytes(self.layout.disk.free_bytes(&self.layout.dir));
+    }
+
+    /// Returns whether a writer should call [`make_room`](Topics::make_room) before it appends.
+    #[inline]
+    pub(crate) fn needs_room(&self) -> bool {
+        self.disk_space_reserve().is_disk_full() || self.reclaimer().is_behind()
+    }
+
+    /// Frees space if the disk is full, or if the writers have outpaced retention. The caller must hold no lock.
+    #[inline]
+    pub(crate) fn make_room(&self) {
+        if self.reclaimer().is_behind() {
+            let _hurry = self.pacer().hurry();
+            self.delete_segments_of_oversized_logs(None);
+        }
+        if self.disk_space_reserve().is_disk_full() {
+            self.reclaim_space(0, None);
+        }
+    }
+
+    /// Frees data that was given up, for a writer that has found the disk full or needs `bytes` more in the store. It waits until
+    /// `deadline` for a compaction that can help, or briefly without one. The caller must hold no lock.
+    ///
+    /// Errors are ignored. The writer reports the lack of space itself, and the next retention check meets any other error again.
+    #[cold]
+    pub(crate) fn reclaim_space(&self, bytes: u64, deadline: Option<Instant>) {
+        let was_disk_full = self.disk_space_reserve().is_disk_full();
+        self.reclaimer().queues().inspect(|queues| queues.reclaim_for_writer());
+        self.reclaim_from_logs(bytes, was_disk_full, deadline);
+    }
+
+    /// Like [`reclaim_space`](Topics::reclaim_space), but leaves the queues alone.
+    pub(super) fn reclaim_from_logs(&self, bytes: u64, is_disk_full: bool, deadline: Option<Instant>) {
+        self.search_logs(bytes, is_disk_full);
+        let has_space = || self.disk_usage().has_space(bytes);
+        if has_space() && !is_disk_full {
+            return;
+        }
+        let mut requested = self.all_partitions();
+        requested.retain(|partition| partition.log().is_ok_and(Log::awaits_requested_compaction));
+        if requested.is_empty() || !self.reclaimer().context.get().is_some_and(|context| context.compacts) {
+            return;
+        }
+        let is_needed = || {
+            (is_disk_full || !has_space())
+                && requested.iter().any(|partition| partition.log().is_ok_and(Log::awaits_requested_compaction))
+        };
+        let (_hurry, now) = (self.pacer().hurry(), self.layout.clock.instant());
+        let soonest = now + WRITER_COMPACTION_TIME;
+        let deadline = deadline.filter(|_| !is_disk_full).map_or(soonest, |deadline| deadline.max(soonest));
+        // On a full disk, the writer may get by without the compaction.
+        self.compact_until(deadline, if is_disk_full { now } else { deadline }, &is_needed);
+    }
+
+    /// Runs the steps for the logs, but only requests the compaction.
+    fn search_logs(&self, bytes: u64, is_disk_full: bool) {
+        let (reclaimer, usage, mut changed) = (self.reclaimer(), self.disk_usage(), Vec::new());
+        let is_disk_full = reclaimer.has_found_disk_full.swap(false, Ordering::Relaxed) || is_disk_full;
+        let is_short = || is_disk_full || !usage.has_space(bytes);
+        if !is_short() {
+            return;
+        }
+        let (_hurry, mut history) = (self.pacer().hurry(), reclaimer.search.lock());
+        let (now, changes) = (self.layout.clock.instant(), [usage.change_count(), self.topic_map_version()]);
+        let is_repeated = |(at, seen): (Instant, _)| seen == changes && now < at + SEARCH_REUSE_TIME;
+        if !is_short() || history.last_search.is_some_and(is_repeated) {
+            return;
+        }
+        let for_disk = usage.bytes().saturating_sub(if is_disk_full { FULL_DISK_TARGET_BYTES } else { 0 });
+        let bytes_to_keep = usage.eviction_target_bytes(bytes).min(for_disk);
+        let has_enough = || usage.has_space(bytes) && (!is_disk_full || usage.bytes() <= for_disk);
+        let partitions = self.all_partitions();
+        self.current_time_for_retention(); // passes the current expiry time to the logs
+        self.delete_expired_segments(&partitions, &mut changed);
+        if !has_enough() {
+            self.trim_logs(&partitions, bytes_to_keep, &mut changed);
+        }
+        if !has_enough() {
+            self.request_compactions(&partitions, is_disk_full, &mut history, &mut changed);
+        }
+        history.last_search = (!has_enough()).then(|| (self.layout.clock.instant(), changes));
+        drop(history);
+        if is_disk_full {
+            self.unpin_removed_segments();
+            self.layout.open_files.drop_queue.drop_pending(); // a mapped file keeps its space
+            self.disk_space_reserve().reacquire_available_space();
+        }
+        changed.iter().for_each(|partition| partition.wake_all());
+    }
+
+    fn delete_expired_segments(&self, partitions: &[Arc<Partition>], changed: &mut Vec<Arc<Partition>>) {
+        let reclaimer = self.reclaimer();
+        let Some(context) = reclaimer.context.get().filter(|context| context.applies_retention) else { return };
+        let has_checked = reclaimer.has_checked_retention.load(Ordering::Relaxed);
+        let uptime = self.layout.clock.instant().saturating_duration_since(context.opened_at);
+        let may_expire =
+            |log: &Log| has_checked || has_retention_within(log, uptime) && !log.has_records_of_earlier_process();
+        for partition in partitions {
+            let delete =
+                || partition.log().and_then(|log| log.enforce_retention(self.layout.clock.now(), may_expire(log)));
+            if !self.catch_partition_panic(partition, delete).is_ok_and(|removed| removed.segments == 0) {
+                changed.push(Arc::clone(partition));
+            }
+        }
+    }
+
+    fn trim_logs(&self, partitions: &[Arc<Partition>], bytes_to_keep: u64, changed: &mut Vec<Arc<Partition>>) {
+        let by_size = self.reclaimer().applies_retention();
+        let gain_of = |partition: &Arc<Partition>| partition.log().map_or(0, |log| log.trimmable_bytes(by_size));
+        // The owners of internal topics expect no offset gaps in them.
+        let candidates = partitions.iter().filter(|partition| !is_internal(partition.name().topic()));
+        let mut gains: Vec<_> = candidates.map(|it| (gain_of(it), it)).filter(|(gain, _)| 0 < *gain).collect();
+        gains.sort_by_key(|(gain, _)| Reverse(*gain));
+        for (_, partition) in gains.into_iter().take_while(|_| bytes_to_keep < self.disk_usage().bytes()) {
+            let trim = || partition.log()?.trim_first_segment(by_size, self.layout.clock.now());
+            let _ = self.catch_partition_panic(partition, trim);
+            changed.push(Arc::clone(partition));
+        }
+    }
+
+    fn request_compactions(
+        &self,
+        partitions: &[Arc<Partition>],
+        is_disk_full: bool,
+        history: &mut SearchHistory,
+        changed: &mut Vec<Arc<Partition>>,
+    ) {
+        if !self.reclaimer().context.get().is_some_and(|context| context.compacts) {
+            return;
+        }
+        let now = self.layout.clock.instant();
+        let is_rested = history.last_compaction_request.is_none_or(|at| at + SMALL_COMPACTION_INTERVAL <= now);
+        let dirty_bytes_min = if is_disk_full { FULL_DISK_DIRTY_BYTES_MIN.get() } else { 1 };
+        let is_worthwhile = |log: &Log| {
+            let dirty_bytes = log.unrequested_dirty_bytes();
+            dirty_bytes_min <= dirty_bytes
+                && (is_rested || log.size() / 16 <= dirty_bytes || !is_internal(log.partition().topic()))
+        };
+        for partition in partitions.iter().filter(|partition| partition.log().is_ok_and(is_worthwhile)) {
+            let request = || partition.log().and_then(|log| log.request_compaction().and(log.sync_to(log.log_end())));
+            let _ = self.catch_partition_panic(partition, request);
+            history.last_compaction_request = Some(now);
+            changed.push(Arc::clone(partition));
+            self.flusher().cleaner_signal.notify_segment_sealed();
+        }
+    }
+
+    /// Does the work that writers have left to the cleaner thread. Call it when they signal that, and about once a second.
+    pub(crate) fn reclaim_in_background(&self) {
+        self.delete_segments_of_oversized_logs(None);
+        let (reclaimer, usage) = (self.reclaimer(), self.disk_usage());
+        let Some(queues) = reclaimer.queues() else { return };
+        let is_disk_full = self.disk_space_reserve().is_disk_full();
+        // Some writers only retry a rejected append: producer batches, the record scheduler and the mirror.
+        let was_rejected = usage.take_rejected_append_flag();
+        if was_rejected || is_disk_full || reclaimer.has_found_disk_full.load(Ordering::Relaxed) {
+            let _ = queues.delete_finished_records(SpaceReclaimUrgency::Full, &|_| true);
+            let headroom = usage.limit_bytes().filter(|_| was_rejected).map_or(0, |limit| limit / 20);
+            self.search_logs(headroom, is_disk_full);
+        } else if queues.has_omitted_queues() {
+            let _ = queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| true);
+        }
+    }
+
+    /// Deletes the segments beyond `retention.bytes` of the logs that have rolled, until `deadline`.
+    pub(crate) fn delete_segments_of_oversized_logs(&self, deadline: Option<Instant>) {
+        let (reclaimer, mut changed) = (self.reclaimer(), Vec::new());
+        let deleting = reclaimer.deleting.lock();
+        let count = reclaimer.oversized.lock().len();
+        for _ in (0..count).take_while(|_| self.is_before(deadline)) {
+            let first = reclaimer.oversized.lock().front().and_then(Weak::upgrade);
+            if let Some(partition) = first {
+                let delete = || partition.log()?.enforce_retention(self.layout.clock.now(), false);
+                let _ = self.catch_partition_panic(&partition, delete); // the next roll or check tries again
+                changed.push(partition);
+            }
+            reclaimer.oversized.lock().pop_front();
+        }
+        reclaimer.is_behind.store(false, Ordering::Relaxed);
+        drop(deleting);
+        changed.iter().for_each(|partition| partition.wake_all());
+    }
+
+    /// Runs a retention check, and continues after a failure. Returns the bytes freed and the first error.
+    pub(crate) fn enforce_retention(&self) -> (u64, Result<()>) {
+        self.enforce_retention_until(None)
+    }
+
+    /// Like [`enforce_retention`](Topics::enforce_retention), but starts on no partition after `deadline`.
+    pub(crate) fn enforce_retention_until(&self, deadline: Option<Instant>) -> (u64, Result<()>) {
+        let reclaimer = self.reclaimer();
+        reclaimer.has_checked_retention.store(true, Ordering::Relaxed);
+        let (finished, freeing) = reclaimer.queues().map_or((0, Ok(())), |queues| {
+            queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| self.is_before(deadline))
+        });
+        let (removed, deleting) = self.apply_retention(self.all_partitions(), deadline);
+        self.layout.open_files.forget_dropped();
+        (finished + removed, freeing.and(deleting))
+    }
+
+    /// Deletes the finished jobs of the queues that keep none. That needs no delay after the open.
+    pub(crate) fn delete_finished_jobs(&self) {
+        let keeps_none = |log: &Log| has_retention_within(log, Duration::ZERO);
+        if let Some(queues) = self.reclaimer().queues() {
+            let _ = queues.delete_finished_records(SpaceReclaimUrgency::Routine, &keeps_none); // the next check tries again
+        }
+    }
+
+    /// Returns whether this process has appended records to one of the application's topics.
+    pub(crate) fn has_appended_records(&self) -> bool {
+        let is_written = |log: &Log| log.has_records_of_this_process() && !is_internal(log.partition().topic());
+        self.all_partitions().iter().any(|partition| partition.log().is_ok_and(is_written))
+    }
+
+    /// Applies retention to the logs whose `retention.ms` is at most `time`, and which have records of an earlier process.
+    pub(crate) fn enforce_short_retention(&self, time: Duration, deadline: Option<Instant>) {
+        let is_due =
+            |log: &Log| has_retention_within(log, time) && !log.is_job_queue() && log.has_records_of_earlier_process();
+        let mut partitions = self.all_partitions();
+        partitions.retain(|partition| partition.log().is_ok_and(is_due));
+        let _ = self.apply_retention(partitions, deadline); // the next close tries again
+    }
+
+    fn apply_retention(&self, partitions: Vec<Arc<Partition>>, deadline: Option<Instant>) -> (u64, Result<()>) {
+        let (mut removed, mut outcome) = (0, Ok(()));
+        self.current_time_for_retention(); // passes the current expiry time to the logs
+        // Closes that run out of time must not all omit the same partitions.
+        let start = deadline.map_or(0, |_| random_u64() as usize % partitions.len().max(1));
+        let in_turn = partitions.iter().cycle().skip(start).take(partitions.len());
+        for partition in in_turn.take_while(|_| self.is_before(deadline)) {
+            match self.catch_partition_panic(partition, || partition.enforce_retention()) {
+                Ok(bytes) => removed += bytes,
+                // Ignore the error of a partition that failed to open or was deleted. It has no segments to remove, and
+                // calls that use the partition return the error.
+                Err(_) if partition.log().is_err() => {}
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        (removed, outcome)
+    }
+
+    /// Makes the library's own buffers let go of removed segments. Call it about once a second.
+    pub(crate) fn unpin_removed_segments(&self) {
+        if 0 < self.disk_usage().deleted_space_in_use(self.layout.clock.now()).bytes {
+            self.layout.fetch_limits.buffers.unpin_removed_segments();
+            self.reclaimer().queues().inspect(|queues| queues.unpin_removed_segments());
+        }
+    }
+
+    /// Returns whether `deadline` has not passed, or there is none.
+    pub(crate) fn is_before(&self, deadline: Option<Instant>) -> bool {
+        deadline.is_none_or(|deadline| self.layout.clock.instant() < deadline)
+    }
+
+    pub(super) fn all_partitions(&self) -> Vec<Arc<Partition>> {
+        self.all().iter().flat_map(|topic| topic.partitions.iter().cloned()).collect()
+    }
+}
+
+fn has_retention_within(log: &Log, time: Duration) -> bool {
+    log.config().get_retention().is_some_and(|retention| retention <= time)
+}
