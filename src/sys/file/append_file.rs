@@ -9,7 +9,8 @@ use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
 use crate::cap::Cap;
-use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering, native};
+use crate::sync::native::AtomicU32 as NativeAtomicU32;
+use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
 use crate::sys::space::reserve::is_disk_full_error;
@@ -44,7 +45,7 @@ pub(crate) struct AppendFile {
     /// Number of bytes that the last sync covered. It predicts the size of the next one, for the same decision.
     bytes_in_last_sync: AtomicU32,
     /// The number of consecutive commits that covered few bytes. A stale value only affects how the next append is written.
-    small_commit_count: native::AtomicU32,
+    small_commit_count: NativeAtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -197,7 +198,7 @@ impl AppendFile {
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
-            small_commit_count: native::AtomicU32::new(0),
+            small_commit_count: NativeAtomicU32::new(0),
             writes_zeros_ahead: requires_sync,
             journal_tail: JournalTail::default(),
         })

@@ -13,7 +13,8 @@ use super::directory_lock::{DeviceAndInode, device_and_inode};
 use super::map_count::MmapPermit;
 #[cfg(target_os = "linux")]
 use super::page_cache::CacheProbe;
-use crate::sync::{Arc, AtomicU32, Ordering, native};
+use crate::sync::native::AtomicU32 as NativeAtomicU32;
+use crate::sync::{Arc, AtomicU32, Ordering};
 use crate::sys::AccessPattern;
 use crate::types::FilePos;
 
@@ -41,7 +42,7 @@ pub(crate) struct Mapping {
     /// its write returns, and readers load it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
     /// The highest [`AccessPattern`] that was announced, or 0. A stale value only repeats a hint.
-    access_pattern: native::AtomicU32,
+    access_pattern: NativeAtomicU32,
     /// Declared after `map`, so that the permit is released only after the file is unmapped.
     _permit: MmapPermit,
 }
@@ -104,7 +105,7 @@ impl Mapping {
             #[cfg(target_os = "linux")]
             page_cache_probe: CacheProbe::new(file),
             published: Arc::clone(published),
-            access_pattern: native::AtomicU32::new(0),
+            access_pattern: NativeAtomicU32::new(0),
             _permit: permit,
         })
     }

@@ -26,7 +26,8 @@ use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency};
 use crate::random::random_u64;
-use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering, Weak, native};
+use crate::sync::native::AtomicBool as NativeAtomicBool;
+use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering, Weak};
 use crate::topic::partition::Partition;
 use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
@@ -75,7 +76,7 @@ pub(crate) struct SpaceReclaimer {
     /// Held while `oversized` is worked off.
     deleting: Mutex<()>,
     /// Whether one of those partitions has rolled again, so that writers must help. Reading a stale value delays that by a batch.
-    is_behind: native::AtomicBool,
+    is_behind: NativeAtomicBool,
     /// Whether an append has found the disk full since the last search.
     has_found_disk_full: AtomicBool,
     /// Whether a retention check has run in this process.
