@@ -198,11 +198,11 @@ impl Log {
             }
             // A trim keeps the name of its segment, so only a checkpoint from after the listing tells its gap from a compaction's.
             let log_start = read_checkpoint(&self.context)?.map_or(0, |checkpoint| checkpoint.log_start);
-            follower_state.known_files = known_files;
             match follower {
                 Some(follower) => follower_state.active_segment_follower = follower,
                 None => catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?,
             }
+            follower_state.known_files = known_files;
             self.view.raise_log_start(log_start.min(view.high_watermark_segment_and_end().1.offset));
             self.view.allow_offset_gaps_below(gaps_below); // before publishing segments with gaps
             let mut writer = self.writer.lock();

@@ -111,10 +111,15 @@ impl Log {
         let refilled = reserve.restore_if_depleted();
         refilled
             .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
-        if !self.is_job_queue() {
+        let config = self.config();
+        let (is_job_queue, compacts) = (config.is_job_queue(), config.get_cleanup_policy().compacts());
+        drop(config);
+        if !is_job_queue {
             let appended = self.append_without_retry(batch, following, now, limit);
             if appended.as_ref().err().or(following.error.as_ref()).is_some_and(is_disk_full) {
                 reserve.mark_depleted();
+            } else if compacts {
+                self.grow_disk_workspace(usize::MAX); // the following batches count, too
             }
             return appended;
         }

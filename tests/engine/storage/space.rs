@@ -144,11 +144,13 @@ fn on_small_disk(bytes: u64, topic: TopicConfig) -> (TestDir, Broker) {
 
 #[test]
 fn compacted_topic_that_fills_most_of_the_disk_keeps_working() {
-    let (_store, broker) = on_small_disk(24 * MIB, no_fsync().cleanup_policy(CleanupPolicy::Compact));
-    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
-    for key in (0..1500_u16).cycle().take(5000).map(u16::to_be_bytes) {
-        let send = || producer.send(ProducerRecord::new("t", &LINE).key(&key))?.wait();
-        send().or_else(|_| send()).unwrap();
+    for topic in [no_fsync(), TopicConfig::new()] {
+        let (_store, broker) = on_small_disk(24 * MIB, topic.cleanup_policy(CleanupPolicy::Compact));
+        let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+        for key in (0..1500_u16).cycle().take(5000).map(u16::to_be_bytes) {
+            let send = || producer.send(ProducerRecord::new("t", &LINE).key(&key))?.wait();
+            send().or_else(|_| send()).unwrap();
+        }
     }
 }
 
