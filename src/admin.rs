@@ -32,4 +32,8 @@ pub use crate::ipc_broker::OwnerKind;
 pub use crate::log::{Cut, DamagedFile, PartitionRecovery, PossibleLoss};
 pub use crate::schedule::ScheduleStats;
 pub use crate::sys::{SyncMethod, SyncStats};
-pub use crate::topic::{CheckpointReport, CompactionStats, FailedCompaction, RecoveryReport, TopicDescription};
+pub use crate::topic::{BackupReport, CompactionStats, FailedCompaction, RecoveryReport, TopicDescription};
+
+/// The older name of [`BackupReport`].
+#[doc(hidden)]
+pub use crate::topic::BackupReport as CheckpointReport;

@@ -1,4 +1,4 @@
-//! Durable job queues and event logs in your own process and directory, with Kafka's semantics and file format.
+//! A persistent log engine with Kafka's semantics and file format, which gives you durable job queues and event logs in your own process.
 //!
 //! Choose it when one machine is enough, and you would rather not run a server for a queue. An acknowledged job or record survives a power loss, and
 //! [every promise](manual::promises) has tests. The [`manual`] begins with a [tutorial](manual::tutorial).
@@ -69,7 +69,7 @@
 //! |---|---|---|
 //! | `gzip`, `lz4`, `snappy` | on | compression; batches in a disabled codec can be stored but not decoded |
 //! | `zstd` | off | zstd compression; needs a C compiler |
-//! | `serde` | off | JSON jobs and values: `Queue::json`, `JsonSerializer` and `JsonDeserializer` |
+//! | `serde` | off | JSON jobs and values: `json` on a queue, a producer or a consumer |
 //! | `avro` | off | [Avro values](manual::avro): `AvroSerializer` and `AvroDeserializer`; adds about fifty dependencies |
 //! | `async` | off | [`Consumer`] as a `Stream`; futures work without this feature |
 //! | `cron` | off | [recurring jobs](manual::jobs#recurring-jobs) with cron expressions and time zones |
@@ -164,7 +164,7 @@ pub use ipc_broker::Connection;
 pub use producer::{Ack, PartitionWriter, Producer, ProducerRecord, RecordMetadata};
 pub use store::Store;
 pub use topic::MAX_PARTITIONS;
-pub use types::{NO_TIMESTAMP, Offset, RecordPart, Timestamp, TopicPartition};
+pub use types::{IntoTimestamp, NO_TIMESTAMP, Offset, RecordPart, Timestamp, TopicPartition};
 
 // These items are documented in their modules. The re-exports keep existing imports from the crate root working.
 #[doc(hidden)]

@@ -44,7 +44,9 @@ pub trait Store: Send + Sync {
     ///
     /// See [`Broker::create_topic_if_missing`].
     fn create_topic_if_missing(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
-        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
+        describe_or_create(partitions, &config, &|| self.topic(name), &|config| {
+            self.create_topic(name, partitions, config)
+        })
     }
 
     /// Describes a topic.

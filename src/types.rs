@@ -22,6 +22,25 @@ pub type Offset = i64;
 /// no timestamp.
 pub type Timestamp = i64;
 
+/// A point in time: a [`Timestamp`] or a [`SystemTime`](std::time::SystemTime).
+pub trait IntoTimestamp {
+    /// Returns the whole milliseconds since the Unix epoch. The result is negative for an earlier time, and saturates.
+    fn into_timestamp(self) -> Timestamp;
+}
+
+impl IntoTimestamp for Timestamp {
+    fn into_timestamp(self) -> Timestamp {
+        self
+    }
+}
+
+impl IntoTimestamp for std::time::SystemTime {
+    fn into_timestamp(self) -> Timestamp {
+        let millis = |time: std::time::Duration| Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX);
+        self.duration_since(std::time::UNIX_EPOCH).map_or_else(|before| -millis(before.duration()).max(1), millis)
+    }
+}
+
 /// The timestamp of a record that has none.
 pub const NO_TIMESTAMP: Timestamp = -1;
 
@@ -93,6 +112,7 @@ impl Durability {
     }
 
     /// Parses a name returned by [`name`](Durability::name).
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         [Durability::Os, Durability::Interval, Durability::Fsync].into_iter().find(|mode| mode.name() == name)
     }
@@ -130,6 +150,7 @@ impl OnCorruption {
     }
 
     /// Parses a name returned by [`name`](OnCorruption::name).
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         let all = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine];
         all.into_iter().find(|choice| choice.name() == name)
@@ -163,6 +184,7 @@ impl ReadMode {
     /// use thalweg::ReadMode;
     /// assert_eq!(ReadMode::from_name("pread"), Some(ReadMode::Pread));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         [ReadMode::Mmap, ReadMode::Pread].into_iter().find(|mode| mode.name() == name)
     }
@@ -217,6 +239,7 @@ impl Compression {
     }
 
     /// Parses a name returned by [`name`](Compression::name).
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|compression| compression.name() == name)
     }
@@ -275,6 +298,7 @@ impl TimestampType {
     }
 
     /// Parses a name returned by [`name`](TimestampType::name).
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         [TimestampType::CreateTime, TimestampType::LogAppendTime].into_iter().find(|kind| kind.name() == name)
     }

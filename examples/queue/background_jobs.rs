@@ -54,7 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Handles a request on a thread of the web framework. It responds once the job is durable.
 fn upload(photos: &Queue, id: u32) -> thalweg::Result<u16> {
-    photos.push(format!("photo {id}"))?.wait()?;
+    photos.job(format!("photo {id}")).push().wait()?;
     Ok(202) // accepted
 }
 

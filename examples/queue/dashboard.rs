@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use thalweg::queue::{Delivery, End, JobId, Priority, Queue, QueueConfig};
-use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ProducerRecord, Result, TopicConfig};
+use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, Producer, ProducerConfig, ProducerRecord, Result, TopicConfig};
 
 const CUSTOMERS: [&str; 7] = ["ann", "bob", "chen", "dara", "emil", "farah", "gus"];
 const PRODUCTS: [&str; 5] = ["pears", "quinces", "plums", "walnuts", "figs"];
@@ -32,6 +32,7 @@ fn main() -> std::result::Result<(), Box<dyn Error>> {
 
     let broker = Broker::open(&directory)?;
     broker.create_topic_if_missing("orders", 4, TopicConfig::new())?;
+    let orders = broker.producer(ProducerConfig::new())?;
     let mails = broker.queue_with("mails", QueueConfig::new().max_attempts(3))?;
     let (invoices, exports) = (broker.queue("invoices")?, broker.queue("exports")?);
     mails.cron("daily-digest", "0 7 * * *", "Europe/Berlin", r#"{"template":"digest"}"#)?;
@@ -50,7 +51,7 @@ fn main() -> std::result::Result<(), Box<dyn Error>> {
         ];
         let mut sold = Ok(());
         for number in (0..).take_while(|_| is_open()) {
-            sold = sell(number, &mails, &invoices, &exports);
+            sold = sell(number, &orders, &mails, &invoices, &exports);
             if sold.is_err() {
                 break;
             }
@@ -66,16 +67,13 @@ fn main() -> std::result::Result<(), Box<dyn Error>> {
 }
 
 /// Records an order, and pushes the jobs that follow from it.
-fn sell(number: usize, mails: &Queue, invoices: &Queue, exports: &Queue) -> Result<()> {
+fn sell(number: usize, orders: &Producer, mails: &Queue, invoices: &Queue, exports: &Queue) -> Result<()> {
     let (customer, product) = (CUSTOMERS[number % CUSTOMERS.len()], PRODUCTS[number % PRODUCTS.len()]);
     let order = format!(
         r#"{{"order":{number},"customer":"{customer}","items":[{{"product":"{product}","kg":{}}}]}}"#,
         number % 4 + 1
     );
-    mails
-        .producer()
-        .send(ProducerRecord::new("orders", &order).key(customer).header("shop", Some("market")))?
-        .wait()?;
+    orders.send(ProducerRecord::new("orders", &order).key(customer).header("shop", "market"))?.wait()?;
     let domain = match number % 60 {
         9 => "example.invalid",
         23 | 41 => "busy.example",
@@ -84,14 +82,14 @@ fn sell(number: usize, mails: &Queue, invoices: &Queue, exports: &Queue) -> Resu
     let mail = format!(r#"{{"to":"{customer}@{domain}","template":"receipt","order":{number}}}"#);
     let priority = if number.is_multiple_of(9) { Priority::High } else { Priority::Normal };
     mails.job(mail).header("locale", "en-GB").priority(priority).push().wait()?;
-    invoices.push(&order)?.wait()?;
+    invoices.job(&order).push().wait()?;
     if number.is_multiple_of(100) {
         mails
             .job(format!(r#"{{"to":"{customer}@example.com","template":"survey"}}"#))
             .delay(Duration::from_secs(3600))
             .push()
             .wait()?;
-        exports.push(format!(r#"{{"report":"orders","customer":"{customer}"}}"#))?.wait()?;
+        exports.job(format!(r#"{{"report":"orders","customer":"{customer}"}}"#)).push().wait()?;
     }
     Ok(())
 }

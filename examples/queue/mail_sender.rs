@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let config = QueueConfig::new().max_attempts(3).retry_backoff(Duration::from_millis(5));
     let mails = broker.queue_with("mails", config)?;
     for to in ["ann@home", "bob@busy", "carl@gone", "dora"] {
-        mails.push(to)?.wait()?; // the job is durable, so it survives a crash
+        mails.job(to).push().wait()?; // the job is durable, so it survives a crash
     }
     mails.work_until_empty(8, send)?; // a server would call `work`, which runs until `close`
 

@@ -23,7 +23,7 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
-    CheckpointReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition,
+    BackupReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition,
     RecoveredEnds, RecoveryReport, TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
@@ -314,6 +314,12 @@ impl Broker {
         outcome.map(|()| freed)
     }
 
+    /// The older name of [`backup`](Broker::backup).
+    #[doc(hidden)]
+    pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<BackupReport> {
+        self.backup(target)
+    }
+
     /// Copies the data directory to `target` while it is in use. The copy is durable when the call returns.
     ///
     /// The copy is a backup that opens like a cleanly closed directory. It has the state of all topics, groups and queues at one
@@ -337,7 +343,7 @@ impl Broker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
     /// let broker = thalweg::Broker::open(data)?;
-    /// broker.checkpoint(&backup)?;
+    /// broker.backup(&backup)?;
     /// assert!(thalweg::verify(&backup)?.worst() < Some(thalweg::admin::Severity::Warning)); // indexes can be missing
     /// # Ok(())
     /// # }
@@ -351,7 +357,7 @@ impl Broker {
     /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` is inside the data directory.
     /// - [`IllegalState`](crate::ErrorKind::IllegalState) while files of a deleted topic remain. Delete the topic again to remove
     ///   them.
-    pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
+    pub fn backup(&self, target: impl AsRef<Path>) -> Result<BackupReport> {
         self.while_open(|directory| {
             let target = BackupTarget::check(&*directory.disk, &directory.path, target.as_ref())?;
             target.fill(|dir| write_backup(directory, &self.engine, dir))

@@ -28,6 +28,6 @@ pub use metadata::RecordMetadata;
 pub use offset_and_metadata::OffsetAndMetadata;
 pub use owned_record::OwnedRecord;
 pub use partitioner::Partitioner;
-pub use record::ProducerRecord;
+pub use record::{IntoHeaderValue, ProducerRecord};
 pub use round_robin::RoundRobinPartitioner;
 pub(crate) use topic_pattern::TopicPattern;

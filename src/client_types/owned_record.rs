@@ -6,9 +6,9 @@ use crate::types::{Durability, Timestamp};
 /// A [`ProducerRecord`] that owns its data, so that interceptors can change it and applications can store it.
 ///
 /// ```
-/// use thalweg::{OwnedRecord, ProducerRecord};
+/// use thalweg::producer::OwnedRecord;
 ///
-/// let mut record = OwnedRecord::from(&ProducerRecord::new("orders", "two pears").key("alice"));
+/// let mut record = OwnedRecord::new("orders", format!("{} pears", 2)).key("alice");
 /// record.topic.push_str("-eu");
 /// assert_eq!(record.as_record().get_topic(), "orders-eu");
 /// ```
@@ -32,6 +32,22 @@ pub struct OwnedRecord {
 }
 
 impl OwnedRecord {
+    /// Creates a record for `topic` that has only a value. [`Producer::send_owned`](crate::Producer::send_owned) sends it.
+    pub fn new(topic: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
+        OwnedRecord { topic: topic.into(), value: Some(value.into()), ..(&ProducerRecord::new("", "")).into() }
+    }
+
+    /// Sets the [key](ProducerRecord::key).
+    pub fn key(self, key: impl Into<Vec<u8>>) -> Self {
+        OwnedRecord { key: Some(key.into()), ..self }
+    }
+
+    /// Appends a header.
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
+        self.headers.push((name.into(), Some(value.into())));
+        self
+    }
+
     /// Returns a borrowed view of the record, for `send`.
     pub fn as_record(&self) -> ProducerRecord<'_> {
         ProducerRecord {

@@ -2,12 +2,12 @@
 
 use crate::types::{ConsumedRecord, Durability, JOB_HEADER_PREFIX, Timestamp};
 
-/// A record to send. It borrows its data, which `send` copies once.
+/// A record to send. It borrows its data, which `send` copies once. An [`OwnedRecord`](super::OwnedRecord) takes ownership instead.
 ///
 /// ```
 /// use thalweg::ProducerRecord;
 ///
-/// let record = ProducerRecord::new("orders", "two pears").key("alice").header("trace", Some("7f3a"));
+/// let record = ProducerRecord::new("orders", "two pears").key("alice").header("trace", "7f3a");
 /// let deleted = ProducerRecord::tombstone("orders", "alice");
 /// ```
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ impl<'a> ProducerRecord<'a> {
     /// use thalweg::{ConsumedRecord, ProducerRecord, TopicPartition};
     ///
     /// let read = ConsumedRecord::new(TopicPartition::new("orders", 3), 42);
-    /// let record = ProducerRecord::forward("orders.dead", &read).header("reason", Some("not JSON"));
+    /// let record = ProducerRecord::forward("orders.dead", &read).header("reason", "not JSON");
     /// assert_eq!((record.get_topic(), record.get_partition()), ("orders.dead", None));
     /// ```
     pub fn forward(topic: &'a str, record: &'a ConsumedRecord) -> Self {
@@ -106,7 +106,8 @@ impl<'a> ProducerRecord<'a> {
         self
     }
 
-    /// Sets the timestamp, in milliseconds since the Unix epoch. It must not be negative.
+    /// Sets the timestamp, in milliseconds since the Unix epoch. It must not be negative. [`IntoTimestamp`](crate::IntoTimestamp)
+    /// converts a `SystemTime`.
     ///
     /// The default is the time of `send`. A topic with [`LogAppendTime`](crate::TimestampType::LogAppendTime) replaces the
     /// timestamp.
@@ -141,10 +142,34 @@ impl<'a> ProducerRecord<'a> {
         self
     }
 
-    /// Appends a header. Names may repeat, and the value is optional.
-    pub fn header(mut self, name: &'a str, value: Option<&'a (impl AsRef<[u8]> + ?Sized)>) -> Self {
-        self.headers.push((name, value.map(|value| value.as_ref())));
+    /// Appends a header. Names may repeat. Pass the value as an `Option` if it can be null.
+    pub fn header(mut self, name: &'a str, value: impl IntoHeaderValue<'a>) -> Self {
+        self.headers.push((name, value.into_header_value()));
         self
+    }
+}
+
+/// The value of a header: a reference to text or bytes, or an `Option` of one.
+pub trait IntoHeaderValue<'a> {
+    /// Returns the bytes, or `None` for a null value.
+    fn into_header_value(self) -> Option<&'a [u8]>;
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> IntoHeaderValue<'a> for &'a T {
+    fn into_header_value(self) -> Option<&'a [u8]> {
+        Some(self.as_ref())
+    }
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> IntoHeaderValue<'a> for Option<&'a T> {
+    fn into_header_value(self) -> Option<&'a [u8]> {
+        self.map(T::as_ref)
+    }
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> IntoHeaderValue<'a> for Option<&'a mut T> {
+    fn into_header_value(self) -> Option<&'a [u8]> {
+        self.map(|value| T::as_ref(value))
     }
 }
 
@@ -153,7 +178,7 @@ impl<'a> ProducerRecord<'a> {
 /// ```
 /// use thalweg::ProducerRecord;
 ///
-/// let record = ProducerRecord::new("orders", "two pears").key("alice").header("trace", Some("7f3a"));
+/// let record = ProducerRecord::new("orders", "two pears").key("alice").header("trace", "7f3a");
 /// assert_eq!((record.get_topic(), record.get_key()), ("orders", Some(&b"alice"[..])));
 /// assert!(record.get_headers().eq([("trace", Some(&b"7f3a"[..]))]));
 /// ```

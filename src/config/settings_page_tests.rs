@@ -20,8 +20,9 @@ const RENEW: &str = "THALWEG_RENEW";
 const INTRODUCTION: &str = "\
 # Settings
 
-Each key has a setter on the type that its section names, such as `store_max_bytes` for `store.max.bytes`. The setter's documentation has
-the range and the details. `from_properties` takes the keys as text, with plain numbers of milliseconds and bytes. For a limit, -1 and
+Each key has a setter on the type that its section names, such as `store_max_bytes` for `store.max.bytes`. Some have a clearer name, such as
+`segment_age` for `segment.ms`. The setter's documentation has the key, the range and the details. `broker.topic(name)?.config()` has getters
+such as `get_cleanup_policy`. `from_properties` takes the keys as text, with plain numbers of milliseconds and bytes. For a limit, -1 and
 \"max\" mean none.
 
 ```rust

@@ -172,7 +172,7 @@ impl Consumer {
     /// Creates a consumer that reads through `reader`, which wakes `waiter` when records or events arrive. `config`
     /// must already be validated.
     pub(crate) fn for_cluster(config: ConsumerConfig, reader: Arc<dyn ConsumerTransport>, waiter: Arc<Waiter>) -> Self {
-        Consumer { backend: ConsumerBackend::Cluster(Box::new(ClusterConsumer::new(config, reader, waiter))) }
+        Consumer::new(ConsumerBackend::Cluster(Box::new(ClusterConsumer::new(config, reader, waiter))))
     }
 }
 
@@ -609,6 +609,18 @@ impl ClusterConsumer {
         notified
     }
 
+    pub(super) fn config_mut(&mut self) -> &mut ConsumerConfig {
+        &mut self.config
+    }
+
+    pub(super) fn may_have_records(
+        &self,
+        partition: &TopicPartition,
+        offsets: std::ops::Range<Offset>,
+    ) -> Result<bool> {
+        self.transport.may_have_records(partition, offsets)
+    }
+
     pub(super) fn defer_error(&mut self, error: Error) {
         self.errors.defer(error);
     }
@@ -686,7 +698,7 @@ impl ApplicationCallbackRunner for ClusterConsumer {
         let nothing = ConsumerConfig::new().enable_auto_commit(false);
         let mut vacant = ClusterConsumer::new(nothing, Arc::clone(&self.transport), Arc::default());
         vacant.closed = true;
-        let mut consumer = Consumer { backend: ConsumerBackend::Cluster(Box::new(std::mem::replace(self, vacant))) };
+        let mut consumer = Consumer::new(ConsumerBackend::Cluster(Box::new(std::mem::replace(self, vacant))));
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
         if let ConsumerBackend::Cluster(mut own) = consumer.backend {
             std::mem::swap(self, &mut own);

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::catch_up::CatchUp;
 #[cfg(feature = "kafka")]
 use super::cluster::ClusterConsumer;
 use super::local::LocalConsumer;
@@ -78,6 +79,7 @@ use crate::wait::Waker;
 /// - After the [wall clock jumps](crate::manual::engine#when-the-clock-is-set), expiry pauses for a day.
 pub struct Consumer {
     pub(super) backend: ConsumerBackend,
+    pub(super) catch_up: CatchUp,
 }
 
 /// The implementation behind a [`Consumer`]: a client of an in-process broker or of a Kafka cluster.
@@ -121,11 +123,15 @@ impl Broker {
     pub fn consumer(&self, config: ConsumerConfig) -> Result<Consumer> {
         config.check()?;
         self.engine().check_open()?;
-        Ok(Consumer { backend: ConsumerBackend::Local(LocalConsumer::new(Arc::clone(self.engine()), config)) })
+        Ok(Consumer::new(ConsumerBackend::Local(LocalConsumer::new(Arc::clone(self.engine()), config))))
     }
 }
 
 impl Consumer {
+    pub(super) fn new(backend: ConsumerBackend) -> Self {
+        Consumer { backend, catch_up: CatchUp::default() }
+    }
+
     /// Subscribes to these topics as a member of the group, replacing the previous subscription.
     ///
     /// The subscription takes effect at the next poll. The group assigns the partitions to its members, and rebalances when

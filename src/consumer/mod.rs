@@ -16,6 +16,7 @@ mod consumer;
 
 mod async_committer;
 mod auto_commit;
+mod catch_up;
 #[cfg(feature = "kafka")]
 mod cluster;
 mod commit_ack;

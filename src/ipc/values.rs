@@ -18,7 +18,7 @@ use crate::share::{
 };
 use crate::sync::Arc;
 use crate::sys::FileId;
-use crate::topic::{CheckpointReport, TopicDescription};
+use crate::topic::{BackupReport, TopicDescription};
 use crate::types::{ConsumedRecord, Durability, RecordPart, TopicPartition};
 
 /// Settings, as keys and values.
@@ -34,7 +34,7 @@ pub(crate) fn with_borrowed_properties(properties: &Properties) -> impl Iterator
 
 wire_struct! {
     BatchStamp { producer_id, sequence }
-    CheckpointReport { topics, partitions, linked_segments, copied_segments, linked_bytes, copied_bytes }
+    BackupReport { topics, partitions, linked_segments, copied_segments, linked_bytes, copied_bytes }
     ConsumedRecord { partition, offset, timestamp, key, value, headers }
     FileId { device, inode }
     GroupDescription { listing, generation, assignor, members, offsets }

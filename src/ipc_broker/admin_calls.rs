@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::broker::{Broker, Compacted, OffsetReset, ReplicaStats};
+use crate::broker::{Broker, BrokerStats, Compacted, OffsetReset, ReplicaStats};
 use crate::client_types::OffsetAndMetadata;
 use crate::config::TopicConfig;
 use crate::error::Result;
@@ -11,7 +11,7 @@ use crate::group::{GroupDescription, GroupListing};
 use crate::ipc::{Properties, calls, wire_enum, wire_struct, with_borrowed_properties};
 use crate::schedule::ScheduledId;
 use crate::share::ShareRecordDescription;
-use crate::topic::{CheckpointReport, TopicDescription};
+use crate::topic::{BackupReport, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 type Offsets = Vec<(TopicPartition, Offset)>;
@@ -66,12 +66,13 @@ calls! {
     78 AtMostOnce CancelScheduled { id: ScheduledId } -> bool = |broker: &Broker| broker.cancel_scheduled(id);
     79 Idempotent EnforceRetention {} -> u64 = |broker: &Broker| broker.enforce_retention();
     80 Idempotent Compact {} -> Compacted = |broker: &Broker| broker.compact_now();
-    81 AtMostOnce Checkpoint { target: PathBuf } -> CheckpointReport = |broker: &Broker| broker.checkpoint(target);
+    81 AtMostOnce Checkpoint { target: PathBuf } -> BackupReport = |broker: &Broker| broker.checkpoint(target);
     82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
     86 Idempotent GetRecoveryReport {} -> String = |broker: &Broker| Ok(broker.recovery().to_string());
     113 Idempotent FlushReplica { timeout: Duration } -> () = |broker: &Broker| broker.replica()?.flush(timeout);
     114 AtMostOnce TakeOverReplica { timeout: Duration } -> () = |broker: &Broker| broker.replica()?.take_over(timeout);
     115 Idempotent GetReplicaStats {} -> Option<ReplicaStats> = |broker: &Broker| Ok(broker.replica().ok().map(|it| it.stats()));
+    116 Idempotent GetStats {} -> BrokerStats = |broker: &Broker| broker.engine().check_open().map(|()| broker.stats());
     5 Idempotent IsBorrowed {} -> bool = |broker: &Broker| Ok(broker.engine().config.is_borrowing());
 }
 

@@ -12,7 +12,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, calls};
 use crate::sync::Mutex;
 use crate::sys::{Disk, FileId, RealDisk, access, file_id_at};
-use crate::topic::{CLEAN_SHUTDOWN, CheckpointReport, reject_incomplete_backup};
+use crate::topic::{BackupReport, CLEAN_SHUTDOWN, reject_incomplete_backup};
 
 calls! {
     110 Idempotent CanWriteDirectory { path: PathBuf, id: FileId } -> bool = |_broker: &Broker| {
@@ -39,7 +39,7 @@ impl SessionExports {
 }
 
 /// Gets a backup from the owner. On success, it is at `path` as this process sees it.
-pub(super) fn request_backup(client: &Client, path: &Path) -> Result<CheckpointReport> {
+pub(super) fn request_backup(client: &Client, path: &Path) -> Result<BackupReport> {
     let disk = RealDisk::default();
     let target = BackupTarget::check(&disk, client.directory(), path)?;
     let path = target.real_path();
@@ -55,7 +55,7 @@ pub(super) fn request_backup(client: &Client, path: &Path) -> Result<CheckpointR
 }
 
 /// Lets the owner write to `path`, which has no backup, and checks that this process finds one there afterwards.
-fn checkpoint_at(client: &Client, disk: &dyn Disk, path: &Path) -> Result<CheckpointReport> {
+fn checkpoint_at(client: &Client, disk: &dyn Disk, path: &Path) -> Result<BackupReport> {
     let report = client.call(&Checkpoint { target: path.to_owned() })?;
     if disk.entry(&path.join(CLEAN_SHUTDOWN)).is_err() || reject_incomplete_backup(disk, path).is_err() {
         let reason = "the application has written the backup to this path in its own mount namespace, where this process \
@@ -65,7 +65,7 @@ fn checkpoint_at(client: &Client, disk: &dyn Disk, path: &Path) -> Result<Checkp
     Ok(report)
 }
 
-fn copy_export(client: &Client, disk: &dyn Disk, dir: &Path) -> Result<CheckpointReport> {
+fn copy_export(client: &Client, disk: &dyn Disk, dir: &Path) -> Result<BackupReport> {
     let export = client.call(&ExportBackup {})?;
     let copied = export.copy_to(disk, client.directory(), dir);
     let _ = client.call(&RemoveBackupExport { name: export.name }); // the end of the session removes it too

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::admin_calls::*;
-use crate::broker::{Broker, ClientSchemas, Compacted, Engine, OffsetReset};
+use crate::broker::{Broker, BrokerStats, ClientSchemas, Compacted, Engine, OffsetReset};
 use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{ConnectionConfig, ProducerConfig, TopicConfig};
@@ -19,7 +19,7 @@ use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
 use crate::sync::Arc;
-use crate::topic::{CheckpointReport, TopicDescription, describe_or_create};
+use crate::topic::{BackupReport, TopicDescription, describe_or_create};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
@@ -41,7 +41,7 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// # if !dir.join("thalweg.sock").exists() { return Ok(()) } // this platform has no local socket
 ///
 /// let connection = Broker::connect(dir)?; // usually in another process
-/// connection.queue("mails")?.push("to: ann")?.wait()?;
+/// connection.queue("mails")?.job("to: ann").push().wait()?;
 /// connection.close()?;
 ///
 /// assert_eq!(application.queue("mails")?.len()?, 1);
@@ -86,7 +86,7 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// - A record in a transaction is synced before it is acknowledged. An open transaction continues after a restart of the owner.
 /// - A push, or the end of a job, is in the log only once its acknowledgement has resolved. Dropping a producer, a queue or the
 ///   connection waits up to five seconds for those that are outstanding; `Connection::close` also reports their failure.
-/// - `schedule`, `push_after` and `push_at` block until the record is durable. So do other calls that return no future, for one round trip.
+/// - `Producer::schedule_at` blocks until the record is durable. Other calls that return no future block for one round trip.
 ///   `JobBuilder::push` blocks while 1,024 pushes are unanswered.
 /// - A send that meets a full disk or store fails with a retriable error. It waits neither for `delivery.timeout.ms` nor under
 ///   `store.full.policy=block`.
@@ -192,6 +192,7 @@ impl Connection {
     }
 
     /// See [`ReplicaWriter::stats`](crate::replica::ReplicaWriter::stats). Returns `None` if the owner writes no replica.
+    #[doc(hidden)]
     pub fn replica_stats(&self) -> Result<Option<crate::replica::ReplicaStats>> {
         match self.administer(GetReplicaStats {}) {
             Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => Ok(None),
@@ -229,7 +230,16 @@ impl Connection {
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
         match &self.0 {
             Owner::ThisProcess(broker) => broker.queue_with(name, config),
-            Owner::OtherProcess(client) => Queue::for_client(client, name, Some(config)),
+            Owner::OtherProcess(client) => match Queue::for_client(client, name, Some(config.clone())) {
+                // An owner of release 0.1.3 or earlier has opened the queue, but cannot change single settings.
+                Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => {
+                    if let Some(wanted) = config.changed_topic_settings(name, self.topic(name)?.config()) {
+                        self.alter_topic(name, wanted)?;
+                    }
+                    self.queue(name)
+                }
+                opened => opened,
+            },
         }
     }
 
@@ -271,7 +281,9 @@ impl Connection {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
+        describe_or_create(partitions, &config, &|| self.topic(name), &|config| {
+            self.create_topic(name, partitions, config)
+        })
     }
 
     /// See [`Broker::alter_topic`].
@@ -400,17 +412,29 @@ impl Connection {
         self.administer(Compact {})
     }
 
-    /// See [`Broker::checkpoint`]. The caller must be root or the owner's user.
+    /// See [`Broker::backup`]. The caller must be root or the owner's user.
     ///
     /// `target` is a path of this process. The owner writes the backup if it sees the same directory and may write to it.
     /// Otherwise this process does, from a temporary backup in the data directory.
     ///
     /// That needs space for the last segment of each partition. The files then belong to the user of this process.
-    pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
+    pub fn backup(&self, target: impl AsRef<Path>) -> Result<BackupReport> {
         match &self.0 {
-            Owner::ThisProcess(broker) => broker.checkpoint(target),
+            Owner::ThisProcess(broker) => broker.backup(target),
             Owner::OtherProcess(client) => super::backup::request_backup(client, target.as_ref()),
         }
+    }
+
+    /// The older name of [`backup`](Connection::backup).
+    #[doc(hidden)]
+    pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<BackupReport> {
+        self.backup(target)
+    }
+
+    /// See [`Broker::stats`]. An owner of release 0.1.3 or earlier answers with
+    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion).
+    pub fn stats(&self) -> Result<BrokerStats> {
+        self.administer(GetStats {})
     }
 
     /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.
@@ -419,8 +443,14 @@ impl Connection {
     }
 
     /// Returns the owner's [recovery report](Broker::recovery) as text: a summary, and then one line for each finding.
-    pub fn recovery_report(&self) -> Result<String> {
+    pub fn recovery(&self) -> Result<String> {
         self.administer(GetRecoveryReport {})
+    }
+
+    /// The older name of [`recovery`](Connection::recovery).
+    #[doc(hidden)]
+    pub fn recovery_report(&self) -> Result<String> {
+        self.recovery()
     }
 
     /// Waits for the results of all sends and acknowledgements, and disconnects. Jobs that are still running are released

@@ -54,7 +54,7 @@ fn check_call<C: Call<Response: Debug> + Debug>(
     let response = from_hex(response);
     let (id, body) = decode_response(&response[4..]).unwrap();
     let result: C::Response = body.unwrap().read().unwrap();
-    assert_means(&result, response_text);
+    assert_means(&result, &response_text.replace("CheckpointReport", "BackupReport")); // the type's older name
     let encoded = encode_response(id, &Ok(encode(&result)));
     assert_eq!(encoded[..4], (encoded.len() as u32 - 4).to_be_bytes(), "{name}");
     if !response_text.contains("TopicDescription") {

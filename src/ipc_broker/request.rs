@@ -126,6 +126,7 @@ requests! { |call, session, engine|
     WatchPartitions => task(call.serve(Arc::clone(engine))),
 
     OpenQueue => blocking(call),
+    ChangeQueueTopics => blocking(call),
     PushJob => Handling::Append(call.serve(engine, session.is_repeated)),
     GetJobStatus => respond(call.run(engine)),
     AwaitJob => task(call.serve(engine)),
@@ -196,6 +197,7 @@ requests! { |call, session, engine|
     TakeOverReplica => wait_for_replica(session.broker, true, call.timeout),
     GetReplicaStats => administer(call),
     GetMetrics => administer(call),
+    GetStats => administer(call),
     GetRecoveryReport => administer(call),
     IsBorrowed => respond(call.run(session.broker)),
     ListDeadLetters => administer(call),

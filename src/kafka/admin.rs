@@ -271,14 +271,38 @@ impl ClusterAdmin {
     /// Returns the timestamp of the first record at or after `offset`. The caller must have exclusive use of the
     /// consumer.
     pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Timestamp> {
+        Ok(self.first_record_from(partition, offset)?.map_or(NO_TIMESTAMP, |(_, timestamp)| timestamp))
+    }
+
+    /// Returns whether `offsets` has a committed record, or reaches into an open transaction. The caller must have exclusive use of
+    /// the consumer.
+    pub(super) fn may_have_records(
+        &self,
+        partition: &TopicPartition,
+        offsets: std::ops::Range<Offset>,
+    ) -> ClusterResult<bool> {
+        let bounds = self.consumer.fetch_watermarks(partition.topic(), partition.partition(), REQUEST_TIMEOUT);
+        let (start, last_stable) = bounds.map_err(|error| self.classify_error("look up an offset", &error))?;
+        Ok(last_stable < offsets.end
+            || self
+                .first_record_from(partition, offsets.start.max(start))?
+                .is_some_and(|(first, _)| first < offsets.end))
+    }
+
+    /// Returns the offset and the timestamp of the first committed record at or after `offset`.
+    fn first_record_from(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+    ) -> ClusterResult<Option<(Offset, Timestamp)>> {
         let to_failure = |error: KafkaError| self.classify_error("read a record", &error);
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
             .map_err(to_failure)?;
         self.consumer.assign(&list).map_err(to_failure)?;
         let found = match self.poll(REQUEST_TIMEOUT) {
-            Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),
-            Some(Err(KafkaError::PartitionEOF(_))) => Ok(NO_TIMESTAMP),
+            Some(Ok(message)) => Ok(Some((message.offset(), message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)))),
+            Some(Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => Err(to_failure(error)),
             None => Err(ClusterFailure::Transient(cluster_error("timed out while reading a record", true))),
         };

@@ -222,6 +222,11 @@ impl Log {
         self.view.offset_gaps_allowed_below()
     }
 
+    /// Returns the offset below which a record may have caused compaction to delete the earlier ones with its key.
+    pub(crate) fn compacted_below(&self) -> Offset {
+        if self.config().get_cleanup_policy().compacts() { self.offset_gaps_allowed_below() } else { 0 }
+    }
+
     /// Returns the lowest offset at which recovery or a repair has truncated this log. Offsets from there on were reused.
     pub(crate) fn first_truncation(&self) -> Result<Option<Offset>> {
         let first = |epochs: &LeaderEpochs| {

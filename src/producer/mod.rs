@@ -2,7 +2,7 @@
 //!
 //! # Scheduled records
 //!
-//! `Producer::schedule` stores a record now, and appends it to its topic later.
+//! `Producer::schedule_at` stores a record now, and appends it to its topic later.
 //!
 //! | event | result |
 //! |---|---|
@@ -42,6 +42,7 @@
 mod producer;
 
 mod ack;
+mod async_calls;
 mod interceptors;
 mod ipc;
 mod local;
@@ -69,6 +70,7 @@ pub(crate) use self::transactions::TxnOperation;
 #[cfg(feature = "kafka")]
 pub(crate) use self::transport::{PartitionCount, ProducerTransport};
 pub use crate::client_types::{
-    OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RecordMetadata, RoundRobinPartitioner,
+    IntoHeaderValue, OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RecordMetadata,
+    RoundRobinPartitioner,
 };
 pub use crate::schedule::{ScheduleAck, ScheduledId};

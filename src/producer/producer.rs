@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use super::ack::Ack;
+use super::async_calls::AsyncCalls;
 use super::local::producer::LocalProducer;
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::ProducerStats;
 use super::transport::TransportProducer;
 use crate::broker::Broker;
-use crate::client_types::ProducerRecord;
+use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::config::ProducerConfig;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -18,7 +19,8 @@ use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Sends records to topics. [`Broker::producer`] creates a producer, and threads can share it.
+/// Sends records to topics. [`Broker::producer`] creates a producer. It is cheap to clone into threads and tasks, and all clones
+/// share one buffer, one transaction and one close.
 ///
 /// `send` copies the record into its partition's open batch and returns. The thread that fills a batch writes it. Records that
 /// one thread sends to one partition are stored in the order of sending.
@@ -27,7 +29,7 @@ use crate::types::TopicPartition;
 /// then blocks, [`try_send`](Producer::try_send) returns the record, and [`send_async`](Producer::send_async) waits without
 /// blocking.
 ///
-/// Dropping a producer writes its buffered records, but does not wait for syncs. It waits at most half a second for other threads
+/// Dropping the last clone writes its buffered records, but does not wait for syncs. It waits at most half a second for other threads
 /// that are writing. Records that the disk rejects at that point fail. Use [`close`](Producer::close) to wait for all records.
 ///
 /// # Retries
@@ -66,9 +68,10 @@ use crate::types::TopicPartition;
 /// | a timestamp outside the topic's limits | `InvalidTimestamp` | acknowledgement |
 /// | `linger.ms` + `request.timeout.ms` exceeds `delivery.timeout.ms` | `InvalidConfig` | `Broker::producer` |
 /// | a configuration key that Kafka does not have | none; a warning suggests the nearest key, and `ProducerConfig::unknown_keys` lists it | `from_properties` |
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Producer {
-    pub(super) backend: ProducerBackend,
+    pub(super) backend: Arc<ProducerBackend>,
+    pub(super) async_calls: Arc<AsyncCalls>,
 }
 
 /// The implementation behind a [`Producer`].
@@ -83,7 +86,7 @@ pub(super) enum ProducerBackend {
 /// Calls a method on whichever backend the producer has.
 macro_rules! dispatch {
     ($backend:expr, $method:ident($($argument:expr),*)) => {
-        match $backend {
+        match &**$backend {
             $crate::producer::producer::ProducerBackend::Local(producer) => producer.$method($($argument),*),
             $crate::producer::producer::ProducerBackend::Transport(producer) => producer.$method($($argument),*),
         }
@@ -100,13 +103,13 @@ impl Broker {
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         config.check()?;
         self.engine().check_open()?;
-        Ok(Producer { backend: ProducerBackend::Local(LocalProducer::new(self.engine(), config)) })
+        Ok(Producer::new(ProducerBackend::Local(LocalProducer::new(self.engine(), config))))
     }
 
     /// Creates the producer of a handle of `queue`. Its records do not wait for that queue's topic once the queue is deleted.
     pub(crate) fn producer_for_queue(&self, queue: &str, config: ProducerConfig) -> Result<Producer> {
         let producer = self.producer(config)?;
-        if let ProducerBackend::Local(local) = &producer.backend {
+        if let ProducerBackend::Local(local) = &*producer.backend {
             let _ = local.core().queue.set(queue.to_owned());
         }
         Ok(producer)
@@ -136,6 +139,15 @@ impl std::error::Error for TrySendError<'_> {
 }
 
 impl Producer {
+    pub(super) fn new(backend: ProducerBackend) -> Self {
+        Producer { backend: Arc::new(backend), async_calls: Arc::default() }
+    }
+
+    /// Returns whether the producer has other clones.
+    pub(crate) fn is_shared(&self) -> bool {
+        1 < Arc::strong_count(&self.backend)
+    }
+
     /// Sends a record, and returns its acknowledgement.
     ///
     /// The acknowledgement reports whether the topic or a full store rejected the record, and any later error.
@@ -158,6 +170,15 @@ impl Producer {
     #[inline]
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         dispatch!(&self.backend, send(record))
+    }
+
+    /// [Sends](Producer::send) a record that owns its data, such as a `String`.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`send`](Producer::send).
+    pub fn send_owned(&self, record: OwnedRecord) -> Result<Ack> {
+        self.send(record.as_record())
     }
 
     /// Sends a record like [`send`](Producer::send), but does not wait for memory, a missing topic, or space in a full store.
@@ -239,7 +260,7 @@ impl Producer {
 
     /// Writes the batches that a local producer has not written yet, without waiting for a sync or for other threads.
     pub(crate) fn write_open_batches(&self) {
-        match &self.backend {
+        match &*self.backend {
             ProducerBackend::Local(producer) => producer.write_open_batches(),
             ProducerBackend::Transport(producer) => producer.write_open_batches(),
         }
@@ -265,7 +286,8 @@ impl Producer {
 
     /// Stops accepting records, and [flushes](Producer::flush) the producer.
     ///
-    /// Inside a callback it does not wait, and unwritten records fail. A second call does nothing.
+    /// Inside a callback it does not wait, and unwritten records fail. A further call, also on a clone, waits for the same records,
+    /// but only the first one reports errors.
     ///
     /// # Errors
     ///

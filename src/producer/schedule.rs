@@ -8,10 +8,10 @@ use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
-use crate::types::Timestamp;
+use crate::types::{IntoTimestamp, Timestamp};
 
 impl Producer {
-    /// Schedules a record to enter its topic at the time `at`, in milliseconds since the Unix epoch.
+    /// Schedules a record to enter its topic at the time `at`, which is a `SystemTime` or a `Timestamp`.
     ///
     /// The record gets `at` as its timestamp. Until then it is invisible, and can be
     /// [cancelled](crate::Broker::cancel_scheduled). A time in the past is due immediately.
@@ -35,8 +35,7 @@ impl Producer {
     /// # broker.create_topic("reminders", 1, TopicConfig::new())?;
     /// # let producer = broker.producer(ProducerConfig::new())?;
     /// let tomorrow = SystemTime::now() + Duration::from_secs(24 * 60 * 60);
-    /// let at = tomorrow.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as i64;
-    /// let id = producer.schedule(ProducerRecord::new("reminders", "water the plants").key("alice"), at)?.wait()?;
+    /// let id = producer.schedule_at(ProducerRecord::new("reminders", "water the plants").key("alice"), tomorrow)?.wait()?;
     /// println!("to be cancelled as {id}");
     /// # broker.close()
     /// # }
@@ -56,6 +55,12 @@ impl Producer {
     ///   [`Closed`](crate::ErrorKind::Closed).
     ///
     /// The record may be scheduled after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
+    pub fn schedule_at(&self, record: ProducerRecord<'_>, at: impl IntoTimestamp) -> Result<ScheduleAck> {
+        self.schedule(record, at.into_timestamp())
+    }
+
+    /// The older form of [`schedule_at`](Producer::schedule_at).
+    #[doc(hidden)]
     pub fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         dispatch!(&self.backend, schedule(record, at))
     }

@@ -49,10 +49,11 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// - [`IllegalState`](ErrorKind::IllegalState) before [`init_transactions`](Producer::init_transactions), and inside a
-    ///   transaction.
+    /// - [`IllegalState`](ErrorKind::IllegalState) before [`init_transactions`](Producer::init_transactions), inside a
+    ///   transaction, and while an async call for the previous one is running, even if its future was dropped.
     /// - [`ProducerFenced`](ErrorKind::ProducerFenced) if a newer producer has the same `transactional.id`.
     pub fn begin_transaction(&self) -> Result<()> {
+        self.async_calls.check_no_transaction_call()?;
         dispatch!(&self.backend, transact(TxnOperation::Begin))
     }
 

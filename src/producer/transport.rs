@@ -164,19 +164,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 impl Producer {
     /// Creates a producer that sends through `writer`. `config` must already be validated.
     pub(crate) fn for_remote_broker(config: ProducerConfig, writer: Box<dyn ProducerTransport>) -> Self {
-        Producer {
-            backend: ProducerBackend::Transport(Box::new(TransportProducer {
-                interceptors: Interceptors::new(&config),
-                topics: Arc::new(MetadataCache { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
-                config,
-                closed: AtomicBool::new(false),
-                first_rejection: Mutex::default(),
-                created_at: SystemClock.instant(),
-                counters: ProducerCounters::new(SystemClock.instant()),
-                delivery_counts: Arc::default(),
-                transport: writer,
-            })),
-        }
+        Producer::new(ProducerBackend::Transport(Box::new(TransportProducer {
+            interceptors: Interceptors::new(&config),
+            topics: Arc::new(MetadataCache { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
+            config,
+            closed: AtomicBool::new(false),
+            first_rejection: Mutex::default(),
+            created_at: SystemClock.instant(),
+            counters: ProducerCounters::new(SystemClock.instant()),
+            delivery_counts: Arc::default(),
+            transport: writer,
+        })))
     }
 }
 
@@ -288,10 +286,11 @@ impl TransportProducer {
     }
 
     fn close_until(&self, deadline: Option<Instant>) -> Result<()> {
+        let deadline = if is_in_callback() { Some(SystemClock.instant()) } else { deadline };
         if self.closed.swap(true, Ordering::AcqRel) {
+            self.transport.flush(deadline); // the first call reports errors
             return Ok(());
         }
-        let deadline = if is_in_callback() { Some(SystemClock.instant()) } else { deadline };
         let is_flushed = self.transport.flush(deadline);
         if !is_flushed {
             self.transport.fail_undelivered_records();

@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::jobs::{KeyMode, NewJob, PushAck, Pushed};
 use crate::share::Priority;
 use crate::sync::{Arc, Ordering};
-use crate::types::Timestamp;
+use crate::types::{IntoTimestamp, Timestamp};
 use crate::wait::Reply;
 
 /// The name of the header with a W3C trace context.
@@ -98,7 +98,13 @@ impl<'a> JobBuilder<'a> {
         self.at(due_at)
     }
 
-    /// Schedules the job for `time`, in milliseconds since the Unix epoch. A time in the past is due immediately.
+    /// Schedules the job for `time`, which is a `SystemTime` or a [`Timestamp`]. A time in the past is due immediately.
+    pub fn due_at(self, time: impl IntoTimestamp) -> Self {
+        self.at(time.into_timestamp())
+    }
+
+    /// The older form of [`due_at`](JobBuilder::due_at).
+    #[doc(hidden)]
     pub fn at(mut self, time: Timestamp) -> Self {
         self.due_at = Some(time);
         self
@@ -134,7 +140,7 @@ impl<'a> JobBuilder<'a> {
     /// An append needs a sync when a feature is first used (a priority, a key, or an hour of the schedule), and to delete
     /// finished jobs when the disk or the store is full. It is then deferred to a background thread, so that a task is not
     /// blocked, and later pushes follow it in order. Detaching or dropping the acknowledgement without having waited blocks until
-    /// the job is appended. So do a plain [`Queue::push`] that follows it, and a push that finds 1024 others deferred.
+    /// the job is appended. So do a [`Queue::push_all`] that follows it, and a push that finds 1024 others deferred.
     /// The push does not wait for further space, even if `store.full.policy` is `block`.
     ///
     /// # Errors

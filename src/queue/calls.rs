@@ -45,6 +45,11 @@ calls! {
         let topic = TopicConfig::from_stored_properties(with_borrowed_properties(&topic))?;
         engine.open_queue(&queue, settings.transpose()?, topic).map(|(_, topic)| topic.get_max_message_bytes())
     };
+    /// Changes the settings of a queue's topics, and returns their `max.message.bytes`.
+    117 Idempotent ChangeQueueTopics { queue: Arc<str>, changes: Properties } -> usize = |engine: &Engine| {
+        let changes = TopicConfig::from_stored_properties(with_borrowed_properties(&changes))?;
+        engine.change_queue_topics(&queue, &changes).map(|topic| topic.get_max_message_bytes())
+    };
     31 Deduplicated PushJob {
         queue: Arc<str>,
         record: OwnedRecord,

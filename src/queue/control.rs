@@ -56,7 +56,7 @@ impl Broker {
     /// # fn main() -> thalweg::Result<()> {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let broker = thalweg::Broker::open(dir.path())?;
-    /// broker.queue("tenant-7")?.push("job")?.wait()?;
+    /// broker.queue("tenant-7")?.job("job").push().wait()?;
     /// broker.delete_queue("tenant-7")?;
     /// assert!(broker.groups().is_empty());
     /// # broker.close()
@@ -158,7 +158,7 @@ impl Queue {
         engine.offload.run(move || tracker.status(id)).await // withdrawing the job can sync
     }
 
-    /// Returns the id of a job from the acknowledgement of [`push`](Queue::push), or of any other send to the queue's topic.
+    /// Returns the id of a job from the acknowledgement of [`push_all`](Queue::push_all), or of any other send to the queue's topic.
     ///
     /// # Errors
     ///
@@ -200,6 +200,7 @@ impl Queue {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was scheduled for another topic. Also the errors of
     /// [`status`](Queue::status).
+    #[doc(hidden)]
     pub fn scheduled_job_id(&self, scheduled: ScheduledId) -> Result<JobId> {
         if let Backend::Cluster(_) = self.backend() {
             return Ok(scheduled_job_id_of(self.name(), scheduled));
@@ -260,8 +261,8 @@ impl Queue {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let broker = thalweg::Broker::open(dir.path())?;
     /// let mails = broker.queue("mails")?;
-    /// mails.push("now")?.wait()?;
-    /// mails.push_after(Duration::from_secs(60), "later")?.wait()?;
+    /// mails.job("now").push().wait()?;
+    /// mails.job("later").delay(Duration::from_secs(60)).push().wait()?;
     /// assert_eq!(mails.purge()?, 2);
     /// # broker.close()
     /// # }

@@ -133,7 +133,7 @@ impl Broker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
-    /// queue.push("to: nobody")?.wait()?;
+    /// queue.job("to: nobody").push().wait()?;
     /// queue.take(Duration::from_secs(1))?.expect("a job was pushed").reject("no such address").wait()?;
     /// while !queue.is_empty()? {}
     ///

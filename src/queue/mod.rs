@@ -200,6 +200,7 @@ mod redrive;
 mod share_consumer;
 mod signal;
 mod source;
+mod topic_settings;
 mod yielding;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};

@@ -27,7 +27,7 @@ impl ReadOnlyBroker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let dir = dir.path();
     /// let broker = Broker::open(dir)?;
-    /// broker.queue("mails")?.push("to: ann")?.wait()?;
+    /// broker.queue("mails")?.job("to: ann").push().wait()?;
     ///
     /// let reader = ReadOnlyBroker::open(dir)?; // usually in another process
     /// let jobs = reader.unfinished("mails", &TopicPartition::new("mails", 0), 10)?;

@@ -11,6 +11,7 @@ use super::delivery::Delivery;
 use super::end::IntoEnd;
 use super::ipc::IpcPool;
 use super::local::WorkerPool;
+use super::topic_settings::{change_remote_queue_topics, changed_settings};
 use crate::broker::{Broker, Engine};
 use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
@@ -80,6 +81,7 @@ pub(super) struct ClusterBackend {
 #[derive(Clone, Debug)]
 pub struct QueueConfig {
     group: ShareConsumerConfig,
+    /// The settings of the topic that the application has given.
     topic: TopicConfig,
 }
 
@@ -96,8 +98,7 @@ impl QueueConfig {
     /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
     /// power loss.
     pub fn new() -> Self {
-        let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
-        QueueConfig { group: ShareConsumerConfig::new(), topic }
+        QueueConfig { group: ShareConsumerConfig::new(), topic: TopicConfig::new() }
     }
 
     /// Sets the number of attempts after which a job moves to the dead-letter topic. The range is 1 to 32767, and the
@@ -108,6 +109,7 @@ impl QueueConfig {
     }
 
     /// The older name of [`max_attempts`](QueueConfig::max_attempts). Prefer that.
+    #[doc(hidden)]
     pub fn tries(self, count: i32) -> Self {
         self.max_attempts(count)
     }
@@ -121,6 +123,7 @@ impl QueueConfig {
     }
 
     /// The older name of [`retry_backoff`](QueueConfig::retry_backoff). Prefer that.
+    #[doc(hidden)]
     pub fn first_retry_after(self, wait: Duration) -> Self {
         self.retry_backoff(wait)
     }
@@ -135,6 +138,7 @@ impl QueueConfig {
     }
 
     /// The older name of [`job_timeout`](QueueConfig::job_timeout). Prefer that.
+    #[doc(hidden)]
     pub fn time_for_a_job(self, time: Duration) -> Self {
         self.job_timeout(time)
     }
@@ -193,8 +197,8 @@ impl QueueConfig {
         self
     }
 
-    /// Sets what an acknowledged job survives. The default is [`Fsync`](Durability::Fsync). The setting applies only when the
-    /// queue is created.
+    /// Sets what an acknowledged job survives. A new queue has [`Fsync`](Durability::Fsync) by default, and an existing one keeps
+    /// its mode unless you call this.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.topic = self.topic.durability(durability);
         self
@@ -206,11 +210,12 @@ impl QueueConfig {
         self
     }
 
-    /// Replaces all settings of the topic, including those set so far. They apply only when the queue is created.
+    /// Changes those settings of the queue's topic that `config` sets. The others keep their values, also in an existing queue.
     ///
-    /// The topic always keeps unfinished jobs. Raise `max_message_bytes` for jobs larger than 1 MiB.
+    /// Raise `max_message_bytes` for jobs larger than 1 MiB. An existing queue never starts to compact, because that would delete
+    /// unfinished jobs: it keeps its cleanup policy and logs a warning. On a cluster, an existing queue keeps all these settings.
     pub fn topic(mut self, config: TopicConfig) -> Self {
-        self.topic = config;
+        self.topic = self.topic.overridden_by(&config);
         self
     }
 
@@ -218,8 +223,20 @@ impl QueueConfig {
         &self.group
     }
 
-    pub(crate) fn topic_settings(&self) -> &TopicConfig {
-        &self.topic
+    /// Returns the settings of a new queue's topic.
+    pub(crate) fn topic_settings(&self) -> TopicConfig {
+        TopicConfig::new().retention(Some(Duration::ZERO)).overridden_by(&self.topic).retention_share_hold(true)
+    }
+
+    /// Returns the settings that the topic of the existing `queue` must get, or `None` if its `current` ones are right.
+    pub(crate) fn changed_topic_settings(&self, queue: &str, current: &TopicConfig) -> Option<TopicConfig> {
+        changed_settings(queue, current, &self.topic)
+    }
+
+    /// Returns the size limit of jobs, if the application has given one.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn given_max_job_bytes(&self) -> Option<usize> {
+        self.topic.is_given("max.message.bytes").then(|| self.topic.get_max_message_bytes())
     }
 }
 
@@ -245,7 +262,7 @@ impl Broker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
-    /// queue.push("to: ann")?.wait()?; // the job is durable
+    /// queue.job("to: ann").push().wait()?; // the job is durable
     ///
     /// let job = queue.take(Duration::from_secs(1))?.expect("a job was pushed");
     /// assert_eq!(job.value(), b"to: ann");
@@ -259,24 +276,32 @@ impl Broker {
     ///
     /// The errors of [`create_topic`](Broker::create_topic) and [`share_consumer`](Broker::share_consumer).
     pub fn queue(&self, name: &str) -> Result<Queue> {
-        self.open_queue(name, None, QueueConfig::new().topic)
+        self.open_queue(name, None)
     }
 
     /// Opens a queue like [`queue`](Broker::queue), and replaces its settings.
     ///
     /// The settings are durable when the call returns, and also apply to handles that are already open. If the disk is full or
     /// the process has no file descriptors left, the queue still opens: a warning is logged, and the settings may apply only
-    /// while it is open. The topic's settings apply only when the queue is created.
+    /// while it is open.
+    ///
+    /// Of the [topic's settings](QueueConfig::topic), such as the durability and the job size, the call changes those that `config`
+    /// sets. It fails if it cannot store them. A handle that is already open gets a larger job size for
+    /// [`job`](Queue::job), but not for [`push_all`](Queue::push_all).
     ///
     /// # Errors
     ///
-    /// The same as [`queue`](Broker::queue).
+    /// The errors of [`queue`](Broker::queue) and [`alter_topic`](Broker::alter_topic).
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
-        self.open_queue(name, Some(config.group), config.topic)
+        self.open_queue(name, Some(config))
     }
 
-    fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
-        let (member, topic) = self.engine().open_queue(name, settings, topic)?;
+    fn open_queue(&self, name: &str, config: Option<QueueConfig>) -> Result<Queue> {
+        let (settings, config) = (config.as_ref().map(|config| config.group.clone()), config.unwrap_or_default());
+        let (member, mut topic) = self.engine().open_queue(name, settings, config.topic_settings())?;
+        if config.topic.has_given_settings() {
+            topic = self.engine().change_queue_topics(name, &config.topic)?;
+        }
         // A retry within the process cannot store a batch twice, and the log would keep each handle's producer id for a day.
         let config = producer_config(topic.get_max_message_bytes()).enable_idempotence(false);
         let producer = self.producer_for_queue(name, config)?;
@@ -314,7 +339,10 @@ impl Engine {
                     if config.get_retention_share_hold() {
                         config
                     } else {
-                        self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
+                        self.topics
+                            .alter_with(name, &|it| Ok(Some(it.clone().retention_share_hold(true))))?
+                            .config()
+                            .clone()
                     }
                 }
                 created => TopicConfig::clone(created?.config()),
@@ -336,12 +364,13 @@ impl Queue {
     pub(crate) fn for_client(client: &Arc<Client>, name: &str, config: Option<QueueConfig>) -> Result<Self> {
         check_topic_name(name)?;
         let name: Arc<str> = name.into();
-        let (settings, topic) =
-            config.map_or((None, QueueConfig::new().topic), |config| (Some(config.group), config.topic));
-
+        let (settings, config) = (config.as_ref().map(|config| config.group.clone()), config.unwrap_or_default());
         let settings = settings.map(|settings| to_owned_properties(settings.group_id(&*name).to_properties()));
-        let topic = to_owned_properties(topic.to_stored_properties());
-        let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
+        let topic = to_owned_properties(config.topic_settings().to_stored_properties());
+        let mut max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
+        if config.topic.has_given_settings() {
+            max_message_bytes = change_remote_queue_topics(client, &name, &config.topic)?;
+        }
         let config = producer_config(max_message_bytes);
         let max_block = config.get_max_block().max(client.reconnect_timeout()); // a push waits for the owner like any call
         let producer = Producer::for_client(client, config.max_block(max_block), Some(Arc::clone(&name)))?;
@@ -411,6 +440,7 @@ impl Queue {
 
     /// Returns the producer that adds the queue's jobs. Use it for records with headers, or for other topics.
     #[inline]
+    #[doc(hidden)]
     pub fn producer(&self) -> &Arc<Producer> {
         self.finish_deferred_pushes();
         &self.producer
@@ -435,6 +465,7 @@ impl Queue {
     /// # Errors
     ///
     /// The same as [`Producer::send`].
+    #[doc(hidden)]
     pub fn push(&self, job: impl AsRef<[u8]>) -> Result<Ack> {
         self.producer().send(ProducerRecord::new(&self.name, &job))
     }
@@ -444,6 +475,7 @@ impl Queue {
     /// # Errors
     ///
     /// The same as [`Producer::send`].
+    #[doc(hidden)]
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: impl AsRef<[u8]>) -> Result<Ack> {
         self.producer().send(ProducerRecord::new(&self.name, &job).key(&key))
     }
@@ -461,7 +493,7 @@ impl Queue {
     /// Adds a job that workers receive after `delay`. Prefer [`job(..).delay(..).push()`](super::JobBuilder::delay).
     ///
     /// Until then, the job does not count as waiting in the queue. It can be [cancelled](Broker::cancel_scheduled) with the id
-    /// that its acknowledgement returns. Like [`Producer::schedule`], the call can block.
+    /// that its acknowledgement returns. Like [`Producer::schedule_at`], the call can block.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -477,7 +509,8 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// The same as [`Producer::schedule`].
+    /// The same as [`Producer::schedule_at`].
+    #[doc(hidden)]
     pub fn push_after(&self, delay: Duration, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
         self.push_at(self.timestamp_after_delay(delay), job)
     }
@@ -487,11 +520,12 @@ impl Queue {
     }
 
     /// Adds a job that workers receive at `time`, in milliseconds since the Unix epoch. Otherwise it works like `push_after`.
-    /// Prefer [`job(..).at(..).push()`](super::JobBuilder::at).
+    /// Prefer [`job(..).due_at(..).push()`](super::JobBuilder::due_at).
     ///
     /// # Errors
     ///
-    /// The same as [`Producer::schedule`].
+    /// The same as [`Producer::schedule_at`].
+    #[doc(hidden)]
     pub fn push_at(&self, time: Timestamp, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
         self.producer.schedule(ProducerRecord::new(&self.name, &job), time)
     }
@@ -537,7 +571,7 @@ impl Queue {
     /// # let dir = tempfile::tempdir().unwrap();
     /// let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
-    /// queue.push("to: ann")?.wait()?;
+    /// queue.job("to: ann").push().wait()?;
     /// queue.work_until_empty(8, |job| println!("sending {}", job.text()))?;
     /// assert!(queue.is_empty()?);
     /// # broker.close()

@@ -14,6 +14,7 @@ pub struct ScheduleStats {
     /// is logged.
     pub refused: u64,
     /// The older name of [`deferred`](Self::deferred). Prefer that.
+    #[doc(hidden)]
     pub put_off: u64,
     /// The number of times that corrupt data in the schedule was skipped. Its location is logged.
     pub unreadable: u64,

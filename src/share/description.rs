@@ -88,13 +88,16 @@ pub struct SharePartitionDescription {
     /// partition is not open or is damaged.
     pub backlog: Option<i64>,
     /// The older name of [`locked_records`](Self::locked_records). Prefer that.
+    #[doc(hidden)]
     pub in_hand: i64,
     /// The number of records below [`end`](Self::end) that wait for a retry, for an earlier record with their key, or
     /// for a free worker.
     pub waiting: i64,
     /// The older name of [`is_at_capacity`](Self::is_at_capacity). Prefer that.
+    #[doc(hidden)]
     pub is_held_up: bool,
     /// The older name of [`pending_dead_letters`](Self::pending_dead_letters). Prefer that.
+    #[doc(hidden)]
     pub dead_letters_under_way: i64,
     /// The error of the last attempt to write a dead letter, or `None` if that attempt succeeded.
     pub dead_letter_error: Option<String>,
@@ -117,6 +120,7 @@ pub struct SharePartitionDescription {
     /// The number of dead letters written since the broker was opened.
     pub dead_letters: u64,
     /// The older name of [`mean_processing_time`](Self::mean_processing_time). Prefer that.
+    #[doc(hidden)]
     pub mean_time_in_hand: Option<Duration>,
 }
 

@@ -57,6 +57,7 @@ impl<'a> Background<'a> {
 
     /// Creates the [journal](crate::manual::engine#the-journal) now, as concurrent syncs of several partitions would.
     /// Does nothing if it exists, is disabled, or has no space. Ten [ticks](Background::tick) without a sync remove it.
+    #[doc(hidden)]
     pub fn start_journal(self) {
         self.0.start_journal();
     }
@@ -118,6 +119,7 @@ impl<'a> Background<'a> {
     /// # Errors
     ///
     /// The same as for [`Broker::create_topic`].
+    #[doc(hidden)]
     pub fn create_offsets_topic(self, partitions: i32) -> Result<()> {
         self.0.create_offsets_topic(partitions)
     }

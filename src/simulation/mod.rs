@@ -46,6 +46,7 @@ mod world;
 use std::path::Path;
 
 #[cfg(feature = "_scheduler")]
+#[doc(hidden)]
 pub use crate::sys::{Attempt, Observer, kill_socket, lose_connections};
 pub use crate::sys::{
     Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived, SyncPoint,

@@ -30,6 +30,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
 
+/// Derives a topic's settings from its current ones.
+type SettingsChange<'a> = &'a dyn Fn(&TopicConfig) -> Result<Option<TopicConfig>>;
+
+fn check_settings(config: &TopicConfig) -> Result<()> {
+    config.check().and_then(|()| config.check_codec())
+}
+
 impl Topics {
     /// Creates a topic. The topic is durable when this returns.
     pub(crate) fn create(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
@@ -105,7 +112,14 @@ impl Topics {
 
     /// Replaces the settings of a topic. They are durable and in effect when this returns.
     pub(crate) fn alter(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
-        let topic = self.alter_without_waking(name, config)?;
+        check_settings(&config)?;
+        self.alter_with(name, &|_| Ok(Some(config.clone())))
+    }
+
+    /// Like [`alter`](Topics::alter), with the settings that `change` derives from the current ones, or none to keep those. No topic
+    /// changes between that call and the write.
+    pub(crate) fn alter_with(&self, name: &str, change: SettingsChange<'_>) -> Result<Arc<Topic>> {
+        let topic = self.store_settings(name, change)?;
         self.topic_change_waiters().wake_all();
         for partition in &topic.partitions {
             partition.wake_waiters();
@@ -113,13 +127,26 @@ impl Topics {
         Ok(topic)
     }
 
+    /// Gives `topic` the settings of the topic `source`, unless it has them.
+    pub(crate) fn copy_settings(&self, source: &str, topic: Arc<Topic>) -> Result<Arc<Topic>> {
+        let change = |current: &TopicConfig| {
+            let source = self.get(source)?;
+            Ok((source.config() != current).then(|| source.config().clone()))
+        };
+        if change(topic.config())?.is_none() { Ok(topic) } else { self.alter_with(topic.name(), &change) }
+    }
+
     /// Like [`alter`](Topics::alter), for a caller that holds a lock and changes a setting on which no waiter depends.
     pub(crate) fn alter_without_waking(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
-        config.check()?;
-        config.check_codec()?;
+        self.store_settings(name, &|_| Ok(Some(config.clone())))
+    }
+
+    fn store_settings(&self, name: &str, change: SettingsChange<'_>) -> Result<Arc<Topic>> {
         let admin = self.lock_admin()?;
         let materialization = self.on_demand_creation.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
         let previous = self.get(name)?;
+        let Some(config) = change(previous.config())? else { return Ok(previous) };
+        check_settings(&config)?;
         let topic = Arc::new(previous.with_config(Arc::new(config)));
         self.layout.write_topic_file(name, &topic.to_topic_file()).inspect_err(|_| {
             // Try to restore the previous topic file. If that also fails, the next open finds either the old or the new

@@ -115,14 +115,6 @@ impl Topics {
     }
 }
 
-/// Describes a topic, or else creates it. An existing topic therefore needs no permission to create one.
-pub(crate) fn describe_or_create<T>(describe: impl Fn() -> Result<T>, create: impl FnOnce() -> Result<T>) -> Result<T> {
-    match none_if_unknown(describe())?.map_or_else(create, Ok) {
-        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => describe(),
-        topic => topic,
-    }
-}
-
 /// Converts the result of a lookup, so that `None` means that the topic or partition does not exist. Other errors are kept.
 pub(crate) fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
     match found {

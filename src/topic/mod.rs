@@ -18,6 +18,7 @@
 mod administration;
 mod availability;
 mod background;
+mod create_if_missing;
 mod cut;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
@@ -34,12 +35,13 @@ mod topic_map;
 mod topic_name;
 mod topics;
 
-pub(crate) use availability::{Availability, describe_or_create, none_if_unknown};
+pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
 pub(crate) use background::reclaimer::QueueSpace;
+pub(crate) use create_if_missing::describe_or_create;
 pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
 pub(crate) use directory::backup::{create_partition_copy, reject_incomplete_backup};
 pub(crate) use directory::expected_topics::ExpectedTopic;
@@ -57,7 +59,7 @@ pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, 
 pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
 pub(crate) use directory::lock::DataDirectoryLock;
-pub use directory::report::{CheckpointReport, RecoveryReport};
+pub use directory::report::{BackupReport, RecoveryReport};
 pub(crate) use directory::restores::{
     CORRUPT_RESTORES_MESSAGE, GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid,
 };

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use super::column::{DeserializedKeysOrValues, new_deserialized_vec};
 use super::consumer_records::ConsumerRecords;
+use crate::config::CloseOptions;
 use crate::consumer::{Consumer as RawConsumer, ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
 use crate::serialization::{Deserializer, DeserializerError};
-use crate::types::RecordPart;
+use crate::types::{Offset, RecordPart, TopicPartition};
 
 /// Polls records with keys of type `K` and values of type `V`, which may be unsized: `Consumer<str, Order>`.
 ///
@@ -76,6 +77,27 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
         self.deserialize_poll(records)
     }
 
+    /// [Polls up to `ends`](crate::Consumer::poll_until), and deserializes the records like [`poll`](Consumer::poll).
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`poll`](Consumer::poll) and of the underlying call.
+    pub fn poll_until(&mut self, ends: &[(TopicPartition, Offset)]) -> Result<Option<ConsumerRecords<K, V>>> {
+        self.raw.poll_until(ends)?.map(|records| self.deserialize_poll(records)).transpose()
+    }
+
+    /// Like [`poll_until`](Consumer::poll_until), but [asynchronously](crate::Consumer::poll_until_async).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`poll_until`](Consumer::poll_until).
+    pub async fn poll_until_async(
+        &mut self,
+        ends: &[(TopicPartition, Offset)],
+    ) -> Result<Option<ConsumerRecords<K, V>>> {
+        self.raw.poll_until_async(ends).await?.map(|records| self.deserialize_poll(records)).transpose()
+    }
+
     fn deserialize_poll(&mut self, mut raw: RawRecords) -> Result<ConsumerRecords<K, V>> {
         let (mut starts, mut first_error) = (Vec::new(), None);
         raw.truncate_each_partition(|records| {
@@ -133,6 +155,15 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
     /// The same as [`Consumer::close`](crate::Consumer::close).
     pub fn close(self) -> Result<()> {
         self.raw.close()
+    }
+
+    /// Closes the underlying consumer [with options](crate::Consumer::close_with).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Consumer::close`](crate::Consumer::close).
+    pub fn close_with(self, options: CloseOptions) -> Result<()> {
+        self.raw.close_with(options)
     }
 
     /// Closes the consumer like [`close`](Consumer::close), but [asynchronously](crate::Consumer::close_async).

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use super::column::DeserializedKeysOrValues;
+use crate::client_types::OffsetAndMetadata;
 use crate::consumer::{ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::types::TopicPartition;
 
@@ -62,9 +63,23 @@ impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
         self.partitions().flat_map(|(_, records)| records)
     }
 
+    /// Returns the [offsets to commit](crate::ConsumerRecords::next_offsets) after these records are processed.
+    pub fn next_offsets(&self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
+        self.raw.next_offsets()
+    }
+
     /// Returns the same records as bytes.
     pub fn raw(&self) -> &RawRecords {
         &self.raw
+    }
+}
+
+impl<'a, K: ?Sized, V: ?Sized> IntoIterator for &'a ConsumerRecords<K, V> {
+    type Item = ConsumerRecord<'a, K, V>;
+    type IntoIter = Box<dyn Iterator<Item = Self::Item> + Send + 'a>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Box::new(self.iter())
     }
 }
 

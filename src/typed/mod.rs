@@ -67,38 +67,13 @@
 //! # }
 //! ```
 //!
-//! With the feature `serde`, values can be written as JSON. Several typed producers can share one underlying producer:
-//!
-#![cfg_attr(feature = "serde", doc = "```")]
-#![cfg_attr(not(feature = "serde"), doc = "```text")]
-//! # fn main() -> thalweg::Result<()> {
-//! # let dir = tempfile::tempdir().unwrap();
-//! use std::sync::Arc;
-//! use thalweg::serialization::{JsonSerializer, StringSerializer};
-//! use thalweg::{Broker, ProducerConfig, TopicConfig, typed};
-//!
-//! #[derive(serde::Serialize)]
-//! struct Order {
-//!     fruit: String,
-//!     count: u32,
-//! }
-//!
-//! let broker = Broker::open(dir.path())?;
-//! broker.create_topic("orders", 4, TopicConfig::new())?;
-//! let shared = Arc::new(broker.producer(ProducerConfig::new())?);
-//! let orders = typed::Producer::<str, Order>::new(Arc::clone(&shared), StringSerializer, JsonSerializer);
-//! let notes = typed::Producer::<str, str>::new(shared, StringSerializer, StringSerializer);
-//!
-//! let order = Order { fruit: "pears".to_owned(), count: 2 };
-//! orders.send(typed::Record::new("orders", &order).key("alice"))?.wait()?;
-//! # notes.flush()?;
-//! # broker.close()
-//! # }
-//! ```
+//! With the feature `serde`, `json` makes a typed [producer](crate::manual::producer#your-own-types), consumer or queue from a plain one.
 
 mod column;
 mod consumer;
 mod consumer_records;
+#[cfg(feature = "serde")]
+mod json;
 mod producer;
 mod queue;
 mod record;

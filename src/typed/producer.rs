@@ -2,24 +2,25 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::ops::Deref;
 
 use super::Record;
-use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, ProducerRecord};
+use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::{Ack, Producer as RawProducer, ScheduleAck};
+use crate::producer::{Ack, Producer as RawProducer, ScheduleAck, SentAll};
 use crate::serialization::{AddedHeaders, Serializer, SerializerError};
 use crate::sync::Arc;
-use crate::types::{RecordPart, Timestamp, TopicPartition};
+use crate::types::{IntoTimestamp, RecordPart, Timestamp, TopicPartition};
 
 /// Sends records with keys of type `K` and values of type `V`, which may be unsized: `Producer<str, Order>`.
 ///
-/// This type only adds serializers. Batching, acknowledgements and errors work as in the underlying
-/// [`Producer`](crate::Producer), which several typed producers can share. Interceptors and partitioners see bytes.
+/// This type only adds serializers, and is cheap to clone. For calls without a record, such as flushes and transactions, it dereferences
+/// to the underlying [`Producer`](crate::Producer), which several typed producers can share. Interceptors and partitioners see bytes.
 /// Keys and values are serialized into a reused thread-local buffer, so this layer does not allocate for each record.
 pub struct Producer<K: ?Sized, V: ?Sized> {
     raw: Arc<RawProducer>,
-    key: Box<dyn Serializer<K>>,
-    value: Box<dyn Serializer<V>>,
+    key: Arc<dyn Serializer<K>>,
+    value: Arc<dyn Serializer<V>>,
 }
 
 impl<K: ?Sized, V: ?Sized> Producer<K, V> {
@@ -70,7 +71,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         let keys = key.use_schemas(RecordPart::Key, &schemas).map_err(|source| setup_error(RecordPart::Key, source));
         let values =
             value.use_schemas(RecordPart::Value, &schemas).map_err(|source| setup_error(RecordPart::Value, source));
-        (Producer { raw, key, value }, keys.and(values))
+        (Producer { raw, key: key.into(), value: value.into() }, keys.and(values))
     }
 
     /// Serializes the key, then the value, and [sends](crate::Producer::send) the record.
@@ -83,71 +84,55 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         self.with_serialized(record, |record| self.raw.send(record))
     }
 
-    /// Serializes the key, then the value, and [schedules](crate::Producer::schedule) the record for the time `at`.
+    /// Like [`send`](Producer::send), but [does not wait](crate::Producer::try_send) for memory, a missing topic or a full store.
     ///
     /// # Errors
     ///
-    /// The errors of [`send`](Producer::send) and of the underlying [`schedule`](crate::Producer::schedule).
+    /// [`BufferExhausted`](ErrorKind::BufferExhausted), and the errors of [`send`](Producer::send).
+    pub fn try_send(&self, record: Record<'_, K, V>) -> Result<Ack> {
+        self.with_serialized(record, |record| self.raw.try_send(record).map_err(|refused| refused.error))
+    }
+
+    /// Like [`send`](Producer::send), but [waits asynchronously](crate::Producer::send_async). The call itself serializes the record.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`send`](Producer::send).
+    pub fn send_async<'a>(
+        &'a self,
+        record: Record<'_, K, V>,
+    ) -> impl Future<Output = Result<Ack>> + Send + use<'a, K, V> {
+        let (raw, record) = (&*self.raw, self.serialize(record));
+        async move { raw.send_async(record?.as_record()).await }
+    }
+
+    /// Serializes the records, and [sends them](crate::Producer::send_all) with one acknowledgement.
+    ///
+    /// # Errors
+    ///
+    /// [`Serialization`](ErrorKind::Serialization), after which none is sent, and the errors of the underlying call.
+    pub fn send_all<'a>(&self, records: impl IntoIterator<Item = Record<'a, K, V>>) -> Result<SentAll>
+    where
+        K: 'a,
+        V: 'a,
+    {
+        let records = records.into_iter().map(|record| self.serialize(record)).collect::<Result<Vec<_>>>()?;
+        self.raw.send_all(records.iter().map(OwnedRecord::as_record))
+    }
+
+    /// Serializes the record, and [schedules](crate::Producer::schedule_at) it for the time `at`.
+    ///
+    /// # Errors
+    ///
+    /// [`Serialization`](ErrorKind::Serialization), and the errors of the underlying call.
+    pub fn schedule_at(&self, record: Record<'_, K, V>, at: impl IntoTimestamp) -> Result<ScheduleAck> {
+        self.schedule(record, at.into_timestamp())
+    }
+
+    /// The older form of [`schedule_at`](Producer::schedule_at).
+    #[doc(hidden)]
     pub fn schedule(&self, record: Record<'_, K, V>, at: Timestamp) -> Result<ScheduleAck> {
         self.with_serialized(record, |record| self.raw.schedule(record, at))
-    }
-
-    /// Calls [`flush`](crate::Producer::flush) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn flush(&self) -> Result<()> {
-        self.raw.flush()
-    }
-
-    /// Calls [`init_transactions`](crate::Producer::init_transactions) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn init_transactions(&self) -> Result<()> {
-        self.raw.init_transactions()
-    }
-
-    /// Calls [`begin_transaction`](crate::Producer::begin_transaction) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn begin_transaction(&self) -> Result<()> {
-        self.raw.begin_transaction()
-    }
-
-    /// Calls [`send_offsets_to_transaction`](crate::Producer::send_offsets_to_transaction) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn send_offsets_to_transaction(
-        &self,
-        offsets: &[(TopicPartition, OffsetAndMetadata)],
-        group: &ConsumerGroupMetadata,
-    ) -> Result<()> {
-        self.raw.send_offsets_to_transaction(offsets, group)
-    }
-
-    /// Calls [`commit_transaction`](crate::Producer::commit_transaction) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn commit_transaction(&self) -> Result<()> {
-        self.raw.commit_transaction()
-    }
-
-    /// Calls [`abort_transaction`](crate::Producer::abort_transaction) on the underlying producer.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the underlying call.
-    pub fn abort_transaction(&self) -> Result<()> {
-        self.raw.abort_transaction()
     }
 
     /// [Closes](crate::Producer::close) the underlying producer, or only flushes it if it is still shared.
@@ -157,18 +142,24 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     /// The errors of the underlying call.
     pub fn close(self) -> Result<()> {
         match Arc::try_unwrap(self.raw) {
+            Ok(raw) if raw.is_shared() => raw.flush(),
             Ok(raw) => raw.close(),
             Err(shared) => shared.flush(),
         }
     }
 
     /// Returns the underlying producer.
+    #[doc(hidden)]
     pub fn raw(&self) -> &Arc<RawProducer> {
         &self.raw
     }
 
+    pub(super) fn serialize(&self, record: Record<'_, K, V>) -> Result<OwnedRecord> {
+        self.with_serialized(record, |record| Ok(OwnedRecord::from(&record)))
+    }
+
     /// Serializes `record` and passes the result to `send`.
-    pub(super) fn with_serialized<R>(
+    fn with_serialized<R>(
         &self,
         record: Record<'_, K, V>,
         send: impl FnOnce(ProducerRecord<'_>) -> Result<R>,
@@ -202,6 +193,52 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
             key: serialize_key_or_value("key", &*self.key, record.topic, headers, record.key, key)?,
             value: serialize_key_or_value("value", &*self.value, record.topic, headers, record.value, value)?,
         })
+    }
+}
+
+/// Released programs may name these calls by their path, which does not dereference.
+#[doc(hidden)]
+impl<K: ?Sized, V: ?Sized> Producer<K, V> {
+    pub fn flush(&self) -> Result<()> {
+        self.raw.flush()
+    }
+
+    pub fn init_transactions(&self) -> Result<()> {
+        self.raw.init_transactions()
+    }
+
+    pub fn begin_transaction(&self) -> Result<()> {
+        self.raw.begin_transaction()
+    }
+
+    pub fn commit_transaction(&self) -> Result<()> {
+        self.raw.commit_transaction()
+    }
+
+    pub fn abort_transaction(&self) -> Result<()> {
+        self.raw.abort_transaction()
+    }
+
+    pub fn send_offsets_to_transaction(
+        &self,
+        offsets: &[(TopicPartition, OffsetAndMetadata)],
+        group: &ConsumerGroupMetadata,
+    ) -> Result<()> {
+        self.raw.send_offsets_to_transaction(offsets, group)
+    }
+}
+
+impl<K: ?Sized, V: ?Sized> Clone for Producer<K, V> {
+    fn clone(&self) -> Self {
+        Producer { raw: Arc::clone(&self.raw), key: Arc::clone(&self.key), value: Arc::clone(&self.value) }
+    }
+}
+
+impl<K: ?Sized, V: ?Sized> Deref for Producer<K, V> {
+    type Target = RawProducer;
+
+    fn deref(&self) -> &RawProducer {
+        &self.raw
     }
 }
 

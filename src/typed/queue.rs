@@ -6,7 +6,6 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use super::{Producer, Record};
-use crate::client_types::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::ListedJob;
 #[cfg(feature = "cron")]
@@ -36,7 +35,7 @@ use crate::types::{RecordPart, Timestamp};
 /// # let dir = tempfile::tempdir().unwrap();
 /// let broker = thalweg::Broker::open(dir.path())?;
 /// let mails = broker.queue("mails")?.json::<Mail>(); // with feature `serde`
-/// mails.push(&Mail { to: "ann".to_owned() })?.wait()?;
+/// mails.job(&Mail { to: "ann".to_owned() }).push().wait()?;
 /// let mail = mails.take(Duration::from_secs(1))?.expect("a job was pushed");
 /// assert_eq!(mail.value().to, "ann");
 /// mail.accept().wait()?;
@@ -80,9 +79,7 @@ impl<T: 'static> Queue<T> {
 
     /// Starts a job with options. See [`Queue::job`](RawQueue::job). An error of the serializer is reported by the push.
     pub fn job(&self, job: &T) -> JobBuilder<'_> {
-        let record =
-            self.producer.with_serialized(Record::new(self.raw.name(), job), |record| Ok(OwnedRecord::from(&record)));
-        JobBuilder::new(&self.raw, record)
+        JobBuilder::new(&self.raw, self.producer.serialize(Record::new(self.raw.name(), job)))
     }
 
     /// Declares a recurring job with a cron expression. See [`Queue::cron`](RawQueue::cron).
@@ -102,9 +99,7 @@ impl<T: 'static> Queue<T> {
     /// [`Serialization`](ErrorKind::Serialization), and the errors of [`Queue::recurring`](RawQueue::recurring).
     #[cfg(feature = "cron")]
     pub fn recurring(&self, name: &str, recurrence: Recurrence, job: &T) -> Result<()> {
-        let record = self
-            .producer
-            .with_serialized(Record::new(self.raw.name(), job), |record| Ok(OwnedRecord::from(&record)))?;
+        let record = self.producer.serialize(Record::new(self.raw.name(), job))?;
         self.raw.declare_recurring(name, recurrence, record)
     }
 
@@ -139,6 +134,7 @@ impl<T: 'static> Queue<T> {
     /// # Errors
     ///
     /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of [`Queue::push`](RawQueue::push).
+    #[doc(hidden)]
     pub fn push(&self, job: &T) -> Result<Ack> {
         self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job))
@@ -149,6 +145,7 @@ impl<T: 'static> Queue<T> {
     /// # Errors
     ///
     /// The same as [`push`](Queue::push).
+    #[doc(hidden)]
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: &T) -> Result<Ack> {
         self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job).key(key.as_ref()))
@@ -158,7 +155,7 @@ impl<T: 'static> Queue<T> {
     ///
     /// # Errors
     ///
-    /// The error of [`push`](Queue::push) for the first job that cannot be added. The jobs before it have been added.
+    /// The error of [`Producer::send`] for the first job that cannot be added. The jobs before it have been added.
     pub fn push_all<'a>(&self, jobs: impl IntoIterator<Item = &'a T>) -> Result<Vec<Ack>> {
         jobs.into_iter().map(|job| self.push(job)).collect()
     }
@@ -169,15 +166,17 @@ impl<T: 'static> Queue<T> {
     ///
     /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of
     /// [`Queue::push_after`](RawQueue::push_after).
+    #[doc(hidden)]
     pub fn push_after(&self, delay: Duration, job: &T) -> Result<ScheduleAck> {
         self.push_at(self.raw.timestamp_after_delay(delay), job)
     }
 
-    /// Adds a job that workers receive at `time`. Prefer [`job(..).at(..).push()`](JobBuilder::at).
+    /// Adds a job that workers receive at `time`. Prefer [`job(..).due_at(..).push()`](JobBuilder::due_at).
     ///
     /// # Errors
     ///
     /// The same as [`push_after`](Queue::push_after).
+    #[doc(hidden)]
     pub fn push_at(&self, time: Timestamp, job: &T) -> Result<ScheduleAck> {
         self.producer.schedule(Record::new(self.raw.name(), job), time)
     }
@@ -369,16 +368,5 @@ impl<T> Deref for Job<T> {
 
     fn deref(&self) -> &Delivery {
         &self.delivery
-    }
-}
-
-#[cfg(feature = "serde")]
-impl RawQueue {
-    /// Returns a view of this queue whose jobs are values of type `T`, stored as JSON. Requires the feature `serde`.
-    pub fn json<T>(self) -> Queue<T>
-    where
-        T: serde::Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,
-    {
-        Queue::new(self, crate::serialization::JsonSerializer, crate::serialization::JsonDeserializer)
     }
 }

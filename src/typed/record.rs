@@ -1,5 +1,6 @@
 //! A typed record to send.
 
+use crate::client_types::IntoHeaderValue;
 use crate::types::{Durability, Timestamp};
 
 /// A record to send, with a key of type `K` and a value of type `V`. It borrows its contents.
@@ -63,8 +64,8 @@ impl<'a, K: ?Sized, V: ?Sized> Record<'a, K, V> {
 
     /// Adds a header. See [`ProducerRecord::header`](crate::ProducerRecord::header). Headers that serializers add
     /// follow these.
-    pub fn header(mut self, name: &'a str, value: Option<&'a (impl AsRef<[u8]> + ?Sized)>) -> Self {
-        self.headers.push((name, value.map(|value| value.as_ref())));
+    pub fn header(mut self, name: &'a str, value: impl IntoHeaderValue<'a>) -> Self {
+        self.headers.push((name, value.into_header_value()));
         self
     }
 }

@@ -287,3 +287,64 @@ fn first_commit_of_assigned_partitions_does_not_sync_and_the_next_consumer_start
         }
     });
 }
+
+#[test]
+fn flushes_and_transactions_do_not_sync() {
+    in_virtual_time(|| {
+        let h = Host::new();
+        h.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let producer = h.broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+        let consumer = h.broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
+        let group = consumer.group_metadata().unwrap();
+        h.run(async {
+            producer.init_transactions_async().await.unwrap();
+            for (offset, commits) in [(1, true), (2, false)] {
+                producer.begin_transaction().unwrap();
+                let ack = producer.send_async(ProducerRecord::new("t", "value")).await.unwrap();
+                producer.flush_async().await.unwrap();
+                ack.try_wait().unwrap().unwrap();
+                producer.send_offsets_to_transaction_async(&[(tp(0), offset.into())], &group).await.unwrap();
+                let ended = if commits {
+                    producer.commit_transaction_async().await
+                } else {
+                    producer.abort_transaction_async().await
+                };
+                ended.unwrap();
+            }
+            producer.commit_transaction_async().await.unwrap_err();
+        });
+        assert_eq!(consumer.committed(&[tp(0)]).unwrap()[0].1.as_ref().unwrap().offset(), 1);
+    });
+}
+
+#[test]
+fn dropped_commit_cannot_reach_the_next_transaction() {
+    in_virtual_time(|| {
+        let h = Host::new();
+        let producer = h.broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+        producer.init_transactions().unwrap();
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("q", "value")).unwrap().detach();
+        let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(Box::pin(producer.flush_async()).as_mut().poll(context).is_pending());
+        assert!(Box::pin(producer.commit_transaction_async()).as_mut().poll(context).is_pending());
+        let error = producer.begin_transaction().unwrap_err();
+        assert!(error.to_string().contains("async call"), "{error}");
+        block_on(producer.flush_async()).unwrap();
+        producer.begin_transaction().unwrap();
+    });
+}
+
+#[test]
+fn close_of_a_second_clone_waits_for_the_records() {
+    in_virtual_time(|| {
+        let h = Host::new();
+        let producer = h.broker.producer(ProducerConfig::new()).unwrap();
+        let (clone, ack) = (producer.clone(), producer.send(ProducerRecord::new("q", "value")).unwrap());
+        let first = thread::spawn(move || clone.close());
+        thread::sleep(SYNC_TIME / 4);
+        producer.close().unwrap();
+        ack.try_wait().unwrap().unwrap();
+        first.join().unwrap().unwrap();
+    });
+}

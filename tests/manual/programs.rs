@@ -33,7 +33,8 @@ fn complete_programs_run_twice_in_a_row() {
 fn run_twice(name: &str) {
     let directory = tempfile::tempdir().unwrap();
     let input = directory.path().join("input");
-    fs::write(&input, "ann@example.org\n").unwrap();
+    let bad_lines = [&b"\n\xff\n"[..], &[b'x'; 2 << 20], b"\n"].concat();
+    fs::write(&input, [&bad_lines, &b"ann@example.org\n"[..]].concat()).unwrap();
     for run in 1..=2 {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.arg("--nocapture").env(PROGRAM, name).current_dir(&directory).stdin(File::open(&input).unwrap());

@@ -63,6 +63,7 @@ const THREADS: &[&str] = &[
     "sys/sync/ring_thread.rs",
     "sys/sync/sync_pool.rs",
     "broker/idle_readers.rs",
+    "producer/async_calls.rs",
     "topic/fetch/read_ahead.rs",
 ];
 const UNSAFE: &[&str] = &[

@@ -5,5 +5,6 @@
 mod availability;
 mod layering;
 mod manual;
+mod names;
 mod promises;
 mod suites;

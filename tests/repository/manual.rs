@@ -72,7 +72,7 @@ fn pages_for_users_stay_short() {
         |path: &PathBuf| ["engine.md", "file_format.md", "promises.md"].iter().any(|it| path.ends_with(it));
     let texts = pages().into_iter().filter(|path| !is_internal(path)).map(|path| fs::read_to_string(path).unwrap());
     let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
-    assert!(words <= 26_000, "{words} words: move rare cases to the documentation of their items");
+    assert!(words <= 22_000, "{words} words: move rare cases to the documentation of their items");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::schedule::ScheduledId;
 
 impl Broker {
-    /// Cancels a [scheduled](crate::Producer::schedule) record, and returns whether it was cancelled in time.
+    /// Cancels a [scheduled](crate::Producer::schedule_at) record, and returns whether it was cancelled in time.
     ///
     /// If the result is true, the record never enters its topic. It is false if the record is already due, or if no record has
     /// this id. The cancellation is durable when the call returns.
@@ -19,7 +19,7 @@ impl Broker {
     /// broker.create_topic("reminders", 1, TopicConfig::new())?;
     /// let producer = broker.producer(ProducerConfig::new())?;
     /// let new_year_2100 = 4_102_444_800_000;
-    /// let id = producer.schedule(ProducerRecord::new("reminders", "fireworks"), new_year_2100)?.wait()?;
+    /// let id = producer.schedule_at(ProducerRecord::new("reminders", "fireworks"), new_year_2100)?.wait()?;
     /// assert!(broker.cancel_scheduled(id)?);
     /// # broker.close()
     /// # }

@@ -21,7 +21,7 @@ impl Broker {
 
     /// Creates a topic unless it exists, and describes it. Call it at each start of the application.
     ///
-    /// An existing topic keeps its partitions and settings, even if they differ from the arguments. To change them, use
+    /// An existing topic keeps its partitions and settings, and each difference from the arguments is logged. To change them, use
     /// [`create_partitions`](Broker::create_partitions) and [`alter_topic`](Broker::alter_topic).
     ///
     /// # Errors
@@ -33,7 +33,9 @@ impl Broker {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
+        describe_or_create(partitions, &config, &|| self.topic(name), &|config| {
+            self.create_topic(name, partitions, config)
+        })
     }
 
     /// Replaces all settings of a topic.

@@ -15,10 +15,10 @@ use crate::log::{
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, RUNNING_MARKER_FILE, SyncPoint, is_disk_reserve_file};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
-    ExpectedTopic, FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, LOCK, META_PROPERTIES,
-    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE,
-    RESTORES_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
+    BACKUP_MARKER, BackupReport, CLEAN_SHUTDOWN, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout, ExpectedTopic,
+    FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, LOCK, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
+    RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP,
+    TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
     parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
@@ -45,7 +45,7 @@ pub(in crate::broker) fn write_backup(
     directory: &DataDirectory,
     engine: &Engine,
     target: &Path,
-) -> Result<CheckpointReport> {
+) -> Result<BackupReport> {
     let disk = &*directory.disk;
     let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, |cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;

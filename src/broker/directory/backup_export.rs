@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::ipc::wire_struct;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint, copy_file_content, is_readable_by_owner_of};
-use crate::topic::{BACKUP_EXPORT_PREFIX, CheckpointReport, is_backup_export};
+use crate::topic::{BACKUP_EXPORT_PREFIX, BackupReport, is_backup_export};
 
 /// Removes an exported backup when it is dropped.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct BackupExport {
     pub(crate) name: String,
     /// The number of its files and directories, by which the reader notices that the broker has begun to remove it.
     entries: usize,
-    report: CheckpointReport,
+    report: BackupReport,
 }
 
 wire_struct! { BackupExport { name, entries, report } }
@@ -52,7 +52,7 @@ impl BackupExport {
     }
 
     /// Copies the backup into `target`, and verifies the copy. It is durable once the caller has synced `target`.
-    pub(crate) fn copy_to(&self, disk: &dyn Disk, data_directory: &Path, target: &Path) -> Result<CheckpointReport> {
+    pub(crate) fn copy_to(&self, disk: &dyn Disk, data_directory: &Path, target: &Path) -> Result<BackupReport> {
         let source = data_directory.join(&self.name);
         let entries = list_two_levels(disk, &source).map_err(|error| Error::io("list", &source, error))?;
         if entries.len() != self.entries || !is_backup_export(&self.name) {

@@ -126,7 +126,7 @@ impl<'a> BackupTarget<'a> {
                 return Err(self.io_error(io::ErrorKind::AlreadyExists.into())); // a rename would discard its permissions
             }
             rename(self.disk, &staging, &self.path)
-                .map_err(|error| Error::io("rename the checkpoint to", &self.path, error))?;
+                .map_err(|error| Error::io("rename the backup to", &self.path, error))?;
             Ok(written)
         };
         build().inspect_err(|_| _ = self.disk.remove_dir(&staging)) // what remains is rejected by its name
@@ -168,14 +168,14 @@ impl<'a> BackupTarget<'a> {
     /// Fails if the backup would be part of its own source, even through symbolic links.
     fn check_outside_data_directory(&self) -> Result<()> {
         if self.data_directory.is_some_and(|source| self.real_path().starts_with(resolve_symlinks(source))) {
-            let reason = "the target of a checkpoint must be outside the data directory";
+            let reason = "the target of a backup must be outside the data directory";
             return Err(Error::illegal_argument(reason).at_file(&self.path));
         }
         Ok(())
     }
 
     fn io_error(&self, error: io::Error) -> Error {
-        let operation = if self.data_directory.is_some() { "write the checkpoint" } else { "restore the replica" };
+        let operation = if self.data_directory.is_some() { "write the backup" } else { "restore the replica" };
         Error::io(operation, &self.path, error)
     }
 

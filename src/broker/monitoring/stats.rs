@@ -4,9 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::broker::{Broker, Engine, ReplicaStats};
+use crate::ipc::{wire_enum, wire_struct};
 use crate::schedule::ScheduleStats;
 use crate::sys::{SyncMethod, SyncStats};
-use crate::topic::CompactionStats;
+use crate::topic::{CompactionStats, FailedCompaction};
 
 /// A snapshot of a broker's contents and resource usage. `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,7 +46,7 @@ pub struct BrokerStats {
     pub positions_above_log_end: u64,
     /// The progress of compaction, and anything that blocks it.
     pub compaction: CompactionStats,
-    /// Statistics of [scheduled](crate::Producer::schedule) records.
+    /// Statistics of [scheduled](crate::Producer::schedule_at) records.
     pub schedule: ScheduleStats,
     /// The method for syncing several files together. It is `None` in a simulation, which syncs one file at a time.
     pub sync_method: Option<SyncMethod>,
@@ -57,6 +58,19 @@ pub struct BrokerStats {
     /// The progress of the [replica](crate::manual::replica), if there is one.
     pub replica: Option<ReplicaStats>,
 }
+
+// A further field needs a new call, because released clients decode exactly these.
+wire_struct! {
+    BrokerStats {
+        topics, partitions, read_only_partitions, segments, bytes, appended_bytes, bytes_max, pinned_bytes, oldest_pin, mapped_segments,
+        open_files, positions_above_log_end, compaction, schedule, sync_method, syncs, background_panics, replica
+    }
+    CompactionStats { runs, last_run, bytes_read, bytes_written, bytes_removed, records_removed, current, failed }
+    FailedCompaction { partition, reason, uncleanable_bytes, tries }
+    ScheduleStats { sent, without_topic, refused, put_off, unreadable }
+    SyncStats { count, total, median, p99, max }
+}
+wire_enum! { SyncMethod { 0 IoUring, 1 Threads } }
 
 impl Broker {
     /// Returns the broker's current statistics.

@@ -157,6 +157,7 @@ impl StoreFullPolicy {
     /// use thalweg::StoreFullPolicy;
     /// assert_eq!(StoreFullPolicy::from_name("drop-oldest"), Some(StoreFullPolicy::DropOldest));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         let all = [StoreFullPolicy::Refuse, StoreFullPolicy::Block, StoreFullPolicy::DropOldest];
         all.into_iter().find(|policy| policy.name() == name)

@@ -306,7 +306,7 @@ settings! {
         fn log_cleaner_dedupe_buffer_size(bytes: usize) = bytes, get_log_cleaner_dedupe_buffer_size;
 
         /// `log.cleaner.io.buffer.load.factor`: how full the hash table in
-        /// [`log_cleaner_dedupe_buffer_size`](BrokerConfig::log_cleaner_dedupe_buffer_size) may become. Despite Kafka's name,
+        /// [`log.cleaner.dedupe.buffer.size`](BrokerConfig::log_cleaner_dedupe_buffer_size) may become. Despite Kafka's name,
         /// it does not concern I/O. Default 0.9, range 0.1 to 1. Kafka has no bounds, but lower values only waste memory.
         ///
         /// Smaller: fewer keys fit. Larger: lookups become slow near 1.
@@ -420,13 +420,13 @@ settings! {
         fn group_consumer_session_timeout(time: Duration) = in_whole_millis(time), get_group_consumer_session_timeout;
 
         /// `group.consumer.min.session.timeout.ms`: the lower bound of
-        /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
+        /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
         "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_min_session_timeout: Duration = Duration::from_secs(45);
         fn group_consumer_min_session_timeout(time: Duration) = in_whole_millis(time);
 
         /// `group.consumer.max.session.timeout.ms`: the upper bound of
-        /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
+        /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
         "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_max_session_timeout: Duration = Duration::from_secs(60);
         fn group_consumer_max_session_timeout(time: Duration) = in_whole_millis(time);
@@ -442,18 +442,18 @@ settings! {
         fn group_consumer_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_consumer_heartbeat_interval;
 
         /// `group.consumer.min.heartbeat.interval.ms`: the lower bound of
-        /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
+        /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
         "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_min_heartbeat_interval: Duration = Duration::from_secs(5);
         fn group_consumer_min_heartbeat_interval(time: Duration) = in_whole_millis(time);
 
         /// `group.consumer.max.heartbeat.interval.ms`: the upper bound of
-        /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
+        /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
         "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_max_heartbeat_interval: Duration = Duration::from_secs(15);
         fn group_consumer_max_heartbeat_interval(time: Duration) = in_whole_millis(time);
 
-        /// `group.consumer.max.size`: as [`group_max_size`](Self::group_max_size), for groups with the consumer protocol.
+        /// `group.consumer.max.size`: as [`group.max.size`](Self::group_max_size), for groups with the consumer protocol.
         "group.consumer.max.size" in "1 to 2147483647" if is_count;
         group_consumer_max_size: usize = I32_MAX as usize;
         fn group_consumer_max_size(count: usize) = count, get_group_consumer_max_size;
@@ -634,7 +634,7 @@ settings! {
         fn journal_max_bytes(bytes: u64) = bytes, get_journal_max_bytes;
 
         /// `store.full.policy` (not a Kafka key): what happens to a record that would exceed
-        /// [`store_max_bytes`](BrokerConfig::store_max_bytes). Default `refuse`.
+        /// [`store.max.bytes`](BrokerConfig::store_max_bytes). Default `refuse`.
         ///
         /// ```
         /// # use thalweg::{BrokerConfig, StoreFullPolicy};

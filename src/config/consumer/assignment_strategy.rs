@@ -60,6 +60,7 @@ impl AssignmentStrategy {
     /// use thalweg::AssignmentStrategy;
     /// assert!(matches!(AssignmentStrategy::from_name("roundrobin"), Some(AssignmentStrategy::RoundRobin)));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         match name.strip_prefix("org.apache.kafka.clients.consumer.").unwrap_or(name) {
             "range" | "RangeAssignor" => Some(AssignmentStrategy::Range),

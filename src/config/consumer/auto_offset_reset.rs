@@ -38,6 +38,7 @@ impl AutoOffsetReset {
     /// assert_eq!(AutoOffsetReset::from_name("by_duration:P1D"), Some(yesterday));
     /// assert_eq!(yesterday.to_string(), "by_duration:PT24H");
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "earliest" => Some(AutoOffsetReset::Earliest),

@@ -27,6 +27,7 @@ impl GroupProtocol {
     /// ```
     /// assert_eq!(thalweg::GroupProtocol::from_name("CONSUMER"), Some(thalweg::GroupProtocol::Consumer));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         [GroupProtocol::Classic, GroupProtocol::Consumer]
             .into_iter()

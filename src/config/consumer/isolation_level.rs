@@ -32,6 +32,7 @@ impl IsolationLevel {
     /// use thalweg::IsolationLevel;
     /// assert_eq!(IsolationLevel::from_name("read_committed"), Some(IsolationLevel::ReadCommitted));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted].into_iter().find(|level| level.name() == name)
     }

@@ -142,14 +142,14 @@ settings! {
         fn auto_offset_reset(policy: AutoOffsetReset) = policy, get_auto_offset_reset;
 
         /// `fetch.min.bytes`: `poll` waits until this many bytes are available in all partitions together, or until
-        /// [`fetch_max_wait`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
+        /// [`fetch.max.wait.ms`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
         ///
         /// Larger: fewer and larger polls, but records arrive later.
         "fetch.min.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
         fetch_min_bytes: usize = 1;
         fn fetch_min_bytes(bytes: usize) = bytes, get_fetch_min_bytes;
 
-        /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch_min_bytes`](Self::fetch_min_bytes)
+        /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch.min.bytes`](Self::fetch_min_bytes)
         /// is available. The wait starts when a poll first finds too little, and can span several polls. Default 500, range 0
         /// to 2147483647.
         ///
@@ -219,7 +219,7 @@ settings! {
         retry_backoff: Duration = Duration::from_millis(100);
         fn retry_backoff(time: Duration) = in_whole_millis(time);
 
-        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry_backoff`](Self::retry_backoff) is higher.
+        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
         "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
         retry_backoff_max: Duration = Duration::from_secs(1);

@@ -114,14 +114,28 @@ macro_rules! settings {
             }
 
             $($(
-                pub(crate) fn $getter(&self) -> $type {
-                    self.$field
-                }
+                $crate::config::keys::getter!($table, $key, $getter, $field, $type);
             )?)*
         }
     };
 }
 pub(super) use settings;
+
+/// Defines a getter. Only those of topics are public, because programs get no other settings back from the broker.
+macro_rules! getter {
+    (TOPIC_KEYS, $key:literal, $getter:ident, $field:ident, $type:ty) => {
+        #[doc = concat!("Returns [`", $key, "`](TopicConfig::", stringify!($field), ").")]
+        pub fn $getter(&self) -> $type {
+            self.$field
+        }
+    };
+    ($table:ident, $key:literal, $getter:ident, $field:ident, $type:ty) => {
+        pub(crate) fn $getter(&self) -> $type {
+            self.$field
+        }
+    };
+}
+pub(super) use getter;
 
 /// Records that a setter was called. Only topics remember that.
 macro_rules! mark_explicit {

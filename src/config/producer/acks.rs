@@ -30,6 +30,7 @@ impl Acks {
     /// ```
     /// assert_eq!(thalweg::Acks::from_name("-1"), Some(thalweg::Acks::All));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "0" => Some(Acks::None),

@@ -211,7 +211,7 @@ settings! {
         retry_backoff: Duration = Duration::from_millis(100);
         fn retry_backoff(time: Duration) = in_whole_millis(time);
 
-        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry_backoff`](Self::retry_backoff) is higher.
+        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
         "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
         retry_backoff_max: Duration = Duration::from_secs(1);

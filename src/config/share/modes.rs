@@ -19,6 +19,7 @@ macro_rules! choices {
             }
 
             /// The inverse of [`name`](Self::name).
+            #[doc(hidden)]
             pub fn from_name(name: &str) -> Option<Self> {
                 [$($choice::$value,)*].into_iter().find(|choice| choice.name() == name)
             }

@@ -154,7 +154,7 @@ settings! {
         fn share_topic_order(order: ShareTopicOrder) = order, get_share_topic_order;
 
         /// `share.rate.limit.records` (not a Kafka key): the maximum number of deliveries that start per
-        /// [`share_rate_limit_period`](Self::share_rate_limit_period), across all members. Default 0 (no limit), range 0 to
+        /// [`share.rate.limit.period.ms`](Self::share_rate_limit_period), across all members. Default 0 (no limit), range 0 to
         /// 2147483647.
         "share.rate.limit.records" in "0 (no limit) to 2147483647" if |count| *count == 0 || is_count(count);
         share_rate_limit_records: usize = 0;

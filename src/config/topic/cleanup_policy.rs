@@ -37,6 +37,7 @@ impl CleanupPolicy {
     /// assert_eq!(CleanupPolicy::from_name("delete, compact"), Some(CleanupPolicy::CompactAndDelete));
     /// assert_eq!(CleanupPolicy::from_name("keep"), None);
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         let mut words = name.split(',').map(str::trim);
         match (words.next()?, words.next(), words.next()) {

@@ -35,6 +35,7 @@ impl TopicCompression {
     }
 
     /// The inverse of [`name`](TopicCompression::name).
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         let codecs = Compression::ALL.into_iter().map(TopicCompression::Codec);
         codecs.chain([TopicCompression::Producer]).find(|compression| compression.name() == name)
@@ -63,12 +64,12 @@ impl fmt::Display for TopicCompression {
 
 impl TopicConfig {
     /// Returns `compression.type`.
-    pub(crate) fn get_compression_type(&self) -> TopicCompression {
+    pub fn get_compression_type(&self) -> TopicCompression {
         self.compression_type
     }
 
     /// Returns the topic's compression level for `codec`, or `None` if the codec has no levels.
-    pub(crate) fn get_compression_level(&self, codec: Compression) -> Option<i32> {
+    pub fn get_compression_level(&self, codec: Compression) -> Option<i32> {
         match codec {
             Compression::None | Compression::Snappy => None,
             Compression::Gzip => Some(self.compression_gzip_level),

@@ -110,11 +110,11 @@ impl TopicConfig {
     }
 }
 
-/// Crate-internal getters. They have the prefix `get_`, because the builder-style setters use the unprefixed names.
+/// The getters whose values need a conversion. All getters have the prefix `get_`, because the builder-style setters use the unprefixed names.
 impl TopicConfig {
     /// Returns the size at which a segment rolls, in bytes: `internal.segment.bytes` if it is set, otherwise
     /// `segment.bytes`.
-    pub(crate) fn get_segment_bytes(&self) -> u64 {
+    pub fn get_segment_bytes(&self) -> u64 {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
@@ -126,17 +126,17 @@ impl TopicConfig {
     }
 
     /// Returns `retention.ms`, or `None` for no limit.
-    pub(crate) fn get_retention(&self) -> Option<Duration> {
+    pub fn get_retention(&self) -> Option<Duration> {
         self.retention.0
     }
 
     /// Returns `retention.bytes`, or `None` for no limit.
-    pub(crate) fn get_retention_bytes(&self) -> Option<u64> {
+    pub fn get_retention_bytes(&self) -> Option<u64> {
         self.retention_bytes.0
     }
 
     /// Returns `min.cleanable.dirty.ratio`, from 0 to 1.
-    pub(crate) fn get_min_cleanable_dirty_ratio(&self) -> f64 {
+    pub fn get_min_cleanable_dirty_ratio(&self) -> f64 {
         self.min_cleanable_dirty_ratio.0
     }
 }

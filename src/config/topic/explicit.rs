@@ -8,7 +8,7 @@ use std::fmt::{self, Write};
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
 use crate::config::keys::other::IGNORED_TOPIC_KEYS;
-use crate::config::keys::{self, invalid_config_error};
+use crate::config::keys::{self, SettingKey, invalid_config_error};
 use crate::error::Result;
 
 /// The longest value that every version of `DescribeConfigs` can return.
@@ -134,6 +134,34 @@ impl TopicConfig {
             }
         }
         self
+    }
+
+    /// Returns whether the setting `name` is explicit, or differs from its default.
+    pub(crate) fn is_given(&self, name: &str) -> bool {
+        let differs = |key: &SettingKey<Self>| key.name == name && (key.get)(self) != (key.get)(&TopicConfig::new());
+        self.explicit.0.contains_key(name) || TOPIC_KEYS.iter().any(differs)
+    }
+
+    /// Returns whether any setting is [given](TopicConfig::is_given).
+    pub(crate) fn has_given_settings(&self) -> bool {
+        !self.explicit.0.is_empty() || *self != TopicConfig::new()
+    }
+
+    /// Takes over the settings that are [given](TopicConfig::is_given) in `other`.
+    pub(crate) fn overridden_by(mut self, other: &TopicConfig) -> Self {
+        for key in TOPIC_KEYS.iter().filter(|key| other.is_given(key.name)) {
+            self = self.inheriting(key.name, other);
+            self.explicit.mark(key.name);
+        }
+        self.explicit.0.extend(other.explicit.0.clone());
+        self
+    }
+
+    /// Returns each key whose value differs in `other`, with this value and that one.
+    pub(crate) fn differences(&self, other: &TopicConfig) -> Vec<(&'static str, String, String)> {
+        let text = |key: &SettingKey<Self>, config| (key.get)(config).unwrap_or_default();
+        let values = TOPIC_KEYS.iter().map(|key| (key.name, text(key, self), text(key, other)));
+        values.filter(|(_, own, other)| own != other).collect()
     }
 
     /// Returns the same values, of which none is explicit.

@@ -50,7 +50,7 @@ settings! {
         segment_bytes: u64 = 128 << 20;
         fn segment_bytes(bytes: u64) = bytes;
 
-        /// `internal.segment.bytes`: overrides [`segment_bytes`](TopicConfig::segment_bytes) and allows smaller values. It is
+        /// `internal.segment.bytes`: overrides [`segment.bytes`](TopicConfig::segment_bytes) and allows smaller values. It is
         /// for tests that need many segments from few records, not for production. Not set by default, range 256 to 2147483647.
         ///
         /// Smaller: the log rolls every few records, and batches larger than a segment are rejected. Larger: as for
@@ -466,7 +466,7 @@ settings! {
         /// ```
         "errors.deadletterqueue.group.enable" in "true or false";
         errors_deadletterqueue_group_enable: bool = false;
-        fn errors_deadletterqueue_group_enable(enable: bool) = enable;
+        fn errors_deadletterqueue_group_enable(enable: bool) = enable, get_errors_deadletterqueue_group_enable;
     }
     without keys {
         explicit: ExplicitSettings = ExplicitSettings::default();

@@ -69,6 +69,9 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     /// Returns the timestamp of the first record at or after `offset`.
     fn record_timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
 
+    /// Returns false if `offsets` has only markers, gaps and aborted records.
+    fn may_have_records(&self, partition: &TopicPartition, offsets: std::ops::Range<Offset>) -> Result<bool>;
+
     /// Reads the batch at an offset, and returns its error if it is corrupt.
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>>;
 

@@ -282,7 +282,7 @@ impl ApplicationCallbackRunner for LocalConsumer {
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
         let mut placeholder = LocalConsumer::from_context(self.context.for_placeholder_consumer());
         placeholder.is_closed = true;
-        let mut consumer = Consumer { backend: ConsumerBackend::Local(std::mem::replace(self, placeholder)) };
+        let mut consumer = Consumer::new(ConsumerBackend::Local(std::mem::replace(self, placeholder)));
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
         match consumer.backend {
             ConsumerBackend::Local(own) => *self = own,

@@ -37,6 +37,10 @@ impl ConsumerContext {
         &self.config
     }
 
+    pub(super) fn config_mut(&mut self) -> &mut ConsumerConfig {
+        &mut self.config
+    }
+
     pub(super) fn now(&self) -> Instant {
         self.engine.clock.instant()
     }

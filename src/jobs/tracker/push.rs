@@ -232,9 +232,9 @@ impl Tracker {
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => topics.get(&name)?,
                 created => created?,
             },
-            Ok(topic) if topic.config() != queue.config() => topics.alter(&name, queue.config().clone())?,
             topic => topic?,
         };
+        let topic = topics.copy_settings(self.name(), topic)?;
         self.context.shares.start_consuming(self.name(), &topic).map(|()| topic)
     }
 }

@@ -283,7 +283,9 @@ impl Cluster {
         partitions: i32,
         config: TopicConfig,
     ) -> Result<TopicDescription> {
-        describe_or_create(|| self.topic(name), || self.create_topic(name, partitions, config))
+        describe_or_create(partitions, &config, &|| self.topic(name), &|config| {
+            self.create_topic(name, partitions, config)
+        })
     }
 
     /// Describes a topic, like [`Broker::topic`]. The topic id is not available and is all zeros.

@@ -513,6 +513,11 @@ impl ConsumerTransport for KafkaReader {
         self.connection.admin.timestamp_at(partition, offset).map_err(ClusterFailure::into_error)
     }
 
+    fn may_have_records(&self, partition: &TopicPartition, offsets: std::ops::Range<Offset>) -> Result<bool> {
+        let _reading = self.connection.admin_consumer_lock.lock();
+        self.connection.admin.may_have_records(partition, offsets).map_err(ClusterFailure::into_error)
+    }
+
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>> {
         let _reading = self.connection.admin_consumer_lock.lock();
         self.connection.admin.check_readable(partition, offset).map_err(ClusterFailure::into_error)

@@ -103,6 +103,7 @@ impl MirrorConfig {
     }
 
     /// The older name of [`max_attempts`](MirrorConfig::max_attempts). Prefer that.
+    #[doc(hidden)]
     pub fn tries(self, count: u32) -> Self {
         self.max_attempts(count)
     }
@@ -120,6 +121,7 @@ impl MirrorConfig {
     }
 
     /// The older name of [`retain_until_mirrored`](MirrorConfig::retain_until_mirrored). Prefer that.
+    #[doc(hidden)]
     pub fn holds_records(self, holds: bool) -> Self {
         self.retain_until_mirrored(holds)
     }
@@ -144,6 +146,7 @@ impl MirrorConfig {
     }
 
     /// The older name of [`retry_timeout`](MirrorConfig::retry_timeout). Prefer that.
+    #[doc(hidden)]
     pub fn patience(self, time: Duration) -> Self {
         self.retry_timeout(time)
     }

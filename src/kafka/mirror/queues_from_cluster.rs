@@ -48,8 +48,7 @@ pub(super) fn move_queues_from_cluster(
         }
         let limit =
             cluster.topic(source)?.config().get_max_message_bytes().saturating_add(HEADER_BYTES).min(i32::MAX as usize);
-        let _member =
-            engine.open_queue(&name, None, QueueConfig::new().topic_settings().clone().max_message_bytes(limit))?;
+        let _member = engine.open_queue(&name, None, QueueConfig::new().topic_settings().max_message_bytes(limit))?;
         let (queue, topic_id) = (engine.jobs.tracker(&name)?, engine.topics.get(&name)?.id());
         let key = |source: PartitionId| TopicPartition::new(format!("__mirror_jobs.{source}.{}", topic_id.simple()), 0);
         // A migration to the cluster leaves its jobs in the directory, where they look unfinished.

@@ -177,13 +177,17 @@ impl LocalProducer {
     fn close_until(&self, timeout: Option<Duration>) -> Result<()> {
         let core = &*self.core;
         core.engine.check_not_forked()?;
+        let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
+        let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
         if !core.close() {
+            let queues = core.queues.all();
+            if !is_in_callback() && !queues.is_empty() {
+                let _ = core.flush(&queues, deadline); // the first call reports errors
+            }
             return Ok(());
         }
         core.engine.topics.topic_change_waiters().wake_all(); // senders that wait for a missing topic
         core.memory.wake_all();
-        let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
-        let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
         // Leave the partition queues in `core.queues` during the flush, so that the timer tasks and a concurrent broker
         // shutdown can still find them.
         let flushed = if is_in_callback() {

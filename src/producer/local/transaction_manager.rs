@@ -323,7 +323,7 @@ mod tests {
         producer.send(ProducerRecord::new("t", "written")).unwrap().detach();
         producer.flush().unwrap();
         producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
-        let core = match &producer.backend {
+        let core = match &*producer.backend {
             ProducerBackend::Local(local) => local.core(),
             ProducerBackend::Transport(_) => unreachable!(),
         };

@@ -35,7 +35,7 @@ use crate::sync::Arc;
 /// # fn main() -> thalweg::Result<()> {
 /// # let dir = tempfile::tempdir().unwrap();
 /// let broker = thalweg::Broker::open(dir.path())?;
-/// broker.queue("mails")?.push("to: ann")?.wait()?;
+/// broker.queue("mails")?.job("to: ann").push().wait()?;
 ///
 /// let browser = broker.browse_jobs();
 /// assert_eq!(browser.queue("mails")?.waiting, 1);

@@ -77,7 +77,7 @@ impl ClusterQueueSettings {
             backoff: (group.get_share_retry_backoff(), group.get_share_retry_backoff_max()),
             dead_letter_topic,
             max_attempts: i16::try_from(group.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
-            topic: config.topic_settings().clone(),
+            topic: config.topic_settings(),
         })
     }
 

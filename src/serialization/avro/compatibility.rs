@@ -61,6 +61,7 @@ impl SchemaCompatibility {
     ///
     /// assert_eq!(SchemaCompatibility::from_name("full_transitive"), Some(SchemaCompatibility::FullTransitive));
     /// ```
+    #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
         SchemaCompatibility::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name.trim()))
     }

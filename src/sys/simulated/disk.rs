@@ -220,40 +220,47 @@ impl SimulatedDisk {
     /// # Errors
     ///
     /// The error that the other process's sync returns.
+    #[doc(hidden)]
     pub fn sync_elsewhere(&self, path: impl AsRef<Path>) -> io::Result<()> {
         Disk::open(self, path.as_ref(), OpenMode::Read)?.sync(SyncPoint::FollowedSegment)
     }
 
     /// Turns the syncs at `point` into successful no-ops. If a test still passes, it does not show that this sync is
     /// needed.
+    #[doc(hidden)]
     pub fn switch_off(&self, point: SyncPoint) {
         self.state.lock().disabled_sync_points.insert(point);
     }
 
     /// Turns page cache eviction into a successful no-op, and serves direct reads from the cache.
+    #[doc(hidden)]
     pub fn switch_off_drop_cache(&self) {
         self.state.lock().ignores_drop_cache = true;
     }
 
     /// Lets a broker divide the work on hundreds of partitions among up to `threads` threads, as it does on a real disk.
     /// The default is 1, because the order of the operations otherwise differs between runs.
+    #[doc(hidden)]
     pub fn set_parallelism(&self, threads: usize) {
         self.state.lock().parallelism = threads;
     }
 
     /// Makes brokers that open later write checkpoints, and split background I/O, at sizes that are 2,048 times smaller. Logs of a few
     /// KiB then reach those paths.
+    #[doc(hidden)]
     pub fn shrink_background_sizes(&self) {
         self.state.lock().background_size_divisor = 2048;
     }
 
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
+    #[doc(hidden)]
     pub fn switch_off_cache_identity(&self) {
         self.state.lock().has_page_cache_identity = false;
     }
 
     /// The older name of [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity). Prefer that.
+    #[doc(hidden)]
     pub fn switch_off_whereabouts(&self) {
         self.switch_off_cache_identity();
     }
@@ -275,6 +282,7 @@ impl SimulatedDisk {
 
     /// Sets whether a file that was mapped stays cached despite eviction requests, as on Linux, until
     /// [`restart`](SimulatedDisk::restart).
+    #[doc(hidden)]
     pub fn set_cache_is_pinned(&self, is_pinned: bool) {
         self.state.lock().is_page_cache_pinned = is_pinned;
     }

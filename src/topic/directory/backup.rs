@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::file_names::{
     INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION,
 };
-use super::report::CheckpointReport;
+use super::report::BackupReport;
 use super::topic_file::{TopicFile, partition_metadata};
 use super::topic_file_copy::topic_file_copy_path;
 use crate::error::{Error, ErrorKind, Result};
@@ -19,9 +19,9 @@ use crate::types::TopicPartition;
 
 impl ConsistentCut {
     /// Writes every topic into `target`, which has none. The copy is durable once the caller has synced `target`.
-    pub(crate) fn write_to(self, disk: &dyn Disk, target: &Path) -> Result<CheckpointReport> {
+    pub(crate) fn write_to(self, disk: &dyn Disk, target: &Path) -> Result<BackupReport> {
         let (topics, partitions) = (self.topics.len(), self.partitions.len());
-        let mut report = CheckpointReport { topics, partitions, ..CheckpointReport::default() };
+        let mut report = BackupReport { topics, partitions, ..BackupReport::default() };
         for (partition, cut) in self.partitions {
             let log = partition.opened_log().map_or_else(|| partition.log(), Ok)?; // its topic may have been deleted since
             let dir = create_partition_copy(disk, target, partition.name(), partition.topic_id())?;

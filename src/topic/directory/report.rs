@@ -137,10 +137,10 @@ impl fmt::Display for RecoveryReport {
     }
 }
 
-/// The result of [`Broker::checkpoint`](crate::Broker::checkpoint). `Display` prints a one-line summary.
+/// The result of [`Broker::backup`](crate::Broker::backup). `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct CheckpointReport {
+pub struct BackupReport {
     /// Number of topics, including internal ones.
     pub topics: usize,
     /// Number of partitions in all topics.
@@ -155,7 +155,7 @@ pub struct CheckpointReport {
     pub copied_bytes: u64,
 }
 
-impl fmt::Display for CheckpointReport {
+impl fmt::Display for BackupReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

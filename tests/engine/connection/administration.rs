@@ -1,6 +1,7 @@
 //! Administration through a connection.
 
 use thalweg::admin::OffsetReset;
+use thalweg::queue::QueueConfig;
 use thalweg::{Broker, Connection, Durability, OffsetAndMetadata, TopicConfig, TopicPartition};
 
 use super::Pair;
@@ -57,7 +58,15 @@ fn transcript(connection: &Connection) -> Vec<String> {
         connection.redrive("missing", |_| true, None),
         connection.enforce_retention().is_ok(),
         connection.compact_now().is_ok(),
-        connection.checkpoint(backup.path()).map(|report| report.topics),
+        connection.backup(backup.path()).map(|report| report.topics),
+        connection.stats().map(|stats| (
+            stats.topics,
+            stats.partitions,
+            stats.bytes_max,
+            stats.schedule,
+            0 < stats.bytes
+        )),
+        connection.recovery().map(|text| text.lines().count()),
         connection.metrics().map(|text| text.contains("messagesin_total{topic=\"t\"} 5")),
         connection.schemas().add(b"1", "first", &|stored| if stored.is_empty() { Ok(()) } else { Err("no".into()) }),
         connection.schemas().add(b"2", "second", &|stored| Err(stored.concat().into())),
@@ -89,4 +98,14 @@ fn offset_of_a_deleted_topic_is_rejected_for_its_successor() {
     connection.create_topic("t", 1, no_fsync()).unwrap();
     let error = consumer(&broker, "g").commit_sync_offsets(&[(tp(0), stale)]).unwrap_err();
     assert!(matches!(error.kind(), thalweg::ErrorKind::InconsistentTopicId { .. }), "{error}");
+}
+
+#[test]
+fn queue_with_changes_the_durability_and_the_job_size_through_a_connection() {
+    let pair = Pair::new();
+    pair.broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+    let config = QueueConfig::new().durability(Durability::Fsync).topic(TopicConfig::new().max_message_bytes(3 << 20));
+    let queue = pair.connection.queue_with("q", config).unwrap();
+    let sent = queue.push_all([vec![0; 2 << 20]]).unwrap().wait().unwrap();
+    assert_eq!(sent[0].durability, Durability::Fsync);
 }

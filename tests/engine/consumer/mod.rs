@@ -2,6 +2,7 @@
 
 mod async_api;
 mod callbacks;
+mod catch_up;
 mod contract;
 mod delivery_guarantees;
 mod errors;

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use thalweg::queue::{Queue, QueueConfig, ShareConsumerConfig};
+use thalweg::queue::{Priority, Queue, QueueConfig, ShareConsumerConfig};
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
-use thalweg::{Broker, BrokerConfig, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig};
+use thalweg::{
+    Broker, BrokerConfig, CleanupPolicy, Durability, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig,
+};
 
 use crate::queue::order::{push, take, try_take};
 use crate::share::delivery::{SECOND, SimulatedDir};
+use crate::support::{SimulatedBroker, in_virtual_time};
 
 fn tries(count: i32) -> QueueConfig {
     QueueConfig::new().tries(count).first_retry_after(Duration::ZERO)
@@ -197,4 +201,78 @@ fn corrupt_settings_do_not_bring_back_those_that_they_replaced() {
     crate::support::overwrite(&log, position as _, b"?");
     let error = Broker::open(world.dir.path()).unwrap().queue("q").unwrap_err();
     assert!(matches!(error.kind(), thalweg::ErrorKind::CorruptRecord { .. }), "{error}");
+}
+
+#[test]
+fn queue_with_changes_the_durability_of_an_existing_queue_and_all_its_priorities() {
+    let simulated = SimulatedBroker::new(BrokerConfig::new());
+    let weak = simulated.broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+    let push = |priority| weak.job("job").priority(priority).push().wait().unwrap();
+    let _ = [Priority::High, Priority::Normal].map(push);
+    simulated.broker.queue_with("q", QueueConfig::new().durability(Durability::Fsync)).unwrap();
+    let _ = [Priority::High, Priority::Normal].map(push);
+    assert_eq!(simulated.after_power_cut().broker.queue("q").unwrap().len().unwrap(), 4);
+}
+
+#[test]
+fn setting_one_topic_setting_of_a_queue_keeps_the_others() {
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::new(BrokerConfig::new());
+    let config = || broker.topic("q").unwrap().config().clone();
+    let sized = |bytes| TopicConfig::new().max_message_bytes(bytes);
+    broker.queue_with("q", QueueConfig::new().durability(Durability::Os).topic(sized(2 << 20))).unwrap();
+    assert_eq!((config().get_durability(), config().get_retention()), (Durability::Os, Some(Duration::ZERO)));
+
+    let altered = config().retention(Some(SECOND));
+    broker.alter_topic("q", altered.clone()).unwrap();
+    let queue = broker.queue_with("q", QueueConfig::new().topic(sized(4 << 20))).unwrap();
+    assert_eq!(config(), altered.clone().max_message_bytes(4 << 20));
+    queue.push_all([vec![0; 3 << 20]]).unwrap().wait().unwrap();
+    queue.job(vec![0; 3 << 20]).priority(Priority::Low).push().wait().unwrap();
+    drop((broker.queue("q").unwrap(), broker.queue_with("q", QueueConfig::new()).unwrap()));
+    assert_eq!(config(), altered.max_message_bytes(4 << 20));
+}
+
+#[test]
+fn queue_with_fails_if_it_cannot_store_the_durability() {
+    let SimulatedBroker { broker, disk, store: _store } = SimulatedBroker::new(BrokerConfig::new());
+    broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+    disk.fail(Fault::of(OperationKind::Rename).for_ever());
+    broker.queue_with("q", QueueConfig::new().durability(Durability::Fsync)).unwrap_err();
+}
+
+#[test]
+fn queue_with_changes_the_topics_of_all_priorities_at_once() {
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::new(BrokerConfig::new());
+    let weak = broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+    weak.job("job").priority(Priority::Low).push().wait().unwrap();
+    broker.queue_with("q", QueueConfig::new().durability(Durability::Fsync)).unwrap();
+    assert_eq!(broker.topic("__priority-low.q").unwrap().config().get_durability(), Durability::Fsync);
+}
+
+#[test]
+fn existing_queue_does_not_start_to_compact() {
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::new(BrokerConfig::new());
+    broker.queue("q").unwrap();
+    let topic = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).max_message_bytes(2 << 20);
+    broker.queue_with("q", QueueConfig::new().topic(topic)).unwrap();
+    let config = broker.topic("q").unwrap().config().clone();
+    assert_eq!((config.get_cleanup_policy(), config.get_max_message_bytes()), (CleanupPolicy::Delete, 2 << 20));
+}
+
+#[test]
+fn concurrent_changes_of_different_topic_settings_both_hold() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker_with_threads(dir.path(), BrokerConfig::new()).unwrap();
+        broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+        disk.set_sync_time(SECOND);
+        let changes = [TopicConfig::new().durability(Durability::Fsync), TopicConfig::new().max_message_bytes(2 << 20)];
+        thread::scope(|scope| {
+            for change in changes {
+                scope.spawn(|| broker.queue_with("q", QueueConfig::new().topic(change)).unwrap());
+            }
+        });
+        let config = broker.topic("q").unwrap().config().clone();
+        assert_eq!((config.get_durability(), config.get_max_message_bytes()), (Durability::Fsync, 2 << 20));
+    });
 }

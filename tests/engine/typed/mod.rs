@@ -3,4 +3,6 @@
 #[cfg(feature = "avro")]
 mod avro;
 mod consumer;
+#[cfg(feature = "serde")]
+mod json;
 mod producer;

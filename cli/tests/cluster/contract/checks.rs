@@ -45,6 +45,7 @@ pub(crate) const CHECKS: &[ContractCheck] = &[
     ("a serializer can have a schema", a_serializer_can_have_a_schema),
     ("the async API works", async_api_works),
     ("transactions are atomic", transactions_are_atomic),
+    ("a topic can be read up to its end, which is a marker", topic_is_read_up_to_its_last_marker),
     ("a new producer fences the old one with the same transactional id", zombies_are_fenced),
 ];
 
@@ -611,6 +612,22 @@ fn reading_committed(store: &TestStore, topic: &str) -> Consumer {
     let mut consumer = store.consumer(config);
     consumer.subscribe(&[topic]).unwrap();
     consumer
+}
+
+fn topic_is_read_up_to_its_last_marker(store: &TestStore) {
+    let topic = store.topic(2);
+    let producer = transactional(store, &topic);
+    for (value, commits) in [("kept", true), ("aborted", false)] {
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new(&topic, value).partition(1)).unwrap().wait().unwrap();
+        if commits { producer.commit_transaction() } else { producer.abort_transaction() }.unwrap();
+    }
+    let mut consumer = store.consumer(ConsumerConfig::new().isolation_level(IsolationLevel::ReadCommitted));
+    let mut ends = consumer.assign_from_beginning(&topic).unwrap();
+    ends[1].1 = 4; // a cluster writes the last marker a moment later
+    let polls = std::iter::from_fn(|| consumer.poll_until(&ends).unwrap());
+    let values = polls.flat_map(|records| records.iter().map(|record| record.text().into_owned()).collect::<Vec<_>>());
+    assert_eq!(values.collect::<Vec<_>>(), ["kept"]);
 }
 
 fn transactions_are_atomic(store: &TestStore) {

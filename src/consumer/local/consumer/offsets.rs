@@ -120,6 +120,13 @@ impl LocalConsumer {
         })
     }
 
+    /// Returns the offset up to which the assigned `partition` must be read to find the keys that compaction has moved.
+    pub(crate) fn compacted_below(&self, partition: &TopicPartition) -> Result<Offset> {
+        let (partition, level) =
+            (self.positions.get(partition)?.partition(), self.context.config().get_isolation_level());
+        Ok(partition.log()?.compacted_below().min(partition.readable_end_offset(level)?))
+    }
+
     pub(crate) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         self.check_lookup_allowed()?;
         match self.context.engine().topics.get(topic) {

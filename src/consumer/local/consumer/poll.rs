@@ -217,6 +217,10 @@ impl LocalConsumer {
         PollWakeups::new(context.engine(), self.poll_wait.waiter(), &self.subscription, insufficient, until)
     }
 
+    pub(crate) fn config_mut(&mut self) -> &mut crate::config::ConsumerConfig {
+        self.context.config_mut()
+    }
+
     pub(crate) fn defer_error(&mut self, error: Error) {
         self.fetcher.defer_error(error);
     }

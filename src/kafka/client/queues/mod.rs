@@ -50,6 +50,12 @@ impl Cluster {
         check_not_compacted(name, &topic)?;
         warn_of_retention(name, &topic);
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
+        if let Some(wanted) = config.given_max_job_bytes().filter(|wanted| *wanted != max_job_bytes) {
+            tracing::warn!(
+                queue = name,
+                "the queue's topic keeps max.message.bytes={max_job_bytes} instead of {wanted}: change it on the cluster"
+            );
+        }
         if let Some(dead_letters) = &settings.dead_letter_topic {
             queue.transport.create_dead_letter_topic(name, dead_letters)?;
             // Without the permission to read its settings, the topic is trusted.

@@ -235,7 +235,8 @@ impl Actors<'_> {
                 }
             }
             if flushes && one_in(2) {
-                process.call(Need::Everything, "flush", || producer.flush())?;
+                let flush = || if one_in(4) { block_on(producer.flush_async()) } else { producer.flush() };
+                process.call(Need::Everything, "flush", flush)?;
                 assert!(lock(&pending_callbacks).is_empty(), "flush has returned before a callback has run");
             } else if one_in(8) {
                 self.wait_for_callbacks(&pending_callbacks);

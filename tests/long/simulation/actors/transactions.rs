@@ -8,6 +8,7 @@ use thalweg::{Acks, ConsumerConfig, Error, ErrorKind, OffsetAndMetadata, Produce
 use super::Actors;
 use super::operator::is_missing_topic;
 use super::producers::Sender;
+use crate::executor::block_on;
 use crate::history::Moment;
 use crate::models::faults::Need;
 use crate::models::logs::Transaction;
@@ -115,7 +116,14 @@ impl Actors<'_> {
             }
             _ => {
                 process.models().logs.set_transaction(number, Transaction::InDoubt);
-                self.call_in(transaction, "commit", || producer.commit_transaction())?;
+                let commit = || {
+                    if one_in(4) {
+                        block_on(producer.commit_transaction_async())
+                    } else {
+                        producer.commit_transaction()
+                    }
+                };
+                self.call_in(transaction, "commit", commit)?;
                 process.models().logs.set_transaction(number, Transaction::Committed(process.now()));
             }
         }
