@@ -111,8 +111,8 @@ pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     for number in first..partitions {
         let (partition, next_unhandled) = open_partition(number)?;
         let room = max - letters.len();
-        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, |record| {
-            DeadLetter::of_group(record, group)
+        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, |name, record| {
+            DeadLetter::of_group(to_consumed_record(name, record), group)
         })?);
         from = 0;
     }

@@ -4,8 +4,10 @@ use super::dead_letters::{DeadLetter, read_dead_letter_page};
 use super::job_record::to_consumed_record;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
+use crate::jobs::{JobId, QueueTag, QueueView, StoredQueueView, read_stored_queues};
+use crate::record::Record;
 use crate::schedule::read_overdue_records;
-use crate::share::{ShareRecordDescription, UnfinishedRecords, redrive_tracking_group_id};
+use crate::share::{JobLocation, Priority, ShareRecordDescription, UnfinishedRecords, redrive_tracking_group_id};
 use crate::topic::{FetchOptions, Partition, none_if_unknown};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
@@ -17,8 +19,11 @@ impl ReadOnlyBroker {
     /// owner of the directory has just moved into the topic can be listed twice for about a second.
     ///
     /// The call reads the whole topic `__share_group_state`. If the group has no state for the partition, all of its
-    /// records are unfinished. Records of open and aborted [transactions](crate::manual::transactions) are listed too
+    /// records are unfinished. Records of open and aborted [transactions](crate::manual::transactions) can be listed
     /// until the group has passed them, regardless of its isolation level.
+    ///
+    /// For a queue, the call also reads the state of its jobs, like [`browse_jobs`](Self::browse_jobs), and leaves out those
+    /// that have ended, such as cancelled ones. If that state cannot be read, they are listed.
     ///
     /// ```
     /// use thalweg::{Broker, ReadOnlyBroker, TopicPartition};
@@ -41,16 +46,39 @@ impl ReadOnlyBroker {
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound),
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and errors from reading the directory.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
+        let (queue, priority) = Priority::split_topic(partition.topic());
+        let view = (queue == group).then(|| self.stored_queue(queue)).flatten();
+        let has_ended = |view: &StoredQueueView, id| view.status(id).is_ok_and(|status| status.is_finished());
+        let is_still_due = |scheduled| {
+            !view
+                .as_ref()
+                .is_some_and(|view| has_ended(view, JobId::scheduled(QueueTag::of(view.topic_id()), scheduled)))
+        };
+        let convert = |name: &TopicPartition, record: &Record<'_>| {
+            let location = JobLocation { priority, partition: name.partition(), offset: record.offset() };
+            let is_over =
+                view.as_ref().is_some_and(|view| has_ended(view, JobId::of_record(view.topic_id(), location, record)));
+            (!is_over).then(|| to_consumed_record(name, record))
+        };
         // Read the overdue scheduled records first, and the topic second. In the opposite order, a record that moves
         // from the schedule to the topic between the two reads would be missed.
-        let overdue =
-            if partition.partition() == 0 { read_overdue_records(self.layout(), partition, max)? } else { Vec::new() };
+        let overdue = if partition.partition() == 0 {
+            read_overdue_records(self.layout(), partition, max, is_still_due)?
+        } else {
+            Vec::new()
+        };
         let partition = self.partition(partition)?;
         let unfinished = UnfinishedRecords::read(self.layout(), group, &partition)?;
         let mut found =
-            read_unfinished_records(&partition, |from| unfinished.next_unfinished_offset(from), 0, max, Some)?;
+            read_unfinished_records(&partition, |from| unfinished.next_unfinished_offset(from), 0, max, convert)?;
         found.extend(overdue.into_iter().take(max - found.len()));
         Ok(found)
+    }
+
+    /// Returns `None` if `name` is not a queue, or if its state cannot be read.
+    fn stored_queue(&self, name: &str) -> Option<StoredQueueView> {
+        self.topic(name).ok().filter(|topic| topic.config().get_retention_share_hold())?;
+        read_stored_queues(self.layout()).ok()?.remove(name)?.ok()
     }
 
     /// Returns the unfinished records of a partition that were delivered before, with their delivery counts and last failures, like
@@ -123,7 +151,7 @@ pub(super) fn read_unfinished_records<T>(
     next_unfinished: impl Fn(Offset) -> Offset,
     from: Offset,
     max: usize,
-    convert: impl Fn(ConsumedRecord) -> Option<T>,
+    convert: impl Fn(&TopicPartition, &Record<'_>) -> Option<T>,
 ) -> Result<Vec<T>> {
     partition.availability().loaded()?;
     let mut found = Vec::new();
@@ -137,7 +165,7 @@ pub(super) fn read_unfinished_records<T>(
             fetched => fetched?.decode(true)?,
         };
         let remaining = records.iter().filter(|record| next_unfinished(record.offset()) == record.offset());
-        let remaining = remaining.filter_map(|record| convert(to_consumed_record(records.partition(), &record)));
+        let remaining = remaining.filter_map(|record| convert(records.partition(), &record));
         found.extend(remaining.take(max - found.len()));
         if records.next_offset() <= offset {
             break;

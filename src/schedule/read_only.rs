@@ -32,15 +32,16 @@ pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<St
     Ok(counts)
 }
 
-/// Returns up to `max` overdue records for the topic of `partition`, earliest first, with offset -1.
+/// Returns up to `max` wanted, overdue records for the topic of `partition`, earliest first, with offset -1.
 pub(crate) fn read_overdue_records(
     layout: &DirectoryLayout,
     partition: &TopicPartition,
     max: usize,
+    is_wanted: impl Fn(ScheduledId) -> bool,
 ) -> Result<Vec<ConsumedRecord>> {
     let mut earliest = std::collections::BTreeMap::new();
     for_each_unsent(layout, Unsent::Overdue, |scheduled, entry, _| {
-        if scheduled.topic != partition.topic() {
+        if scheduled.topic != partition.topic() || !is_wanted(scheduled.id) {
             return;
         }
         let headers = scheduled.headers.iter().map(|(name, value)| ((*name).to_owned(), value.map(<[u8]>::to_vec)));
