@@ -19,7 +19,7 @@ pub(crate) const DEFAULT_DIR: &str = "thalweg-data";
 const EXAMPLES: &str = "\
 Examples:
   thalweg topics                          list the topics of ./thalweg-data
-  thalweg -d /var/lib/app consume orders  print every record of a topic
+  thalweg -d data consume orders          print every record of a topic
   journalctl -o cat | thalweg produce journal
   thalweg ui                              show queues, topics and groups in a browser
   thalweg serve                           accept Kafka clients

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
+use crate::hint::with_directory;
 use crate::text::DisplayBytes;
 
 pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
@@ -63,11 +64,12 @@ impl From<thalweg::Error> for CommandError {
             }
             thalweg::ErrorKind::CorruptRecord { .. }
             | thalweg::ErrorKind::Replica { failure: thalweg::replica::ReplicaFailure::Damaged, .. } => {
-                CommandError::Damage(Some(error.to_string()))
+                CommandError::Damage(Some(with_directory(&error)))
             }
             thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
                 CommandError::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
             }
+            thalweg::ErrorKind::Replica { .. } => CommandError::Failed(with_directory(&error)),
             _ => CommandError::Failed(error.to_string()),
         }
     }

@@ -5,15 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
-use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
+use thalweg::{Connection, ReadOnlyBroker, TopicPartition};
 
 use crate::cli::GlobalOptions;
+use crate::directory::was_killed;
 use crate::failure::Result;
 
 /// The file to which a broker publishes its metrics if `metrics.file` is true.
 const METRICS_FILE: &str = "thalweg.prom";
-
-const SOCKET_FILE: &str = "thalweg.sock";
 
 /// A metrics file is stale, as left by a killed process, once it is older than both this many publishing intervals and
 /// the age below.
@@ -66,9 +65,7 @@ impl MetricsSnapshot {
             Ok(metrics) => return Ok(metrics),
             Err(error) => error,
         };
-        // Only a process that was killed leaves a socket that refuses connections.
-        let was_killed = matches!(error.kind(), ErrorKind::NotRunning { .. }) && common.dir.join(SOCKET_FILE).exists();
-        let published = MetricsSnapshot::from_metrics_file(common).filter(|_| !was_killed);
+        let published = MetricsSnapshot::from_metrics_file(common).filter(|_| !was_killed(&common.dir, &error));
         Ok(MetricsSnapshot {
             connection_error: Some(error),
             ..published.map_or_else(|| MetricsSnapshot::from_logs(&broker), Ok)?

@@ -67,3 +67,21 @@ pub(crate) fn notice(text: impl Display) {
     let text = if stderr.is_terminal() { escape_for_terminal(&text) } else { text };
     let _ = writeln!(stderr, "{text}");
 }
+
+/// Says what a risky change will do. On a terminal, it then asks `question` unless `is_confirmed`, and returns whether to continue.
+pub(crate) fn confirm(
+    consequence: Option<&str>,
+    question: impl FnOnce() -> String,
+    is_confirmed: bool,
+) -> io::Result<bool> {
+    if let Some(consequence) = consequence {
+        notice(format_args!("warning: {consequence}"));
+    }
+    if is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    notice(format_args!("{} [y/N]", question()));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(["y", "yes"].contains(&&*answer.trim().to_lowercase()))
+}

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use thalweg::Connection;
 use thalweg::replica::{ReplicaState, ReplicaStats};
 
+use crate::hint::with_directory;
 use crate::units::{age_text, bytes_text, pluralize, time_text};
 
 #[derive(Clone, Debug)]
@@ -23,11 +24,14 @@ impl ReplicaStatus {
         let error = last_error.as_ref().filter(|_| matches!(state, ReplicaState::Failing | ReplicaState::Fenced));
         let damage =
             || format!("the daily check has found {}", pluralize(*damaged_objects, "missing or damaged object"));
-        error.map(|(_, error)| error.clone()).or_else(|| (0 < *damaged_objects).then(damage))
+        error.map(|(_, error)| with_directory(error)).or_else(|| (0 < *damaged_objects).then(damage))
     }
 
     pub(crate) fn last_error_text(&self) -> Option<String> {
-        self.0.last_error.as_ref().map(|(time, error)| format!("last error, at {}: {error}", time_text(*time)))
+        self.0
+            .last_error
+            .as_ref()
+            .map(|(time, error)| format!("last error, at {}: {}", time_text(*time), with_directory(error)))
     }
 
     pub(crate) fn lag_text(&self) -> String {

@@ -1,18 +1,24 @@
 //! Human-readable text tables.
 
 use std::io::{self, Write};
+use std::ops::Range;
 
 use crate::text::DisplayBytes;
 
-/// A table whose columns are as wide as their longest cell. Numeric columns are right-aligned, and terminal control
-/// characters are escaped.
+/// A table whose columns are as wide as their longest cell. Terminal control characters are escaped.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
+    number_columns: Range<usize>,
 }
 
 impl Table {
     pub(crate) fn new(head: &[&str]) -> Self {
-        Table { rows: vec![head.iter().map(|cell| (*cell).to_owned()).collect()] }
+        Table { rows: vec![head.iter().map(|cell| (*cell).to_owned()).collect()], number_columns: 0..0 }
+    }
+
+    /// Right-aligns these columns.
+    pub(crate) fn with_numbers(self, number_columns: Range<usize>) -> Self {
+        Table { number_columns, ..self }
     }
 
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -29,16 +35,15 @@ impl Table {
         let width =
             |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
         let widths: Vec<_> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-        let is_number = |column: usize| {
-            let mut cells = self.rows.iter().skip(1).filter_map(|row| row.get(column)).peekable();
-            cells.peek().is_some() && cells.all(|cell| cell.starts_with(|c: char| c.is_ascii_digit()) || cell == "-")
-        };
-        let right_aligned: Vec<_> = (0..columns).map(is_number).collect();
         for row in &self.rows {
             let mut line = String::new();
-            for ((cell, width), is_number) in row.iter().zip(&widths).zip(&right_aligned) {
+            for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 let pad = " ".repeat(width - cell.chars().count());
-                if *is_number { line += &format!("{pad}{cell}  ") } else { line += &format!("{cell}{pad}  ") }
+                if self.number_columns.contains(&column) {
+                    line += &format!("{pad}{cell}  ")
+                } else {
+                    line += &format!("{cell}{pad}  ")
+                }
             }
             writeln!(out, "{}", line.trim_end())?;
         }
@@ -52,7 +57,7 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_numbers_right_justified() {
-        let mut table = Table::new(&["TOPIC", "SIZE", "NOTE"]);
+        let mut table = Table::new(&["TOPIC", "SIZE", "NOTE"]).with_numbers(1..2);
         table.add_row(["a", "12 bytes", ""].map(str::to_owned));
         table.add_row(["longer", "1 KiB", "x"].map(str::to_owned));
         let mut out = Vec::new();

@@ -1,6 +1,7 @@
 //! The screen layout of `thalweg top`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Add;
 use std::time::{Duration, SystemTime};
 
 use ratatui::Frame;
@@ -10,6 +11,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table};
 
 use crate::cli::GlobalOptions;
+use crate::hint::hint;
 use crate::numbers::{MetricsSnapshot, Sample};
 use crate::text::DisplayBytes;
 use crate::units::{age_text, bytes_text, count_text, pluralize};
@@ -133,8 +135,11 @@ impl TopView {
         let mut lines = vec![Line::from(store)];
         let closed = get("kafka_server_replicamanager_offlinereplicacount");
         if 0.0 < closed {
-            let text =
-                format!("{} offline; run `thalweg log verify` for the reason", pluralize(closed as u64, "partition"));
+            let text = format!(
+                "{} offline; run {} for the reason",
+                pluralize(closed as u64, "partition"),
+                escape_for_terminal(&hint("verify"))
+            );
             lines.push(Line::styled(text, self.alert_style));
         }
         let unavailable: Vec<_> = metrics
@@ -242,25 +247,28 @@ impl TopView {
     }
 
     fn queues_table(&self) -> TopTable {
-        let (ages, acquired) = (
-            self.metric_values_by_labels("thalweg_queue_oldest_seconds"),
-            self.metric_values_by_labels("thalweg_queue_in_hand"),
-        );
-        let of =
-            |metrics: &HashMap<&[_], f64>, queue: &Sample| metrics.get(queue.labels.as_slice()).copied().unwrap_or(0.0);
-        let queues = self.metrics.samples_named("thalweg_queue_backlog");
-        let queues = queues.filter(|sample| !sample.label("group").starts_with("redrive.")).map(|sample| {
-            let oldest = of(&ages, sample);
-            let age = if sample.value == 0.0 { String::new() } else { age_text(oldest) };
-            let acquired = of(&acquired, sample);
-            (
-                (oldest, sample.value),
-                vec![escape_for_terminal(sample.label("group")), count_text(sample.value), count_text(acquired), age],
-            )
+        // The metrics have a sample for each topic of a queue, and so for each priority.
+        let by_queue = |name: &str, combine: fn(f64, f64) -> f64| {
+            let mut values = BTreeMap::<String, f64>::new();
+            for sample in self.metrics.samples_named(name) {
+                let value = values.entry(sample.label("group").to_owned()).or_default();
+                *value = combine(*value, sample.value);
+            }
+            values
+        };
+        let [backlogs, acquired] =
+            ["thalweg_queue_backlog", "thalweg_queue_in_hand"].map(|name| by_queue(name, f64::add));
+        let ages = by_queue("thalweg_queue_oldest_seconds", f64::max);
+        let queues = backlogs.iter().filter(|(name, _)| !name.starts_with("redrive.")).map(|(name, &backlog)| {
+            let oldest = ages.get(name).copied().unwrap_or(0.0);
+            let age = if backlog == 0.0 { String::new() } else { age_text(oldest) };
+            // The logs also show the deliveries of a killed application as acquired.
+            let running = acquired.get(name).copied().filter(|_| self.metrics.is_from_running_broker).unwrap_or(0.0);
+            ((oldest, backlog), vec![escape_for_terminal(name), count_text(backlog), count_text(running), age])
         });
         TopTable {
             title: "QUEUE",
-            column_titles: &["BACKLOG", "ACQUIRED", "OLDEST JOB"],
+            column_titles: &["BACKLOG", "RUNNING", "OLDEST JOB"],
             rows: sort_rows_descending(queues),
         }
     }
@@ -328,6 +336,25 @@ impl TopTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn queue_has_one_row_and_runs_jobs_only_while_the_application_runs() {
+        let rows = |is_from_running_broker| {
+            let samples = [("mails", 2.0), ("__priority-high.mails", 1.0)].into_iter().flat_map(|(topic, value)| {
+                let labels = vec![("group".to_owned(), "mails".to_owned()), ("topic".to_owned(), topic.to_owned())];
+                ["backlog", "in_hand", "oldest_seconds"].map(|name| Sample {
+                    name: format!("thalweg_queue_{name}"),
+                    labels: labels.clone(),
+                    value,
+                })
+            });
+            let metrics =
+                MetricsSnapshot { is_from_running_broker, samples: samples.collect(), ..MetricsSnapshot::default() };
+            TopView::new(&GlobalOptions { dir: "data".into(), json: false, wait: None }, metrics).queues_table().rows
+        };
+        assert_eq!(rows(true), [["mails", "3", "3", "2 s"]]);
+        assert_eq!(rows(false), [["mails", "3", "0", "2 s"]]);
+    }
 
     #[test]
     fn no_table_gets_more_rows_than_it_requests() {

@@ -7,6 +7,7 @@ mod operating;
 mod positions;
 #[cfg(unix)]
 mod processes;
+mod queues;
 mod released;
 #[cfg(unix)]
 mod replica;

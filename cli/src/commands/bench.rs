@@ -58,7 +58,7 @@ impl Bench {
         ];
         dir.close()?;
         let mut out = io::stdout().lock();
-        let mut table = Table::new(&["", "THALWEG", "PLAIN FILE", "OF IT"]);
+        let mut table = Table::new(&["", "THALWEG", "PLAIN FILE", "OF IT"]).with_numbers(1..4);
         for Measurement { workload_name: what, unit, thalweg_rate: thalweg, plain_file_rate: plain } in measured {
             if common.json {
                 writeln!(out, "{}", json!({"what": what, "unit": unit, "thalweg": thalweg, "plain_file": plain}))?;

@@ -11,8 +11,10 @@ use thalweg::{Connection, ErrorKind, Offset, ReadOnlyBroker, Timestamp, TopicPar
 use super::topics::select_partitions;
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
+use crate::hint::hint;
 use crate::output::{Output, notice};
 use crate::position::Position;
+use crate::queue_part::{QueuePart, Role, is_share_group, stored_queue_filter};
 use crate::table::Table;
 use crate::units::{self, pluralize};
 
@@ -185,6 +187,11 @@ impl Groups {
                     if groups.all_groups {
                         out.text(format!("{name}:"))?;
                     }
+                    if let Some(part) = QueuePart::of_stored_group(&broker, &name) {
+                        notice(part.how_to_list());
+                    } else if is_share_group(&broker, &name) {
+                        notice(format!("{name} is a share group: {} shows its backlog", hint("queue")));
+                    }
                     let describe = if *members { describe_members } else { describe_group };
                     describe(&broker, &name, &mut out)?;
                 }
@@ -192,9 +199,8 @@ impl Groups {
             GroupsCommand::ResetOffsets(reset) => reset.run(common, &mut out)?,
             GroupsCommand::Delete { name, execute: false } => {
                 let (name, broker) = (name.get(), common.open_read_only()?);
-                let text = if broker.groups()?.iter().any(|group| group.group == name && group.protocol_type == "share")
-                {
-                    format!("{name} belongs to a queue: jobs that are done would come again")
+                let text = if let Some(consequence) = effect_of_deleting_share_group(&broker, name) {
+                    consequence
                 } else {
                     let count = broker.group(name)?.offsets.len();
                     format!("{name} has committed offsets of {}", pluralize(count as u64, "partition"))
@@ -204,12 +210,39 @@ impl Groups {
             }
             GroupsCommand::Delete { name, execute: true } => {
                 let name = name.get();
+                if let Some(consequence) = effect_of_deleting_share_group(&common.open_read_only()?, name) {
+                    notice(format!("warning: {consequence}"));
+                }
                 common.change(|broker| Ok(broker.delete_group(name)?))?;
                 out.report(&json!({"group": name, "deleted": true}), format!("deleted {name}"))?;
             }
         }
         Ok(out.flush()?)
     }
+}
+
+/// Returns `None` unless `name` is a share group.
+fn effect_of_deleting_share_group(reader: &ReadOnlyBroker, name: &str) -> Option<String> {
+    let Some(part) = QueuePart::of_stored_group(reader, name) else {
+        return is_share_group(reader, name).then(|| format!("{name} is a share group, which would lose its progress"));
+    };
+    let effect = match part.role {
+        Role::DeadLetters => "dead letters that were redriven or discarded can come back",
+        Role::Main | Role::Priority => "jobs that are done can run again",
+    };
+    Some(format!("{part}, and without this group, {effect}; {}", part.how_to_remove()))
+}
+
+/// Explains why the offsets of `name` cannot be reset, if it is a share group.
+fn reason_against_reset(reader: &ReadOnlyBroker, name: &str) -> Option<String> {
+    let Some(part) = QueuePart::of_stored_group(reader, name) else {
+        return is_share_group(reader, name)
+            .then(|| format!("{name} is a share group, and has no committed offsets to reset"));
+    };
+    let [redrive, purge] = ["redrive", "purge"].map(|action| hint(format_args!("queue {action} {}", part.queue)));
+    Some(format!(
+        "{part}, and has no offsets to reset: {redrive} runs dead jobs again, and {purge} drops unfinished ones"
+    ))
 }
 
 struct MovedOffset {
@@ -228,7 +261,7 @@ impl ResetOffsets {
             true => common.change(|writer| self.reset(common, Some(writer), &mut rows)),
             false => self.reset(common, None, &mut rows),
         };
-        let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]);
+        let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]).with_numbers(1..4);
         let printed = rows.into_iter().try_for_each(|MovedOffset { group, partition, old, new }| {
             let (topic, number, shown) =
                 (partition.topic(), partition.partition(), old.map_or("-".to_owned(), |old| old.to_string()));
@@ -248,6 +281,12 @@ impl ResetOffsets {
         let (reader, to) = (common.open_read_only()?, self.target.to_reset());
         let mut selected = Vec::new();
         for group in self.groups.names(&reader)? {
+            match reason_against_reset(&reader, &group) {
+                // A preview for a named topic succeeds for any group.
+                Some(reason) if !self.execute && !self.topic.is_empty() => notice(format!("warning: {reason}")),
+                Some(reason) => return failed(reason),
+                None => {}
+            }
             let committed = committed_offsets(&reader, &group)?;
             let mut partitions = self.select_partitions(&reader, &group)?;
             if self.groups.all_groups {
@@ -334,21 +373,26 @@ fn describe_members(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Re
 }
 
 fn list_groups(common: &GlobalOptions, out: &mut Output) -> Result<()> {
-    let mut table = Table::new(&["GROUP", "KIND", "STATE"]);
-    for group in common.open_read_only()?.groups()? {
-        let (kind, state) = (group.protocol_type, group.state.to_string());
-        if common.json {
-            out.json(&json!({"group": group.group, "kind": kind, "state": state}))?;
-        }
-        table.add_row([group.group, kind, state]);
+    let (broker, mut table) = (common.open_read_only()?, Table::new(&["GROUP", "KIND", "STATE", "QUEUE"]));
+    let (is_queue, mut has_queues) = (stored_queue_filter(&broker), false);
+    for group in broker.groups()? {
+        let (name, kind, state) = (&group.group, group.protocol_type, group.state.to_string());
+        let queue = QueuePart::of_group(name, &is_queue).map(|part| part.queue);
+        has_queues |= queue.is_some();
+        out.json(&json!({"group": name, "kind": kind, "state": state, "queue": queue}))?;
+        table.add_row([name.clone(), kind, state, queue.unwrap_or_default().to_owned()]);
     }
     out.table(&table)?;
+    if has_queues && !common.json {
+        out.flush()?;
+        notice(format!("some groups belong to queues: {} counts their jobs", hint("queue")));
+    }
     Ok(())
 }
 
 fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Result<()> {
     let group: GroupDescription = broker.group(name)?;
-    let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]);
+    let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]).with_numbers(1..5);
     for offset in &group.offsets {
         let committed = offset.committed.as_ref().map(|committed| committed.offset());
         let (topic, number) = (offset.partition.topic(), offset.partition.partition());

@@ -12,6 +12,7 @@ use thalweg::replica::ReplicaState;
 use crate::cli::GlobalOptions;
 use crate::directory::connect;
 use crate::failure::{Result, failed};
+use crate::hint::hint;
 use crate::numbers::MetricsSnapshot;
 use crate::replica_status::ReplicaStatus;
 use crate::units::{parse_duration, pluralize};
@@ -87,7 +88,7 @@ fn check(path: &Path) -> Result<Option<ReplicaStatus>, String> {
     match problems.is_empty() {
         true => Ok(replica),
         false => {
-            Err(format!("the application is running with {}; `thalweg verify` shows the cause", problems.join(", ")))
+            Err(format!("the application is running with {}; {} shows the cause", problems.join(", "), hint("verify")))
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::units::bytes_text;
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg log verify                                   check for corruption
+  thalweg log compact                                  compact the compacted topics now
   thalweg log repair                                   preview a repair
   thalweg log checkpoint /backup/monday                write a consistent backup";
 

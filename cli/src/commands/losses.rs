@@ -7,6 +7,7 @@ use thalweg::admin::{clear_possible_losses, possible_losses};
 use crate::cli::GlobalOptions;
 use crate::directory::write_for_application;
 use crate::failure::{CommandError, Result};
+use crate::hint::hint;
 use crate::output::notice;
 use crate::units::time_text;
 
@@ -48,7 +49,7 @@ pub(super) fn warn_of_possible_losses(common: &GlobalOptions, reported: usize) -
     // The command itself reports a directory that cannot be read.
     let losses = possible_losses(&common.dir).unwrap_or_default();
     if let Some(newest) = losses.last().filter(|_| reported < losses.len()) {
-        notice(format!("warning: a possible loss is on record, see `thalweg losses`: {newest}"));
+        notice(format!("warning: a possible loss is on record, see {}: {newest}", hint("losses")));
     }
     losses.len()
 }

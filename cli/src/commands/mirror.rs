@@ -11,6 +11,7 @@ use thalweg::{Broker, BrokerConfig, ErrorKind, TopicDescription};
 use crate::cli::GlobalOptions;
 use crate::directory::leave_root;
 use crate::failure::{CommandError, Result, failed};
+use crate::hint::{hint, quoted};
 use crate::output::notice;
 use crate::properties;
 use crate::stop::StopSignal;
@@ -190,9 +191,9 @@ impl Mirror {
         }
         if 0 < stats.records_dead_lettered() {
             notice(format_args!(
-                "moved {} to the dead-letter topic: run `thalweg queue dead-letters mirror` to see why the \
-                 cluster rejected them",
-                pluralize(stats.records_dead_lettered(), "record")
+                "moved {} to the dead-letter topic: run {} to see why the cluster rejected them",
+                pluralize(stats.records_dead_lettered(), "record"),
+                hint("queue dead-letters mirror")
             ));
         }
         if 0 < stats.lost {
@@ -282,10 +283,11 @@ impl RetentionChangeReporter<'_> {
             ));
         }
         for group in stats.blocking_groups().iter().filter(|group| !self.groups_blocking_deletion.contains(group)) {
+            let delete = hint(format_args!("groups delete {}", quoted(group)));
             let group = group.escape_debug();
             notice(format_args!(
                 "replicated records are retained locally until group {group} has read them; if that group is no \
-                 longer used, remove it with `thalweg groups delete`"
+                 longer used, remove it with {delete}"
             ));
         }
         self.groups_blocking_deletion = stats.blocking_groups().to_vec();

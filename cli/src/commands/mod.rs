@@ -29,6 +29,7 @@ use crate::failure::{Result, failed};
 
 pub(crate) fn run(cli: &Cli) -> Result<()> {
     use Command::{Bench, Completions, Health, Losses, Man, Users, Verify};
+    crate::hint::set_directory(cli);
     if matches!(cli.command, Losses(_) | Health(_) | Verify(_) | Users(_) | Bench(_) | Completions { .. } | Man { .. })
     {
         return dispatch(cli);
@@ -65,9 +66,8 @@ fn dispatch(cli: &Cli) -> Result<()> {
             clap_complete::generate(*shell, &mut Cli::command(), "thalweg", &mut script);
             Ok(io::stdout().write_all(&script)?)
         }
-        Command::Man { directory } => match clap_mangen::generate_to(Cli::command(), directory) {
-            Ok(()) => Ok(()),
-            Err(error) => failed(format!("cannot write the man pages to {}: {error}", directory.display())),
-        },
+        Command::Man { directory } => std::fs::create_dir_all(directory)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .or_else(|error| failed(format!("cannot write the man pages to {}: {error}", directory.display()))),
     }
 }

@@ -5,13 +5,17 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use thalweg::{Compression, Timestamp, TopicConfig};
+use thalweg::admin::TopicDescription;
+use thalweg::producer::Ack;
+use thalweg::{Compression, Producer, ProducerRecord, Timestamp, TopicConfig};
 
 use crate::cli::GlobalOptions;
 use crate::directory::find_or_create_topic;
 use crate::failure::{CommandError, Result};
+use crate::hint::hint;
 use crate::output::notice;
-use crate::sending::{HeaderSyntax, LineFormat, LineSender, check_input_files, producer_config};
+use crate::queue_part::{QueuePart, Role, holds_jobs, topic_setting};
+use crate::sending::{Destination, HeaderSyntax, LineFormat, LineSender, check_input_files, producer_config};
 use crate::stop::StopSignal;
 use crate::units::{self, pluralize};
 
@@ -92,7 +96,16 @@ impl Produce {
         let count = common.create_and_change(|broker| {
             let create = || broker.create_topic(name, self.partitions, TopicConfig::new()).map(drop);
             let topic = find_or_create_topic(broker, name, "topic", create)?;
-            LineSender::new(broker.producer(config)?, &topic, &format, self.rate, &stop).send_all(&[], &self.files)
+            if let Some(part) =
+                common.open_read_only().ok().and_then(|reader| QueuePart::of_stored_topic(&reader, name))
+            {
+                let effect = if part.role == Role::Main { ", so each record becomes a job" } else { "" };
+                let push = hint(format_args!("queue push {}", part.queue));
+                notice(format!("warning: {part}{effect}: {push} adds jobs and prints their ids"));
+            }
+            let destination =
+                ExpiryWarner { producer: broker.producer(config)?, topic: name, cutoff: retention_cutoff(&topic) };
+            LineSender::new(destination, &topic, &format, self.rate, &stop).send_all(&[], &self.files)
         })?;
         notice(format!("sent {} to {name}", pluralize(count, "record")));
         let mut out = common.output();
@@ -141,6 +154,53 @@ impl Produce {
             headers: headers.collect::<Result<_, _>>()?,
             timestamp: self.timestamp,
         })
+    }
+}
+
+/// Returns the time before which the topic's records have expired, unless their own timestamps do not decide that.
+fn retention_cutoff(topic: &TopicDescription) -> Option<Timestamp> {
+    let deletes = topic_setting(topic, "cleanup.policy")?.contains("delete") && !holds_jobs(topic);
+    let keeps_timestamps = topic_setting(topic, "message.timestamp.type")? != "LogAppendTime";
+    let retention: i64 = topic_setting(topic, "retention.ms")?.parse().ok()?;
+    (deletes && keeps_timestamps && 0 <= retention).then(|| jiff::Timestamp::now().as_millisecond() - retention)
+}
+
+/// A producer that warns at the first record that is already older than the topic's retention.
+struct ExpiryWarner<'a> {
+    producer: Producer,
+    topic: &'a str,
+    /// `None` after the warning.
+    cutoff: Option<Timestamp>,
+}
+
+impl Destination for ExpiryWarner<'_> {
+    type Ack = Ack;
+
+    fn send(&mut self, record: ProducerRecord<'_>) -> Result<Ack, String> {
+        if let Some(time) = record.get_timestamp()
+            && let Some(cutoff) = self.cutoff.take_if(|cutoff| (0..*cutoff).contains(&time))
+        {
+            notice(format!(
+                "warning: records from before {} are older than the retention of {}, and will expire as soon as the \
+                 application checks it; to keep them, run {} now",
+                units::time_text(cutoff),
+                self.topic,
+                hint(format_args!("topics alter {} -c retention.ms=-1", self.topic))
+            ));
+        }
+        Destination::send(&mut self.producer, record)
+    }
+
+    fn try_wait(ack: &Ack) -> Option<thalweg::Result<()>> {
+        Producer::try_wait(ack)
+    }
+
+    fn wait(ack: Ack) -> thalweg::Result<()> {
+        Producer::wait(ack)
+    }
+
+    fn close(self) -> thalweg::Result<()> {
+        Destination::close(self.producer)
     }
 }
 

@@ -13,6 +13,7 @@ use thalweg::{BrokerConfig, Connection, ErrorKind};
 use crate::cli::GlobalOptions;
 use crate::directory::{leave_root, write_for_application};
 use crate::failure::{CommandError, Result, failed};
+use crate::hint::hint;
 use crate::output::notice;
 use crate::properties;
 use crate::replica_status::ReplicaStatus;
@@ -189,7 +190,8 @@ impl ReplicaCommand {
     }
 
     fn points(&self, common: &GlobalOptions) -> Result<()> {
-        let (mut out, mut table) = (common.output(), Table::new(&["TIME", "AT", "EPOCH", "NUMBER", "GAP", "STATE"]));
+        let (mut out, mut table) =
+            (common.output(), Table::new(&["TIME", "AT", "EPOCH", "NUMBER", "GAP", "STATE"]).with_numbers(1..5));
         let replica = self.open(common)?;
         for point in replica.points()? {
             out.json(&point_json(&point))?;
@@ -252,10 +254,10 @@ impl ReplicaCommand {
             ));
         }
         if !if_missing {
-            notice(
-                "this copy does not write to the replica; if it replaces the original, run `thalweg replica take-over` \
-                 with the same -d and --url",
-            );
+            notice(format!(
+                "this copy does not write to the replica; if it replaces the original, run {} with the same --url",
+                hint("replica take-over")
+            ));
         }
         let object = json!({
             "restored": true, "point": point_json(&report.point), "topics": report.topics, "bytes": report.bytes,
@@ -274,7 +276,7 @@ fn check_intact(replica: &Replica) -> Result<()> {
         found => found?.problems,
     };
     let Some(first) = problems.first() else { return Ok(()) };
-    notice(format!("{first}; `thalweg replica verify` lists the damage"));
+    notice(format!("{first}; {}, with the same --url if any, lists the damage", hint("replica verify")));
     Err(CommandError::Damage(None))
 }
 

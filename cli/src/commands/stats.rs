@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::{Map, json};
-use thalweg::ErrorKind;
 
 use crate::cli::GlobalOptions;
+use crate::directory::report_stored_state;
 use crate::failure::Result;
 use crate::numbers::MetricsSnapshot;
 use crate::output::notice;
@@ -19,19 +19,15 @@ pub(crate) struct Stats {}
 impl Stats {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = common.output();
-        let mut table = Table::new(&["NAME", "VALUE", "OF"]);
+        let mut table = Table::new(&["NAME", "VALUE", "OF"]).with_numbers(1..2);
         let metrics = MetricsSnapshot::read(common)?;
         match (&metrics.connection_error, metrics.is_from_running_broker) {
             (None, true) => {}
             (Some(_), true) => {
                 notice("the application does not answer on its socket; these figures are from its metrics file")
             }
-            (Some(error), false) if !matches!(error.kind(), ErrorKind::NotRunning { .. }) => {
-                notice(format!("showing the stored state, because the application did not answer: {error}"));
-            }
-            (_, false) => {
-                notice("the application is not running, or has its socket turned off; showing the stored state")
-            }
+            (Some(error), false) => report_stored_state(&common.dir, error),
+            (None, false) => notice("the application is not running; a command has the directory open"),
         }
         for sample in metrics.samples {
             let (labels, value) = (&sample.labels, sample.value);

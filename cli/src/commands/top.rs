@@ -8,6 +8,7 @@ use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
+use crate::hint::hint;
 use crate::numbers::MetricsSnapshot;
 use crate::stop::StopSignal;
 use crate::top_view::TopView;
@@ -31,10 +32,10 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl Top {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         if common.json {
-            return Err(CommandError::Usage("top does not support --json: use `thalweg stats --json`".to_owned()));
+            return Err(CommandError::Usage(format!("top does not support --json: use {}", hint("stats --json"))));
         }
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-            return failed("top needs a terminal; `thalweg stats` prints the same metrics");
+            return failed(format!("top needs a terminal; {} prints the same metrics", hint("stats")));
         }
         let mut view = match MetricsSnapshot::read(common) {
             Ok(numbers) => TopView::new(common, numbers),

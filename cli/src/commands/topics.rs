@@ -1,6 +1,5 @@
 //! The `thalweg topics` subcommand, which lists and administers topics.
 
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,9 +11,11 @@ use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicConfig, TopicPartition
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
-use crate::output::{Output, notice};
+use crate::hint::hint;
+use crate::output::{Output, confirm, notice};
 use crate::position::Position;
 use crate::properties;
+use crate::queue_part::{QueuePart, Role, holds_jobs, stored_queue_filter};
 use crate::table::Table;
 use crate::units::{bytes_text, pluralize};
 
@@ -155,6 +156,7 @@ impl Topics {
             TopicsCommand::Describe(name) => describe_topic(common, name.get(), &mut out)?,
             TopicsCommand::Create { name, partitions, if_not_exists, settings, .. } => {
                 let (name, config) = (name.get(), config_from_properties(&settings.read()?)?);
+                note_if_queue(common, name);
                 let create = |broker: &Connection| match broker.create_topic(name, *partitions, config) {
                     Err(error) if *if_not_exists && matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                         Ok(None)
@@ -179,14 +181,13 @@ impl Topics {
                     let reason = "nothing to change: pass --config, --config-file, --delete-config or --partitions";
                     return Err(CommandError::Usage(reason.to_owned()));
                 }
+                note_if_queue(common, name);
                 common.change(|broker| alter_topic(broker, name, *partitions, delete_config, changed))?;
                 out.report(&json!({"topic": name, "changed": true}), format!("changed {name}"))?;
             }
             TopicsCommand::Delete { name, yes } => {
                 let name = name.get();
-                if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-                    confirm_deletion(common, name)?;
-                }
+                confirm_deletion(common, name, *yes)?;
                 common.change(|broker| Ok(broker.delete_topic(name)?))?;
                 out.report(&json!({"topic": name, "deleted": true}), format!("deleted {name}"))?;
             }
@@ -195,7 +196,7 @@ impl Topics {
                 let mut delete = |writer: Option<&Connection>| {
                     let reader = common.open_read_only()?;
                     let topic = reader.topic(name)?;
-                    check_records_may_be_deleted(&topic)?;
+                    check_records_may_be_deleted(&reader, &topic)?;
                     let partitions = select_partitions(&topic, *partition)?;
                     let partitions = partitions.iter().map(|partition| reader.partition(partition));
                     delete_records(&partitions.collect::<thalweg::Result<Vec<_>>>()?, *before, writer, &mut out)
@@ -237,7 +238,8 @@ fn alter_topic(
         }
         if !is_known {
             return failed(format!(
-                "{key} is not a setting of this topic: `thalweg topics describe {name}` lists them"
+                "{key} is not a setting of this topic: {} lists them",
+                hint(format_args!("topics describe {name}"))
             ));
         }
         config = config.without_property(&key);
@@ -249,18 +251,41 @@ fn alter_topic(
     Ok(broker.alter_topic(name, config).map(drop)?)
 }
 
-fn confirm_deletion(common: &GlobalOptions, name: &str) -> Result<()> {
+/// Says so if the topic belongs to a queue. The command itself reports a directory that cannot be read.
+fn note_if_queue(common: &GlobalOptions, name: &str) {
+    if let Some(part) = common.open_read_only().ok().and_then(|reader| QueuePart::of_stored_topic(&reader, name)) {
+        notice(part.how_to_list());
+    }
+}
+
+fn confirm_deletion(common: &GlobalOptions, name: &str, is_confirmed: bool) -> Result<()> {
     let broker = common.open_read_only()?;
-    // A corrupt topic can still be deleted.
-    let size = match broker.topic(name) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Err(error.into()),
-        topic => topic.ok().and_then(|topic| compute_topic_totals(&broker, &topic).ok()),
+    // A corrupt topic can still be deleted. The deletion reports a missing one, or finishes an interrupted deletion of it.
+    let topic = broker.topic(name);
+    let is_missing =
+        topic.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+    let consequence = match QueuePart::of_stored_topic(&broker, name) {
+        _ if is_missing => return Ok(()),
+        Some(part) => {
+            let effect = match part.role {
+                Role::Main => {
+                    "deletes all its jobs, also scheduled ones, but leaves its group and its dead letters behind"
+                }
+                Role::DeadLetters => "deletes the queue's dead letters",
+                Role::Priority => {
+                    return failed(format!("{part}, and cannot be deleted alone: {}", part.how_to_remove()));
+                }
+            };
+            Some(format!("{part}, and deleting this topic {effect}; {}", part.how_to_remove()))
+        }
+        None => None,
     };
-    let size = size.map_or(String::new(), |totals| format!(" ({})", bytes_text(totals.bytes)));
-    notice(format!("Delete {name} with all its records{size}? [y/N]"));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if ["y", "yes"].contains(&&*answer.trim().to_lowercase()) { Ok(()) } else { failed("nothing was deleted") }
+    let question = || {
+        let totals = topic.ok().and_then(|topic| compute_topic_totals(&broker, &topic).ok());
+        let size = totals.map_or(String::new(), |totals| format!(" ({})", bytes_text(totals.bytes)));
+        format!("Delete {name} with all its records{size}?")
+    };
+    if confirm(consequence.as_deref(), question, is_confirmed)? { Ok(()) } else { failed("nothing was deleted") }
 }
 
 /// Prints the new first offsets. With a `writer`, it also deletes the records before them.
@@ -294,7 +319,7 @@ fn delete_records(
     if deleted.is_ok() && rows.iter().all(|(_, old, new)| old == new) {
         notice("no record is before that position");
     }
-    let mut table = Table::new(&["PARTITION", "OLD FIRST", "NEW FIRST"]);
+    let mut table = Table::new(&["PARTITION", "OLD FIRST", "NEW FIRST"]).with_numbers(0..3);
     let printed = rows.into_iter().try_for_each(|(name, old, new)| {
         table.add_row([name.partition().to_string(), old.to_string(), new.to_string()]);
         out.json(&json!({"topic": name.topic(), "partition": name.partition(), "old_first": old, "new_first": new}))
@@ -303,19 +328,22 @@ fn delete_records(
     deleted.and(printed.map_err(Into::into))
 }
 
-pub(crate) fn holds_jobs(topic: &TopicDescription) -> bool {
-    topic.config().to_properties().contains(&("retention.share.hold", "true".to_owned()))
-}
-
 /// Refuses topics whose old records may still be needed, because they hold jobs or the broker's own state.
-fn check_records_may_be_deleted(topic: &TopicDescription) -> Result<()> {
+fn check_records_may_be_deleted(reader: &ReadOnlyBroker, topic: &TopicDescription) -> Result<()> {
     let name = topic.name();
+    if let Some(part) = QueuePart::of_stored_topic(reader, name).filter(|_| holds_jobs(topic)) {
+        return failed(format!(
+            "{part} and holds jobs, which are deleted once they are finished: {}",
+            part.how_to_remove()
+        ));
+    }
     if topic.is_internal() {
         return failed(format!("{name} is an internal topic, whose records only the broker may delete"));
     }
     if holds_jobs(topic) {
         return failed(format!(
-            "{name} holds jobs, which are deleted once they are finished: use `queue cancel` or `queue discard`"
+            "{name} holds jobs, which are deleted once they are finished: {} lists the queues",
+            hint("queue")
         ));
     }
     Ok(())
@@ -349,8 +377,8 @@ fn compute_topic_totals(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Re
 
 fn list_topics(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     let broker = common.open_read_only()?;
-    let mut table = Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "SIZE"]);
-    let mut failure = None;
+    let mut table = Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "SIZE", "QUEUE"]).with_numbers(1..4);
+    let (is_queue, mut has_queues, mut failure) = (stored_queue_filter(&broker), false, None);
     for name in broker.topic_names()? {
         let listed = broker
             .topic(&name)
@@ -364,25 +392,32 @@ fn list_topics(common: &GlobalOptions, out: &mut Output) -> Result<()> {
             }
         };
         failure = failure.or(sums.corruption_error.map(CommandError::from));
+        let queue = QueuePart::of_topic(&name, &is_queue).map(|part| part.queue);
+        has_queues |= queue.is_some();
         if common.json {
             let (name, is_internal) = (topic.name(), topic.is_internal());
             let line = json!({"topic": name, "partitions": topic.partitions(), "internal": is_internal,
-                "offsets": sums.records, "bytes": sums.bytes});
+                "offsets": sums.records, "bytes": sums.bytes, "queue": queue});
             out.json(&line)?;
         }
         let cells = [topic.name().to_owned(), topic.partitions().to_string(), sums.records.to_string()];
-        table.add_row(cells.into_iter().chain([bytes_text(sums.bytes)]));
+        table.add_row(cells.into_iter().chain([bytes_text(sums.bytes), queue.unwrap_or_default().to_owned()]));
     }
     out.table(&table)?;
+    if has_queues && !common.json {
+        out.flush()?;
+        notice(format!("some topics belong to queues: {} counts their jobs", hint("queue")));
+    }
     failure.map_or(Ok(()), Err)
 }
 
 fn describe_topic(common: &GlobalOptions, name: &str, out: &mut Output) -> Result<()> {
     let broker = common.open_read_only()?;
     let topic = broker.topic(name)?;
+    let part = QueuePart::of_stored_topic(&broker, name).inspect(|part| notice(part.how_to_list()));
     let defaults = TopicConfig::new().to_properties();
     let settings: Vec<_> = topic.config().to_properties().into_iter().filter(|pair| !defaults.contains(pair)).collect();
-    let mut table = Table::new(&["PARTITION", "FIRST", "END", "SIZE"]);
+    let mut table = Table::new(&["PARTITION", "FIRST", "END", "SIZE"]).with_numbers(0..4);
     let (mut described, mut checked) = (Vec::new(), Ok(()));
     for partition in open_partitions(&broker, &topic) {
         let partition = partition?;
@@ -395,7 +430,7 @@ fn describe_topic(common: &GlobalOptions, name: &str, out: &mut Output) -> Resul
     if common.json {
         let settings: serde_json::Map<_, _> =
             topic.config().to_properties().into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
-        out.json(&json!({"topic": name, "partitions": described, "settings": settings}))?;
+        out.json(&json!({"topic": name, "partitions": described, "settings": settings, "queue": part.map(|part| part.queue)}))?;
         return Ok(checked?);
     }
     out.table(&table)?;

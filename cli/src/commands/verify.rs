@@ -10,6 +10,7 @@ use thalweg::{Connection, ErrorKind, Offset, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
+use crate::hint::with_directory;
 use crate::output::Output;
 
 /// Read all data and report corruption. The output also names whatever could not be checked
@@ -38,7 +39,7 @@ impl Verify {
         let totals = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
             "records": found.records, "bytes": found.bytes, "findings": found.findings.len(), "live": found.live,
             "complete": found.unchecked.is_empty(), "unchecked": found.unchecked});
-        out.report(&totals, found).and_then(|()| out.flush())
+        out.report(&totals, with_directory(found)).and_then(|()| out.flush())
     }
 }
 

@@ -19,6 +19,8 @@ use crate::failure::{CommandError, Result, failed};
 use crate::output::notice;
 use crate::stop::StopSignal;
 
+const SOCKET_FILE: &str = "thalweg.sock";
+
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The default of `--wait` for a change. The lock's holder is then another command, or an application that is starting.
@@ -180,6 +182,25 @@ pub(crate) fn report_unanswered(error: &thalweg::Error) {
     if matches!(error.kind(), ErrorKind::Timeout { .. } | ErrorKind::ConnectionLost { .. }) {
         notice(format!("showing the stored state, because the application did not answer: {error}"));
     }
+}
+
+/// Says why a command shows the stored state, given the error of its request to the application.
+pub(crate) fn report_stored_state(path: &Path, error: &thalweg::Error) {
+    notice(match error.kind() {
+        _ if was_killed(path, error) => {
+            "the application is not running, and has not closed the directory; showing the stored state".to_owned()
+        }
+        ErrorKind::NotRunning { .. } => {
+            "the application is not running, or has its socket turned off; showing the stored state".to_owned()
+        }
+        _ => format!("showing the stored state, because the application did not answer: {error}"),
+    });
+}
+
+/// Returns whether a failed connection shows that the directory's last owner was killed or has crashed. Only such a process
+/// leaves a socket that refuses connections.
+pub(crate) fn was_killed(path: &Path, error: &thalweg::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotRunning { .. }) && path.join(SOCKET_FILE).exists()
 }
 
 /// Returns whether a call has failed because the directory's owner has ended, and not because of what it has asked.

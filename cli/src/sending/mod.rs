@@ -16,6 +16,7 @@ use self::input::{Lines, check_readable};
 use self::line_format::JsonRecord;
 pub(crate) use self::line_format::{HeaderSyntax, LineFormat};
 use crate::failure::{CommandError, Result, failed};
+use crate::queue_part::topic_setting;
 use crate::stop::StopSignal;
 use crate::units::pluralize;
 
@@ -157,12 +158,12 @@ impl<'a, D: Destination> LineSender<'a, D> {
         rate: Option<u32>,
         stop: &'a StopSignal,
     ) -> Self {
-        let limit = topic.config().to_properties().into_iter().find(|(key, _)| *key == "max.message.bytes");
+        let limit = topic_setting(topic, "max.message.bytes");
         LineSender {
             destination,
             format,
             partitions: topic.partitions(),
-            max_message_bytes: limit.and_then(|(_, bytes)| bytes.parse().ok()).unwrap_or(0),
+            max_message_bytes: limit.and_then(|bytes| bytes.parse().ok()).unwrap_or(0),
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             stored: 0,

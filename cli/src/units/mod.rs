@@ -5,6 +5,7 @@ mod time;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 pub(crate) use self::time::{other_reading_of_number, parse_duration_millis, parse_timestamp};
 
@@ -59,12 +60,15 @@ pub(crate) fn parse_byte_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Formats a timestamp in the local time zone.
+/// Formats a timestamp in the local time zone, such as `2026-12-21 14:00:00.000+01:00`. Every option for a time accepts that.
 pub(crate) fn time_text(millis: i64) -> String {
+    time_text_in(millis, TimeZone::system())
+}
+
+/// Formats a timestamp like [`time_text`], in another time zone.
+pub(crate) fn time_text_in(millis: i64, zone: TimeZone) -> String {
     match Timestamp::from_millisecond(millis) {
-        Ok(time) if 0 <= millis => {
-            time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
-        }
+        Ok(time) if 0 <= millis => time.to_zoned_datetime(zone).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string(),
         _ => "no time".to_owned(),
     }
 }

@@ -119,6 +119,22 @@ fn creating_a_topic_or_a_queue_is_announced_with_a_similar_name() {
     assert_eq!(dir.outcome("topics describe other", b"").0, 1);
 }
 
+#[test]
+fn produce_warns_once_if_retention_will_delete_the_records() {
+    let dir = Directory::new();
+    let (old, new) = ("{\"value\":\"a\",\"timestamp\":1600000000000}\n", "{\"value\":\"b\"}\n");
+    let warnings = |topic: &str, lines: &[&str]| {
+        let (code, text) = dir.outcome(&format!("produce {topic} --format json"), lines.concat().as_bytes());
+        assert_eq!(code, 0, "{text}");
+        text.matches(&format!("topics alter {topic} -c retention.ms=-1")).count()
+    };
+    assert_eq!([warnings("copy", &[new, old, old]), warnings("copy", &[new])], [1, 0]);
+    dir.line("topics alter copy -c retention.ms=-1", b"");
+    dir.line("topics create long -c retention.ms=36500d", b"");
+    dir.line("topics create stamped -c message.timestamp.type=LogAppendTime", b"");
+    assert_eq!(["copy", "long", "stamped"].map(|topic| warnings(topic, &[old])), [0; 3]);
+}
+
 #[cfg(unix)]
 #[test]
 fn named_pipe_is_read_once() {

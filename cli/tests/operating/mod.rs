@@ -88,6 +88,26 @@ fn settings_accept_units_and_can_be_unset() {
 }
 
 #[test]
+fn man_creates_its_directory() {
+    let dir = Directory::new();
+    let pages = dir.path().join("share/man1");
+    dir.text(&["man", pages.to_str().unwrap()], b"");
+    assert!(pages.join("thalweg.1").is_file());
+}
+
+#[test]
+fn printed_time_has_its_zone_and_is_accepted_in_another_zone() {
+    let dir = Directory::new();
+    for time in ["2020-01-01T11:59:59.999Z", "2020-01-01T12:00Z"] {
+        dir.line(&format!("produce t --timestamp {time}"), b"a\n");
+    }
+    let output = command(&dir).env("TZ", "EST5").args(["consume", "t", "--from", "1", "--show", "time"]).output();
+    let time = "2020-01-01 07:00:00.000-05:00";
+    assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), format!("{time}\ta\n"));
+    assert_eq!(dir.text(&["consume", "t", "--from", time, "--count"], b""), "1\n");
+}
+
+#[test]
 fn members_and_users_are_listed() {
     let dir = Directory::new();
     dir.line("produce t", b"a\n");
@@ -168,7 +188,7 @@ fn closed_pipe_does_not_hide_corruption() {
 
 /// Runs a shell command on a pseudo-terminal, types `input`, and returns what the terminal shows.
 #[cfg(target_os = "linux")]
-fn on_terminal(dir: &Directory, arguments: &str, input: &str) -> Option<String> {
+pub(crate) fn on_terminal(dir: &Directory, arguments: &str, input: &str) -> Option<String> {
     use std::io::Write;
 
     let line = format!("{} -d {} {arguments}", env!("CARGO_BIN_EXE_thalweg"), dir.path().join("data").display());

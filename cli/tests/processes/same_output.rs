@@ -53,6 +53,7 @@ fn transcript(is_running: bool) -> Vec<String> {
     let run = |command: &&str| {
         let output = dir.run_with(&command.split(' ').collect::<Vec<_>>(), b"1\n2\n3\n");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let text = text.replace(dir.path().to_str().unwrap(), "DIR");
         let is_job_id = |line: &&str| line.trim().parse::<thalweg::queue::JobId>().is_ok();
         let text =
             String::from_iter(text.split_inclusive('\n').map(|line| if is_job_id(&line) { "ID\n" } else { line }));

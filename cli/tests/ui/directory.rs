@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use thalweg::Broker;
+use thalweg::{Broker, TopicPartition};
 
 use super::application;
-use super::client::Ui;
+use super::client::{Ui, between};
 
 #[test]
 #[cfg(unix)]
@@ -45,4 +45,45 @@ fn first_page_does_not_wait_for_the_figures_of_a_closed_directory() {
     let page = ui.page_with("/", "data-row=\"mails\"");
     assert!(page.contains("id=\"reading\"") && page.contains("Reading the groups"), "{page}");
     assert_eq!((ui.get("/queues/mails").status, ui.get("/groups/billing").status), (200, 503));
+}
+
+#[test]
+fn reset_preview_counts_from_where_the_lag_starts() {
+    let (dir, broker) = application();
+    super::fill_orders(&broker, 10);
+    let partition = TopicPartition::new("orders", 0);
+    broker.alter_group_offsets("billing", &[(partition.clone(), 1.into())]).unwrap();
+    broker.partition(&partition).unwrap().delete_records(7).unwrap();
+    broker.close().unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    let effect = |to: &str| {
+        between(&ui.page_with(&format!("/groups/billing/reset?to={to}"), "The group reads"), "The group reads ", "<")
+    };
+    assert_eq!(effect("beginning"), ["10 records again, and skips 0 records."]);
+    assert_eq!(effect("end"), ["0 records again, and skips 3 records."]);
+}
+
+#[test]
+#[cfg(unix)]
+fn peak_is_never_below_the_current_figure() {
+    let (dir, broker) = application();
+    let (queue, ui) = (broker.queue("mails").unwrap(), Ui::start(dir.path(), &[]));
+    ui.page_with("/", "data-row=\"mails\"");
+    for count in 1..=3 {
+        queue.job("job").push().wait().unwrap();
+        assert_eq!(between(&ui.page("/queues/mails"), ">peak ", "<")[0], count.to_string());
+    }
+}
+
+#[test]
+fn pages_link_the_topics_of_a_queue_to_it_and_name_the_directory_in_hints() {
+    let (dir, broker) = application();
+    super::kill_job(&broker.queue("mails").unwrap(), "job", "no");
+    broker.close().unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    for path in ["/topics", "/topics/mails", "/topics/dlq.mails", "/groups/mails"] {
+        ui.page_with(path, "href=\"/queues/mails\"");
+    }
+    let hint = format!("thalweg -d {} queue push mails hello", dir.path().display());
+    assert!(ui.page("/queues/mails").contains(&hint));
 }

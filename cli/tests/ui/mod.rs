@@ -22,7 +22,7 @@ fn application() -> (tempfile::TempDir, Broker) {
 }
 
 #[track_caller]
-fn eventually(mut condition: impl FnMut() -> bool) {
+pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {
     let started = std::time::Instant::now();
     while !condition() {
         assert!(started.elapsed() < Duration::from_secs(60), "timed out");

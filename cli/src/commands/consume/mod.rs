@@ -17,6 +17,7 @@ use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
 use crate::output::notice;
 use crate::position::Position;
+use crate::queue_part::{QueuePart, is_share_group};
 use crate::record_format::{Column, Format, RecordFormat};
 use crate::stop::StopSignal;
 use crate::units;
@@ -208,10 +209,13 @@ impl Consume {
         stop: &StopSignal,
     ) -> Result<()> {
         let reader = common.open_read_only()?;
-        if let Some(group) = self.group.as_ref().filter(|group| reader.share_group(group).is_ok()) {
-            return failed(format!(
-                "{group} is a queue, not a consumer group: `thalweg queue peek {group}` prints its jobs"
-            ));
+        if let Some(group) = self.group.as_ref().filter(|group| is_share_group(&reader, group)) {
+            let what = QueuePart::of_stored_group(&reader, group)
+                .map_or_else(|| format!("{group} is a share group"), QueuePart::how_to_list);
+            return failed(format!("--group needs a consumer group, but {what}"));
+        }
+        for part in self.topic_names().filter_map(|name| QueuePart::of_stored_topic(&reader, name)) {
+            notice(format!("{}; these are the records of one topic, including finished ones", part.how_to_list()));
         }
         let committed =
             self.group.as_ref().map(|group| committed_offsets(&reader, group)).transpose()?.unwrap_or_default();

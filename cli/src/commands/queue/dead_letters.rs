@@ -81,7 +81,7 @@ impl LetterSelection {
             is_included
         };
         let changed = common.change(|broker| {
-            check_exists(&self.queue, &broker.dead_letters_page(&self.queue, None, 1)?, || {
+            check_exists(common, &self.queue, &broker.dead_letters_page(&self.queue, None, 1)?, || {
                 broker.share_group(&self.queue)
             })?;
             Ok(change(broker, &filter)?)
@@ -105,6 +105,7 @@ impl LetterSelection {
 
 /// Fails if `queue` has neither dead letters nor a group.
 fn check_exists(
+    common: &GlobalOptions,
     queue: &str,
     letters: &[DeadLetter],
     describe: impl FnOnce() -> thalweg::Result<ShareGroupDescription>,
@@ -112,7 +113,7 @@ fn check_exists(
     let is_unknown = |error: thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
     let is_mirror = queue == "mirror"; // has dead letters, but is not a share group
     if letters.is_empty() && !is_mirror && describe().is_err_and(is_unknown) {
-        Err(unknown_queue_error(queue))
+        Err(unknown_queue_error(common, queue))
     } else {
         Ok(())
     }
@@ -122,7 +123,7 @@ fn check_exists(
 fn for_each(common: &GlobalOptions, queue: &str, mut visit: impl FnMut(&DeadLetter) -> Result<()>) -> Result<()> {
     let broker = common.open_read_only()?;
     let mut letters = broker.dead_letters_page(queue, None, DEAD_LETTERS_PER_PAGE)?;
-    check_exists(queue, &letters, || broker.share_group(queue))?;
+    check_exists(common, queue, &letters, || broker.share_group(queue))?;
     loop {
         letters.iter().try_for_each(&mut visit)?;
         if letters.len() < DEAD_LETTERS_PER_PAGE {
@@ -133,7 +134,7 @@ fn for_each(common: &GlobalOptions, queue: &str, mut visit: impl FnMut(&DeadLett
 }
 
 pub(super) fn print(common: &GlobalOptions, queue: &str, out: &mut Output) -> Result<()> {
-    let mut table = Table::new(&["OFFSET", "TRIES", "GIVEN UP", "REASON", "JOB", "ID"]);
+    let mut table = Table::new(&["OFFSET", "ATTEMPTS", "DEAD SINCE", "REASON", "JOB", "ID"]).with_numbers(0..2);
     for_each(common, queue, |letter| {
         let (value, id) =
             (letter.letter.value.as_deref().unwrap_or_default(), letter.job_id().map(|id| id.to_string()));

@@ -1,18 +1,22 @@
 //! Printing the jobs of a queue.
 
+use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 
+use jiff::tz::TimeZone;
 use serde_json::{Value, json};
+use thalweg::ErrorKind;
 use thalweg::queue::{JobId, JobInfo, JobStatus, RecurringJob};
 
-use super::preview;
+use super::{preview, unknown_queue_error};
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
 use crate::output::Output;
+use crate::queue_part::priority_of_topic;
 use crate::record_format::{Column, Format, RecordFormat, as_json, insert_as_text_or_base64};
 use crate::table::Table;
 use crate::text::DisplayBytes;
-use crate::units::{pluralize, time_text};
+use crate::units::{pluralize, time_text, time_text_in};
 
 pub(super) fn peek(common: &GlobalOptions, queue: &str, count: usize, format: Format, out: &mut Output) -> Result<()> {
     let (broker, is_json) = (common.open_read_only()?, common.json || format == Format::Json);
@@ -21,8 +25,15 @@ pub(super) fn peek(common: &GlobalOptions, queue: &str, count: usize, format: Fo
     if !is_json {
         format.print_header(out.raw())?;
     }
+    let mut shares = match broker.share_group(queue) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
+            return Err(unknown_queue_error(common, queue));
+        }
+        group => group?.partitions,
+    };
+    shares.sort_by_key(|share| Reverse(priority_of_topic(share.partition.topic())));
     let mut left = count;
-    for share in broker.share_group(queue)?.partitions {
+    for share in shares {
         if left == 0 {
             break;
         }
@@ -131,7 +142,10 @@ pub(super) fn print_recurring(entries: &[RecurringJob], out: &mut Output) -> Res
         out.json(&json!({"name": name, "cron": cron, "interval_ms": interval.map(|time| time.as_millis() as u64),
             "time_zone": zone, "paused": is_paused, "next_run": next_run, "last_job": last_job.map(|id| id.to_string())}))?;
         let when = cron.map_or_else(|| format!("every {:?}", interval.unwrap_or_default()), str::to_owned);
-        let next = next_run.map_or_else(|| if *is_paused { "paused" } else { "never" }.to_owned(), time_text);
+        let next = match next_run {
+            Some(time) => time_text_in(*time, TimeZone::get(zone).unwrap_or_else(|_| TimeZone::system())),
+            None => if *is_paused { "paused" } else { "never" }.to_owned(),
+        };
         table.add_row([name.clone(), when, zone.to_owned(), next]);
     }
     Ok(out.table(&table)?)

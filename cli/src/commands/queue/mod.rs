@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod jobs;
+mod list;
 mod push;
 mod removal;
 mod wait;
@@ -10,27 +11,30 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use thalweg::queue::{JobBrowser, JobId, JobInfo, JobStatus, ShareGroupDescription};
+use thalweg::queue::{JobBrowser, JobId, JobInfo, JobStatus};
 use thalweg::{Connection, ErrorKind};
 
 use self::dead_letters::LetterSelection;
 use self::push::Push;
 use self::removal::Removal;
-use super::topics::holds_jobs;
 use crate::cli::GlobalOptions;
 use crate::directory::{is_owner_gone, report_unanswered};
 use crate::failure::{CommandError, Result, failed};
+use crate::hint::hint;
 use crate::output::{Output, notice};
+use crate::queue_part::{QueuePart, holds_jobs};
 use crate::record_format::Format;
-use crate::table::Table;
 use crate::units::{self, pluralize};
 
 /// Maximum number of characters of a job that a table shows.
 const MAX_JOB_PREVIEW_CHARS: usize = 60;
 
+/// The count at which a running application stops counting scheduled jobs.
+const SCHEDULED_COUNT_MAX: u64 = 100_000;
+
 const EXAMPLES: &str = "\
 Examples:
-  thalweg queue                                        list the queues and their backlog
+  thalweg queue                                        count the jobs of each queue
   thalweg queue peek mails -n 3                        print the next three jobs
   thalweg queue jobs mails                             list the jobs with their ids
   thalweg queue push reports daily --unique daily --until-done
@@ -48,7 +52,7 @@ pub(crate) struct Queue {
 
 #[derive(Debug, Subcommand)]
 enum QueueCommand {
-    /// List all queues with their backlog (the default)
+    /// List all queues with the number of jobs in each state (the default)
     List,
     /// Print the next jobs without acquiring them, with their attempts and last failures
     Peek {
@@ -141,7 +145,7 @@ impl JobListing {
 }
 
 fn pause_notice(queue: &str) -> String {
-    format!("{queue} is paused; `thalweg queue resume {queue}` lets its workers start jobs")
+    format!("{queue} is paused; {} lets its workers start jobs", hint(format_args!("queue resume {queue}")))
 }
 
 #[derive(Args, Debug)]
@@ -160,7 +164,7 @@ impl Queue {
         }
         let mut out = common.output();
         match self.command.as_ref().unwrap_or(&QueueCommand::List) {
-            QueueCommand::List => list_queues(common, &mut out)?,
+            QueueCommand::List => list::print(common, &mut out)?,
             QueueCommand::Peek { queue, count, format } => jobs::peek(common, queue, *count, *format, &mut out)?,
             QueueCommand::Push(_) => {}
             QueueCommand::Jobs(listing) => listing.print(common, JobBrowser::unfinished_jobs, &mut out)?,
@@ -227,7 +231,7 @@ fn read_queue<T>(common: &GlobalOptions, name: &str, read: impl Fn(&JobBrowser) 
         }
     };
     found.map_err(|error| match error.kind() {
-        ErrorKind::GroupIdNotFound { .. } => unknown_queue_error(name),
+        ErrorKind::GroupIdNotFound { .. } => unknown_queue_error(common, name),
         _ => error.into(),
     })
 }
@@ -238,9 +242,9 @@ fn with_queue<T>(
     name: &str,
     action: impl FnOnce(&thalweg::queue::Queue) -> Result<T>,
 ) -> Result<T> {
-    common.change(
-        |broker| if is_queue(broker, name)? { action(&broker.queue(name)?) } else { Err(unknown_queue_error(name)) },
-    )
+    common.change(|broker| {
+        if is_queue(broker, name)? { action(&broker.queue(name)?) } else { Err(unknown_queue_error(common, name)) }
+    })
 }
 
 /// Returns whether `name` is a queue, as opposed to a plain topic or a share group of one.
@@ -252,8 +256,17 @@ fn is_queue(broker: &Connection, name: &str) -> Result<bool> {
     }
 }
 
-fn unknown_queue_error(name: &str) -> CommandError {
-    CommandError::Failed(format!("there is no queue {name}: `thalweg queue` lists the queues"))
+/// Says what `name` is instead, if it exists.
+fn unknown_queue_error(common: &GlobalOptions, name: &str) -> CommandError {
+    let other_meaning = common.open_read_only().ok().and_then(|reader| {
+        let part = QueuePart::of_stored_topic(&reader, name).or_else(|| QueuePart::of_stored_group(&reader, name));
+        part.map(QueuePart::how_to_list).or_else(|| {
+            reader.topic(name).ok()?;
+            Some(format!("it is a topic, and {} prints its records", hint(format_args!("consume {name}"))))
+        })
+    });
+    let advice = other_meaning.unwrap_or_else(|| format!("{} lists the queues", hint("queue")));
+    CommandError::Failed(format!("there is no queue {name}: {advice}"))
 }
 
 /// Returns the start of a job, for a table.
@@ -263,61 +276,4 @@ fn preview(value: &[u8]) -> String {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.into_owned(),
     }
-}
-
-/// Returns the share groups, each with whether it is a paused queue. Only a running application can tell that, and
-/// which jobs its workers have.
-fn describe_share_groups(common: &GlobalOptions) -> Result<Vec<(ShareGroupDescription, bool)>> {
-    let reader = common.open_read_only()?;
-    let ask = |application: Connection| -> thalweg::Result<_> {
-        let groups = application.groups()?.into_iter().filter(|group| group.protocol_type == "share");
-        let describe = |name: &str| {
-            let is_queue = application.topic(name).is_ok_and(|topic| holds_jobs(&topic));
-            Ok((application.share_group(name)?, is_queue && application.queue(name)?.is_paused()?))
-        };
-        groups.map(|group| describe(&group.group)).collect()
-    };
-    match common.connect().and_then(ask) {
-        Ok(groups) => Ok(groups),
-        Err(error) => {
-            report_unanswered(&error);
-            Ok(reader.describe_share_groups()?.into_iter().map(|group| (group, false)).collect())
-        }
-    }
-}
-
-fn list_queues(common: &GlobalOptions, out: &mut Output) -> Result<()> {
-    let mut table = Table::new(&["QUEUE", "TOPIC", "TO DO", "IN HAND", "WAITING", "OLDEST"]);
-    let groups = describe_share_groups(common)?;
-    for (group, _) in &groups {
-        let queue = &group.listing.group;
-        if queue.starts_with("redrive.") {
-            continue; // an internal group that tracks redriven dead letters
-        }
-        for share in &group.partitions {
-            let (topic, backlog) = (share.partition.topic(), share.backlog);
-            out.json(&json!({"queue": queue, "topic": topic, "partition": share.partition.partition(),
-                "to_do": backlog, "in_hand": share.in_hand, "waiting": share.waiting, "oldest": share.oldest}))?;
-            let backlog = backlog.map_or("-".to_owned(), |backlog| backlog.to_string());
-            let (in_hand, waiting) = (share.in_hand.to_string(), share.waiting.to_string());
-            let oldest = share.oldest.map_or(String::new(), units::time_text);
-            table.add_row([queue.clone(), topic.to_owned(), backlog, in_hand, waiting, oldest]);
-        }
-    }
-    out.table(&table)?;
-    out.flush()?;
-    for (group, _) in groups.iter().filter(|(_, is_paused)| *is_paused) {
-        notice(pause_notice(&group.listing.group));
-    }
-    // Without this, a queue whose jobs have all failed would look idle.
-    match common.open_read_only()?.browse_jobs().and_then(|browser| browser.queues()) {
-        Ok(queues) => {
-            for queue in queues.iter().filter(|queue| 0 < queue.dead) {
-                let (name, count) = (&queue.name, pluralize(queue.dead, "dead letter"));
-                notice(format!("the queue {name} has {count}: see `thalweg queue dead-letters {name}`"));
-            }
-        }
-        Err(error) => notice(format!("cannot count the dead letters: {error}")),
-    }
-    Ok(())
 }

@@ -16,8 +16,10 @@ use super::is_queue;
 use super::wait::wait_for_jobs;
 use crate::cli::GlobalOptions;
 use crate::directory::find_or_create_topic;
-use crate::failure::{CommandError, Result};
-use crate::output::notice;
+use crate::failure::{CommandError, Result, failed};
+use crate::hint::hint;
+use crate::output::{confirm, notice};
+use crate::queue_part::{QueuePart, Role, holds_jobs};
 use crate::sending::{Destination, LineFormat, LineSender, check_input_files, producer_config};
 use crate::stop::StopSignal;
 use crate::units::{parse_duration, pluralize};
@@ -60,6 +62,9 @@ pub(super) struct Push {
     /// The longest time to wait for that. The jobs stay in the queue
     #[arg(long, value_parser = parse_duration, value_name = "TIME", requires = "until_done")]
     timeout: Option<Duration>,
+    /// Do not ask before turning an existing topic into a queue
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -86,6 +91,7 @@ impl Push {
         if let Some(job) = self.jobs.iter().find(|job| *job == "-" || Path::new(job).is_file()) {
             notice(format!("the job is the text {job:?}; to push the lines of that input, use --file"));
         }
+        self.confirm_conversion(common)?;
         let (sent, Added { ids, duplicates }) = common.create_and_change(|broker| self.push(broker, common.json))?;
         let (queue, count) = (&self.queue, sent.saturating_sub(duplicates));
         notice(match duplicates {
@@ -97,12 +103,38 @@ impl Push {
         if self.until_done { wait_for_jobs(common, queue, &ids, self.timeout, &mut out) } else { Ok(printed?) }
     }
 
+    /// Asks or warns if the push would turn an existing topic into a queue.
+    fn confirm_conversion(&self, common: &GlobalOptions) -> Result<()> {
+        let name = self.queue.as_str();
+        let Ok(reader) = common.open_read_only() else { return Ok(()) }; // the push creates it, or reports the error
+        let Ok(topic) = reader.topic(name) else { return Ok(()) };
+        let consequence = match QueuePart::of_stored_topic(&reader, name) {
+            Some(part) if part.role == Role::Main => return Ok(()),
+            Some(part) => {
+                let advice = format!("{} adds a job to that", hint(format_args!("queue push {}", part.queue)));
+                if topic.is_internal() {
+                    return failed(format!("{part}: {advice}"));
+                }
+                format!("{part}, and this push makes it a queue of its own, whose jobs are the dead letters; {advice}")
+            }
+            // A topic that holds jobs lacks its group while another process creates the queue.
+            None if topic.is_internal() || holds_jobs(&topic) => return Ok(()),
+            None => format!(
+                "{name} is a topic of events, and this push turns it into a queue: workers get all its records as jobs, and \
+                 retention keeps each until it is finished; {} sends a record instead",
+                hint(format_args!("produce {name}"))
+            ),
+        };
+        let is_confirmed = confirm(Some(&consequence), || format!("Turn {name} into a queue?"), self.yes)?;
+        if is_confirmed { Ok(()) } else { failed("no job was added") }
+    }
+
     fn push(&self, broker: &Connection, is_json: bool) -> Result<(u64, Added)> {
         let name = self.queue.as_str();
         let topic = find_or_create_topic(broker, name, "queue", || broker.queue(name).map(drop))?;
         let (was_queue, queue) = (is_queue(broker, name)?, broker.queue(name)?);
         if !was_queue {
-            notice(format!("the topic {name} is now a queue: its records are jobs, and stay until they are finished"));
+            notice(format!("the topic {name} is now a queue"));
         }
         let (stop, producer, (acks, pending)) =
             (StopSignal::on_signals()?, broker.producer(producer_config())?, mpsc::channel());

@@ -5,14 +5,11 @@ use serde_json::json;
 use thalweg::ErrorKind;
 use thalweg::queue::{JobState, QueueSummary};
 
-use super::{read_queue, unknown_queue_error, with_queue};
+use super::{SCHEDULED_COUNT_MAX, read_queue, unknown_queue_error, with_queue};
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
 use crate::output::Output;
 use crate::units::pluralize;
-
-/// The count at which a running application stops counting scheduled jobs.
-const SCHEDULED_COUNT_MAX: u64 = 100_000;
 
 #[derive(Args, Debug)]
 pub(super) struct Removal {
@@ -44,7 +41,7 @@ impl Removal {
         // The queue need not be whole, so that the command can finish an interrupted deletion.
         common.change(|broker| match broker.delete_queue(queue) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-                Err(unknown_queue_error(queue))
+                Err(unknown_queue_error(common, queue))
             }
             deleted => Ok(deleted?),
         })?;

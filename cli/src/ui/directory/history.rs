@@ -88,6 +88,11 @@ impl Series {
         self.0.iter().map(|point| (self.age_of(point), point.level as f64)).collect()
     }
 
+    /// Returns the [`levels`](Self::levels) followed by the `current` one, which can be newer than the last point.
+    pub(in crate::ui) fn levels_up_to(&self, current: Option<u64>) -> Vec<(f64, f64)> {
+        self.levels().into_iter().chain(current.map(|level| (0.0, level as f64))).collect()
+    }
+
     /// Returns the age in seconds and the rate per second at each point that has one, oldest first.
     pub(in crate::ui) fn rates(&self) -> Vec<(f64, f64)> {
         self.0

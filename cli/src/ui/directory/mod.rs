@@ -20,7 +20,7 @@ use self::history::History;
 pub(super) use self::history::{Series, Subject};
 pub(super) use self::snapshot::{GroupSummary, Progress, Snapshot, TopicSummary};
 use super::http::{Refusal, Result};
-use crate::directory::{Unopened, connect, run_change};
+use crate::directory::{Unopened, connect, run_change, was_killed};
 use crate::failure::CommandError;
 use crate::output::notice;
 
@@ -152,6 +152,8 @@ impl Directory {
         let ask = |connection| Snapshot::from_connection(&self.path, connection).transpose();
         let live = previous.application.as_ref().and_then(|application| ask(Arc::clone(&application.connection)));
         let live = live.filter(Result::is_ok).or_else(|| self.connect().map(Arc::new).and_then(ask));
+        let is_owner_killed =
+            live.is_none() && connect(&self.path, Duration::ZERO).is_err_and(|error| was_killed(&self.path, &error));
         *self.asking_since.lock() = None;
         let publish_part = |part: &Snapshot| {
             if previous.progress != Progress::Complete {
@@ -160,8 +162,10 @@ impl Directory {
         };
         let snapshot = Arc::new(match live {
             Some(Ok(snapshot)) => snapshot,
-            Some(Err(error)) => Snapshot::from_files(&self.path, publish_part).with_application_error(&error),
-            None => Snapshot::from_files(&self.path, publish_part),
+            Some(Err(error)) => {
+                Snapshot::from_files(&self.path, is_owner_killed, publish_part).with_application_error(&error)
+            }
+            None => Snapshot::from_files(&self.path, is_owner_killed, publish_part),
         });
         *self.snapshot.lock() = Arc::clone(&snapshot);
         if snapshot.may_have_recovered_since(&previous) {

@@ -53,6 +53,8 @@ pub(in crate::ui) struct Snapshot {
     pub(in crate::ui) problems: Vec<String>,
     /// Whether an application has accepted a connection but failed a request, as one of another release does.
     pub(super) has_application_failed: bool,
+    /// Whether the directory's last owner has ended without closing it.
+    pub(in crate::ui) was_killed: bool,
     reader: Result<Arc<ReadOnlyBroker>, String>,
     jobs: Result<JobBrowser, String>,
     stored_groups: BTreeMap<String, GroupDescription>,
@@ -118,6 +120,7 @@ impl Snapshot {
             store_max_bytes: None,
             problems: Vec::new(),
             has_application_failed: false,
+            was_killed: false,
             reader: Err(unread()),
             jobs: Err(unread()),
             stored_groups: BTreeMap::new(),
@@ -185,13 +188,14 @@ impl Snapshot {
     }
 
     /// Reads as much as it can, and lists the rest as problems. `publish_part` gets the incomplete snapshots on the way.
-    pub(super) fn from_files(path: &Path, publish_part: impl Fn(&Snapshot)) -> Self {
+    pub(super) fn from_files(path: &Path, is_owner_killed: bool, publish_part: impl Fn(&Snapshot)) -> Self {
         let (started, mut snapshot) =
             (Instant::now(), Snapshot { directory_changed_at: modification_time(path), ..Snapshot::empty() });
         // A change within the same tick of the file system's clock would not show in the modification time.
         let is_settled = |time: SystemTime| time.elapsed().is_ok_and(|age| Duration::from_secs(2) < age);
         snapshot.is_closed_cleanly =
             path.join(CLEAN_SHUTDOWN_FILE).is_file() && snapshot.directory_changed_at.is_some_and(is_settled);
+        snapshot.was_killed = is_owner_killed;
         snapshot.reader = snapshot.check(ReadOnlyBroker::open(path).map(Arc::new));
         let reader = match snapshot.reader.clone() {
             Ok(reader) => reader,
@@ -288,6 +292,11 @@ impl Snapshot {
         if self.problems.len() < PROBLEMS_MAX && !self.problems.iter().any(|known| known == problem) {
             self.problems.push(problem.to_owned());
         }
+    }
+
+    /// Returns whether `name` is that of a queue. The queues are sorted by name.
+    pub(in crate::ui) fn is_queue(&self, name: &str) -> bool {
+        self.queues.binary_search_by(|queue| queue.name.as_str().cmp(name)).is_ok()
     }
 
     pub(in crate::ui) fn is_topic_unavailable(&self, name: &str) -> bool {

@@ -5,12 +5,14 @@ use thalweg::TopicPartition;
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
 
+use crate::hint::quoted;
+use crate::queue_part::QueuePart;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::chart;
 use crate::ui::view::layout::{Page, Section};
-use crate::ui::view::text::{count_of, name, number};
+use crate::ui::view::text::{command, count_of, name, number};
 use crate::ui::view::widgets::{ROWS_PER_PAGE, count, empty, heading, paginate, tile};
 
 pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
@@ -42,11 +44,11 @@ pub(super) fn partition_link(partition: &TopicPartition, from: Option<i64>) -> M
 }
 
 fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members: usize, partitions: usize) -> Markup {
-    let lag = lag.map_or("unknown".to_owned(), number);
+    let levels = request.dashboard.directory.series(Subject::Group, group).levels_up_to(lag);
     html! {
         (heading(&[("Groups", Url::from_encoded_path("groups"))], group, extras))
         .charts.single {
-            (chart::card("Lag", &lag, &request.dashboard.directory.series(Subject::Group, group).levels()))
+            (chart::card("Lag", &lag.map_or("unknown".to_owned(), number), &levels))
             .stack { (tile("Members", number(members as u64), "")) (tile("Partitions", number(partitions as u64), "")) }
         }
     }
@@ -110,7 +112,7 @@ fn members(group: &GroupDescription) -> Markup {
                     } }
                 } }
                 @if ROWS_PER_PAGE < group.members.len() {
-                    p.card-foot.muted { code { "thalweg groups describe --members" } " lists all " (count_of(group.members.len() as u64, "member")) "." }
+                    p.card-foot.muted { code { (command(format_args!("groups describe {} --members", quoted(&group.listing.group)))) } " lists all " (count_of(group.members.len() as u64, "member")) "." }
                 }
             }
         }
@@ -120,8 +122,14 @@ fn members(group: &GroupDescription) -> Markup {
 fn share_group(request: &Request, group: &ShareGroupDescription) -> Result<Markup> {
     let (rows, pager) = paginate(request, group.partitions.len())?;
     let backlog = group.backlog();
+    let extras = html! {
+        span.pill { "share group" }
+        @if let Some(part) = QueuePart::of_group(&group.listing.group, |name| request.snapshot.is_queue(name)) {
+            a.button.push href=(urls::queue(part.queue)) { "Open the queue" }
+        }
+    };
     Ok(html! {
-        (top(request, &group.listing.group, html! { span.pill { "share group" } }, backlog, group.members.len(), group.partitions.len()))
+        (top(request, &group.listing.group, extras, backlog, group.members.len(), group.partitions.len()))
         section.card {
             .card-head { h2 { "Lag per partition" } }
             .scroll { table {

@@ -6,12 +6,13 @@ use std::path::Path;
 use maud::{Markup, html};
 use thalweg::queue::QueueSummary;
 
+use crate::queue_part::QueuePart;
 use crate::ui::directory::{GroupSummary, Progress, Subject, TopicSummary};
 use crate::ui::http::{Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::chart::sparkline;
 use crate::ui::view::layout::{Page, Section};
-use crate::ui::view::text::{age, count_of, name, number, prose, rate};
+use crate::ui::view::text::{age, command, count_of, name, number, prose, rate};
 use crate::ui::view::widgets::{count, empty, heading, paginate, tile};
 use crate::units::bytes_text;
 
@@ -46,6 +47,12 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let replica = snapshot.application.as_ref().and_then(|application| application.replica.as_ref());
     let body = html! {
         (heading(&[], "Overview", html! {}))
+        @if snapshot.was_killed {
+            section #killed.notice.error {
+                strong { "The application has ended without closing the directory" }
+                p { "It has crashed or was killed, and no job runs. Start it again, and it will recover the directory." }
+            }
+        }
         (problems(request))
         @if let Some(problem) = replica.and_then(|replica| replica.problem()) {
             section.notice.error { strong { "The replica needs attention" } p.wrap { (prose(&problem)) } }
@@ -53,7 +60,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         .tiles {
             @match &snapshot.application {
                 Some(application) => (tile("Application", "Running", format!("process {}", application.process_id))),
-                None => (tile("Application", "Not running", "showing the stored state")),
+                None => (tile("Application", html! { span.bad[snapshot.was_killed] { "Not running" } }, "showing the stored state")),
             }
             (tile("Unfinished jobs", total(unfinished), in_queues(queues.len() as u64)))
             (tile(
@@ -99,7 +106,7 @@ fn problems(request: &Request) -> Markup {
                 section.notice.error {
                     strong { (title) }
                     ul { @for line in lines { li.wrap { (prose(line)) } } }
-                    p { code { "thalweg verify" } " checks the whole directory." }
+                    p { code { (command("verify")) } " checks the whole directory." }
                 }
             }
         }
@@ -134,7 +141,7 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
     if queues.is_empty() {
         let advice = html! {
             "A program creates one with " code { "broker.queue(\"mails\")" } ". To try it now, run "
-            code { "thalweg queue push mails hello" } "."
+            code { (command("queue push mails hello")) } "."
         };
         return empty("No queues yet", advice);
     }
@@ -209,7 +216,7 @@ fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup
     if topics.is_empty() {
         return empty(
             "No topics yet",
-            html! { "Create one with " code { "echo hello | thalweg produce greetings" } "." },
+            html! { "Create one with " code { "echo hello | " (command("produce greetings")) } "." },
         );
     }
     html! {
@@ -221,6 +228,9 @@ fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup
                     td.name {
                         a href=(urls::topic(topic_name)) { (name(topic_name)) }
                         @if topic_name.starts_with("__") { " " span.pill { "internal" } }
+                        @if let Some(part) = QueuePart::of_topic(topic_name, |name| request.snapshot.is_queue(name)) {
+                            " " a.pill href=(urls::queue(part.queue)) { "queue" }
+                        }
                     }
                     td.trend.wide { (sparkline("Records per second", &series.rates())) }
                     td.number { (rate(series.rate())) }

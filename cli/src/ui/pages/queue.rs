@@ -8,7 +8,7 @@ use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
-use crate::ui::view::text::{age, name, number, prose, rate, relative_time, shortened};
+use crate::ui::view::text::{age, command, name, number, prose, rate, relative_time, shortened};
 use crate::ui::view::widgets::{ROWS_PER_PAGE, empty, heading, paginate, tab, tile};
 use crate::ui::view::{chart, payload};
 use crate::units::age_text;
@@ -57,7 +57,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
         .charts {
-            (chart::card("Backlog", &backlog.map_or("unknown".to_owned(), number), &series.levels()))
+            (chart::card("Backlog", &backlog.map_or("unknown".to_owned(), number), &series.levels_up_to(backlog)))
             (chart::card("Throughput", &rate(series.rate()), &series.rates()))
             .stack {
                 (tile("Oldest job", age(queue.oldest), ""))
@@ -197,7 +197,7 @@ fn no_jobs(request: &Request, queue: &str, state: JobState) -> Markup {
         ),
         _ => empty(
             "No jobs are waiting",
-            html! { "Add one with " code { "thalweg queue push " (name(queue)) " hello" } "." },
+            html! { "Add one with " code { (command(format_args!("queue push {queue} hello"))) } "." },
         ),
     }
 }

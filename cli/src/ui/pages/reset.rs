@@ -12,6 +12,7 @@ use thalweg::{Offset, OffsetAndMetadata, TopicPartition};
 use super::group::{optional, partition_link};
 use crate::failure::CommandError;
 use crate::position::Position;
+use crate::queue_part::QueuePart;
 use crate::ui::directory::Snapshot;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
@@ -33,15 +34,23 @@ pub(in crate::ui) struct Plan {
 struct Move {
     partition: TopicPartition,
     old: Option<Offset>,
+    /// The offset from which the group's lag is counted. It differs from `old` if that is missing or outside the log.
+    lag_start: Option<Offset>,
     new: Offset,
+}
+
+impl Move {
+    fn distance(&self) -> Option<i64> {
+        Some(self.new - self.lag_start?)
+    }
 }
 
 /// Says how far the group moves.
 fn effect(moves: &[Move]) -> String {
-    let distances = || moves.iter().filter_map(|step| Some(step.new - step.old?));
+    let distances = || moves.iter().filter_map(Move::distance);
     let total =
         |sign: i64| distances().filter(|distance| distance.signum() == sign).map(i64::unsigned_abs).sum::<u64>();
-    let first_commits = match moves.iter().filter(|step| step.old.is_none()).count() as u64 {
+    let first_commits = match moves.iter().filter(|step| step.lag_start.is_none()).count() as u64 {
         0 => String::new(),
         count => format!(" That leaves out {} in which it had no offset.", count_of(count, "partition")),
     };
@@ -62,7 +71,12 @@ pub(in crate::ui) fn preview(request: &Request) -> Result<Reply> {
         return Err(Refusal::not_found("These pages were started with --read-only."));
     }
     let group = request.snapshot.consumer_group(group_name)?;
-    let group = group.ok_or_else(|| Refusal::not_found(format!("There is no consumer group {group_name}.")))?;
+    let group = group.ok_or_else(|| {
+        Refusal::not_found(match QueuePart::of_group(group_name, |name| request.snapshot.is_queue(name)) {
+            Some(part) => format!("{part}, and has no offsets to reset. Retry or cancel jobs on the queue's page."),
+            None => format!("There is no consumer group {group_name}."),
+        })
+    })?;
     let (url, mut topics) =
         (urls::group(group_name), Vec::from_iter(group.offsets.iter().map(|offset| offset.partition.topic())));
     topics.dedup();
@@ -140,7 +154,8 @@ fn start_plan(request: &Request, group: &GroupDescription, position: Position) -
         let new = offset.map(|offset| to.apply_to(offset)).transpose()?.flatten();
         unresolved.extend(new.is_none().then_some(moves.len()));
         let old = offset.and_then(|offset| offset.committed.as_ref()).map(OffsetAndMetadata::offset);
-        moves.push(Move { partition, old, new: new.unwrap_or(0) });
+        let lag_start = offset.and_then(|offset| Some(offset.end? - offset.unread()?)).or(old);
+        moves.push(Move { partition, old, lag_start, new: new.unwrap_or(0) });
     }
     let plan = Plan { group: group.listing.group.clone(), moves: Arc::default() };
     if unresolved.is_empty() {
@@ -197,7 +212,7 @@ fn plan_table(request: &Request, group: &GroupDescription, plan_number: u64, pla
                     td.name { (partition_link(&step.partition, Some(step.new))) }
                     td.number { (optional(step.old)) }
                     td.number { strong { (number(step.new)) } }
-                    td.number { @if step.old.is_some_and(|old| old < step.new) { "+" } (optional(step.old.map(|old| step.new - old))) }
+                    td.number { @if step.distance().is_some_and(i64::is_positive) { "+" } (optional(step.distance())) }
                 }
             } }
         } }

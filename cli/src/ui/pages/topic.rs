@@ -5,11 +5,12 @@ use thalweg::admin::TopicDescription;
 
 use super::search::{Filter, Found, MERGED_PARTITIONS_MAX, Search};
 use crate::position::Position;
+use crate::queue_part::QueuePart;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
-use crate::ui::view::text::{count_of, name, number, prose, rate};
+use crate::ui::view::text::{command, count_of, name, number, prose, rate};
 use crate::ui::view::widgets::{count, empty, heading, paginate, tab, tile};
 use crate::units::{bytes_text, time_text};
 
@@ -36,10 +37,10 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         _ => return Err(Refusal::bad_input(format!("A topic has no tab {selected}."))),
     };
     let summary = request.snapshot.topics.get(topic.name()).filter(|summary| !summary.is_unavailable);
-    let is_queue = request.snapshot.queues.iter().any(|queue| queue.name == topic.name());
+    let part = QueuePart::of_topic(topic.name(), |name| request.snapshot.is_queue(name));
     let extras = html! {
         @if topic.is_internal() { span.pill { "internal" } }
-        @if is_queue { a.button.push href=(urls::queue(topic.name())) { "Open the queue" } }
+        @if let Some(part) = part { a.button.push href=(urls::queue(part.queue)) { "Open the queue" } }
     };
     let body = html! {
         (heading(&[("Topics", Url::from_encoded_path("topics"))], topic.name(), extras))
@@ -141,8 +142,10 @@ fn results(request: &Request, topic: &TopicDescription, mode: Mode, found: &Foun
             (empty("No matching records", html! { "The search has reached the end. Text and keys are case-sensitive." }))
         } @else if request.snapshot.topics.get(topic.name()).is_some_and(|summary| 0 < summary.appended) {
             (empty("No recent records", html! { "The newest offsets have no committed records. Records may have been deleted, or a transaction is aborted or still open." }))
+        } @else if let Some(part) = QueuePart::of_topic(topic.name(), |name| request.snapshot.is_queue(name)) {
+            (empty("No recent records", html! { "This topic belongs to a queue. Add a job with " code { (command(format_args!("queue push {} hello", part.queue))) } "." }))
         } @else {
-            (empty("No recent records", html! { "Send one with " code { "echo hello | thalweg produce " (name(topic.name())) } "." }))
+            (empty("No recent records", html! { "Send one with " code { "echo hello | " (command(format_args!("produce {}", topic.name()))) } "." }))
         }
         .card-foot.pager {
             span.muted {
@@ -204,6 +207,6 @@ fn settings(topic: &TopicDescription) -> Markup {
                 dd { code.wrap { (name(value)) } @if explicit.iter().any(|(set, _)| set == key) { " " span.pill.running { "set" } } }
             }
         }
-        p.card-foot.muted { "Change a setting with " code { "thalweg topics alter " (name(topic.name())) " --config KEY=VALUE" } "." }
+        p.card-foot.muted { "Change a setting with " code { (command(format_args!("topics alter {} --config KEY=VALUE", topic.name()))) } "." }
     }
 }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use maud::{DOCTYPE, Markup, html};
 
-use super::text::{name, prose};
+use super::text::{command, name, prose};
 use crate::ui::directory::Progress;
 use crate::ui::http::{Reply, Request};
 use crate::ui::urls::Url;
@@ -88,6 +88,7 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                             @match &request.snapshot.application {
                                 _ if dashboard.directory.is_application_stuck() => span.state.dead { "Not answering" },
                                 Some(_) => span.state.done { "Running" },
+                                None if request.snapshot.was_killed => span.state.dead { "Not running" },
                                 None => span.state { "Not running" },
                             }
                         }
@@ -101,7 +102,7 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                     @if let Some(newest) = request.snapshot.possible_losses().last() {
                         p #losses.notice.warning.wrap {
                             "A possible loss of records is on record: " (name(&newest.to_string())) ". "
-                            code { "thalweg losses" } " lists and clears them."
+                            code { (command("losses")) } " lists and clears them."
                         }
                     }
                     @if request.snapshot.progress != Progress::Complete {

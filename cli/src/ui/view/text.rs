@@ -1,10 +1,12 @@
 //! Names, numbers and times as text. The templates escape the results.
 
+use std::fmt::Display;
 use std::time::SystemTime;
 
 use maud::{Markup, html};
 use thalweg::Timestamp;
 
+use crate::hint::command_line;
 use crate::text::escape_for_terminal;
 use crate::units::{age_text, time_text};
 
@@ -28,6 +30,11 @@ pub(in crate::ui) fn name(text: &str) -> String {
 /// Prepares a failure reason or an error message.
 pub(in crate::ui) fn prose(text: &str) -> String {
     shortened(text, 8192)
+}
+
+/// Returns a command line for this directory, with these arguments.
+pub(in crate::ui) fn command(arguments: impl Display) -> String {
+    visible(&command_line(arguments))
 }
 
 /// Formats a count with separators, such as `1,204`.
