@@ -103,6 +103,7 @@ pub enum Durability {
 
 impl Durability {
     /// Returns the name used in topic files and properties: `os`, `interval` or `fsync`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Durability::Os => "os",
@@ -171,6 +172,7 @@ pub enum ReadMode {
 
 impl ReadMode {
     /// Returns the name used in properties: `mmap` or `pread`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             ReadMode::Mmap => "mmap",
@@ -228,6 +230,7 @@ impl Compression {
         [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
     /// Returns Kafka's name for the codec: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
@@ -290,6 +293,7 @@ pub enum TimestampType {
 
 impl TimestampType {
     /// Returns Kafka's name: `CreateTime` or `LogAppendTime`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             TimestampType::CreateTime => "CreateTime",

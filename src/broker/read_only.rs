@@ -143,6 +143,7 @@ impl ReadOnlyBroker {
     /// # Errors
     ///
     /// An error of the operating system.
+    #[doc(hidden)]
     pub fn topic_names(&self) -> Result<Vec<String>> {
         self.layout.topic_names()
     }
@@ -234,6 +235,7 @@ impl ReadOnlyBroker {
     /// # Errors
     ///
     /// The same as [`groups`](ReadOnlyBroker::groups).
+    #[doc(hidden)]
     pub fn describe_groups(&self) -> Result<Vec<GroupDescription>> {
         Ok(GroupsSnapshot::read_all(&self.layout)?.describe_all())
     }
@@ -243,6 +245,7 @@ impl ReadOnlyBroker {
     /// # Errors
     ///
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
+    #[doc(hidden)]
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
         let overdue = read_overdue_counts(&self.layout)?;
         let groups = describe_all_stored_groups(&self.layout)?.into_iter();

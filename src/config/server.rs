@@ -281,6 +281,7 @@ impl ServerConfig {
     /// Returns whether a key belongs to [`from_properties`](Self::from_properties), for splitting a file that also has
     /// [`BrokerConfig`](crate::BrokerConfig) keys. All keys about TLS, SASL, ACLs and connections count as server keys,
     /// so that an unsupported one is rejected instead of being ignored.
+    #[doc(hidden)]
     pub fn is_key(name: &str) -> bool {
         [
             TOPIC_DEFAULT_KEY_PREFIX,

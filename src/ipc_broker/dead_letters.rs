@@ -102,11 +102,13 @@ impl Connection {
 
     /// Redrives the dead letters at the [given positions](crate::queue::BrowsedJob::dead_letter) to their queue. Unlike
     /// [`redrive`](Connection::redrive), it does not transfer the other letters to this process.
+    #[doc(hidden)]
     pub fn redrive_at(&self, group: &str, letters: &[JobPosition]) -> Result<Redriven> {
         self.redrive_in_parts(group, self.split_into_requests(letters.iter().map(LetterPosition::from).collect()), None)
     }
 
     /// Discards the dead letters at the given positions, and returns their number. See [`redrive_at`](Connection::redrive_at).
+    #[doc(hidden)]
     pub fn discard_at(&self, group: &str, letters: &[JobPosition]) -> Result<usize> {
         let discard = |letters| self.administer(DiscardDeadLetters { group: group.to_owned(), letters });
         self.split_into_requests(letters.iter().map(LetterPosition::from).collect()).into_iter().map(discard).sum()

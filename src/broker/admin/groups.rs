@@ -37,6 +37,7 @@ impl OffsetReset {
     /// # Errors
     ///
     /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift without a committed offset.
+    #[doc(hidden)]
     pub fn apply_to(self, described: &GroupOffset) -> Result<Option<Offset>> {
         let Some((start, end)) = described.start.zip(described.end) else { return Ok(None) };
         let current = described.committed.as_ref().map(OffsetAndMetadata::offset);

@@ -143,6 +143,7 @@ pub enum StoreFullPolicy {
 
 impl StoreFullPolicy {
     /// Returns the name used in properties: `refuse`, `block` or `drop-oldest`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             StoreFullPolicy::Refuse => "refuse",

@@ -20,6 +20,7 @@ pub enum CleanupPolicy {
 impl CleanupPolicy {
     /// Returns Kafka's name: `delete`, `compact`, `compact,delete`, or the empty string for
     /// [`Keep`](CleanupPolicy::Keep).
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             CleanupPolicy::Delete => "delete",

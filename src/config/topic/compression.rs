@@ -26,6 +26,7 @@ pub enum TopicCompression {
 
 impl TopicCompression {
     /// Returns Kafka's name: `producer`, `uncompressed`, `gzip`, `snappy`, `lz4` or `zstd`.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             TopicCompression::Producer => "producer",

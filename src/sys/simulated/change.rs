@@ -90,6 +90,7 @@ pub struct Operation {
     /// Number of bytes.
     pub len: u64,
     /// The sync point, if the operation was a sync.
+    #[doc(hidden)]
     pub point: Option<SyncPoint>,
 }
 

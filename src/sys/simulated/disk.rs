@@ -266,6 +266,7 @@ impl SimulatedDisk {
     }
 
     /// Returns how many syncs were requested at `point`, including those that failed or were switched off.
+    #[doc(hidden)]
     pub fn count(&self, point: SyncPoint) -> usize {
         self.state.lock().sync_counts.get(&point).copied().unwrap_or(0)
     }

@@ -8,6 +8,7 @@ macro_rules! sync_points {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "public only with this feature"))]
+        #[doc(hidden)] // only the engine's own tests skip syncs
         pub enum SyncPoint {
             $($(#[doc = $doc])+ $point,)+
         }

@@ -89,6 +89,7 @@ impl Partition {
     /// # Errors
     ///
     /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with the location, or an error of the operating system.
+    #[doc(hidden)]
     pub fn check_end(&self) -> Result<()> {
         self.log()?.check_log_end_intact()
     }
