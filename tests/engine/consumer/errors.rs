@@ -28,6 +28,8 @@
 //! | enforce_rebalance | IllegalState | groups::rebalance::enforce_rebalance_takes_effect_only_in_classic_group |
 //! | group_metadata | InvalidGroupId | groups::rebalance::group_metadata_reports_member_id_and_generation |
 //! | assign | IllegalState, UnknownTopicOrPartition | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
+//! | assign_from_beginning | UnknownTopicOrPartition | consumer::catch_up::reading_ends_although_records_keep_arriving_and_a_poll_continues_there |
+//! | poll_until | Timeout | consumer::catch_up::end_that_is_never_reached_is_a_timeout |
 //! | unsubscribe, close | CallbackFailed | consumer::errors::close_returns_rebalance_listener_error_and_still_leaves_group |
 //! | close | CommitFailed | consumer::errors::consumer_close_returns_first_of_several_errors |
 //! | commit_sync | CommitFailed | groups::membership::member_exceeding_max_poll_interval_leaves_despite_heartbeats |
