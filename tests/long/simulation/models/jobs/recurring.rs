@@ -92,7 +92,7 @@ impl Recurring {
                 self.required.entry(due).or_insert(Span { start: self.last_decision, end: now });
             }
         }
-        if timestamp() % RECURRENCE_MS < stretch_start % RECURRENCE_MS {
+        if latest != stretch_start / RECURRENCE_MS {
             return; // the decision on the occurrence that has just become due may lie in this stretch
         }
         self.last_decision = now;
