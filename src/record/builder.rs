@@ -524,8 +524,8 @@ impl BatchBuilder {
             self.base_timestamp = timestamp.wrapping_sub(timestamp_delta);
         }
         let out = &mut self.uncompressed;
+        out.reserve((self.len + measured.size()).saturating_sub(out.len())); // one allocation for a new batch
         out.resize(self.len, 0);
-        out.reserve(measured.size());
         write_varint(to_i32(body), out);
         out.push(0);
         write_varlong(timestamp_delta, out);

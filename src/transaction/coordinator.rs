@@ -127,22 +127,24 @@ impl TransactionCoordinator {
         }
         entry.state_log_partition().log()?.check_not_failed()?;
         let is_first = guard.metadata.state != TransactionState::Ongoing;
-        let mut grown = TransactionMetadata {
-            state: TransactionState::Ongoing,
-            update_time: self.clock.now(),
-            ..guard.metadata.clone()
+        let now = self.clock.now();
+        let mark_ongoing = |metadata: &mut TransactionMetadata| {
+            (metadata.state, metadata.update_time) = (TransactionState::Ongoing, now);
+            if is_first {
+                (metadata.start_time, metadata.previous_producer) = (now, None);
+                metadata.acknowledged_ranges = survives_restart.then(AcknowledgedRanges::default);
+            }
         };
-        grown.partitions.extend(partitions.iter().cloned());
-        if is_first {
-            (grown.start_time, grown.previous_producer) = (grown.update_time, None);
-            grown.acknowledged_ranges = survives_restart.then(AcknowledgedRanges::default);
+        // A producer adds its partitions one by one, so a copy of the metadata for each would take quadratic time.
+        let added: Vec<_> =
+            partitions.iter().filter(|name| guard.metadata.partitions.insert((*name).clone())).collect();
+        let mut stored = entry.check_record_size(&guard.metadata);
+        match stored {
+            Ok(()) if survives_restart => stored = entry.update(&mut guard, mark_ongoing),
+            Ok(()) => mark_ongoing(&mut guard.metadata),
+            Err(_) => {}
         }
-        entry.check_record_size(&grown)?;
-        if survives_restart {
-            entry.update(&mut guard, |metadata| *metadata = grown)?;
-        } else {
-            guard.metadata = grown;
-        }
+        stored.inspect_err(|_| added.iter().for_each(|name| _ = guard.metadata.partitions.remove(*name)))?;
         if is_first {
             let due = self.clock.instant() + Duration::from_millis(guard.metadata.timeout_ms.unsigned_abs().into());
             guard.forced_end_deadline = Some(due);

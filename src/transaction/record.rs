@@ -103,7 +103,7 @@ impl TransactionMetadata {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, TooLong> {
-        let (mut value, topics) = (Vec::new(), self.topics());
+        let (mut value, topics) = (Vec::with_capacity(128 + 4 * self.partitions.len()), self.topics());
         let mut writer = Writer::new(&mut value, Encoding::Classic);
         writer.i16(0);
         writer.i64(self.producer.id);
@@ -173,7 +173,8 @@ pub(super) fn decode_previous_producer(header: &[u8]) -> Option<ProducerIdAndEpo
 }
 
 pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {
-    let mut key = vec![0, 0];
+    let mut key = Vec::with_capacity(4 + id.len());
+    key.extend([0, 0]);
     Writer::new(&mut key, Encoding::Classic).string(id)?;
     Ok(key)
 }
