@@ -68,7 +68,8 @@ impl LogRecovery<'_> {
             if is_new {
                 segment.mark_dir_entry_unsynced();
             }
-            if is_new || needs_truncation || from.file_pos < end.file_pos {
+            // The killed process may have trimmed a rolled segment without the sync, so that a power cut would restore its zeros.
+            if is_new || needs_truncation || next_base.is_some() || from.file_pos < end.file_pos {
                 unverified.push(UnverifiedRange { segment: Arc::clone(&segment), from, end });
             }
             segments.push(segment);

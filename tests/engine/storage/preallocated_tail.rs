@@ -2,10 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, Severity, TopicConfig, verify};
+use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::{
+    Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, Severity,
+    TopicConfig, verify,
+};
 
 use crate::search_size::search_size;
-use crate::support::{Random, Watchdog, tp, values_by_offset};
+use crate::support::{Random, SimulatedBroker, TestDir, Watchdog, send_each, tp, values_by_offset};
 
 /// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
 #[test]
@@ -56,4 +60,32 @@ fn concurrent_reader_never_sees_preallocated_tail() {
         drop(copy);
         std::fs::remove_dir_all(&backup).unwrap();
     }
+}
+
+#[test]
+fn tail_that_a_killed_process_has_trimmed_does_not_return_after_a_power_cut() {
+    let topic = TopicConfig::new().durability(Durability::Interval).preallocate(true).internal_segment_bytes(4096);
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+    disk.shrink_background_sizes();
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, topic).unwrap();
+    let value = "x".repeat(3000);
+    send_each(&broker, [&*value]);
+    Background::of(&broker).tick(); // writes a checkpoint that covers the whole segment
+    send_each(&broker, [&*value]);
+    let held = disk.hold_syncs();
+    std::thread::scope(|scope| {
+        scope.spawn(|| Background::of(&broker).flush());
+        held.wait_for(1);
+        disk.kill();
+        drop(held);
+    });
+    disk.kill_broker(broker);
+
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    Background::of(&broker).flush();
+    Background::of(&broker).tick();
+    let after = SimulatedBroker { broker, disk, store }.after_power_cut();
+    let first = after.store.dir.path().join("t-0/00000000000000000000.log");
+    assert!((3000..3200).contains(&std::fs::metadata(first).unwrap().len()));
 }
