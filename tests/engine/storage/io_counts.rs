@@ -15,6 +15,7 @@ const OPERATIONS: usize = 20;
 const VALUE: [u8; 300] = [7; 300];
 
 type Operation = Box<dyn FnMut()>;
+type Prepare = fn(&Broker) -> Operation;
 
 /// Sends `count` records to the partitions in turn, and then waits for all.
 fn records(broker: &Broker, partitions: i32, count: i32) -> Operation {
@@ -60,7 +61,7 @@ fn offset_commit(broker: &Broker) -> Operation {
 }
 
 /// Returns the write calls, syncs and written KiB of one operation, after a warm-up.
-fn count(config: BrokerConfig, prepare: fn(&Broker) -> Operation) -> [f64; 3] {
+fn count(config: BrokerConfig, prepare: Prepare) -> [f64; 3] {
     let SimulatedBroker { broker, disk, store: _store } = SimulatedBroker::new(config);
     let (mut operation, background, mut counted) = (prepare(&broker), Background::of(&broker), Vec::new());
     for _ in 0..2 * OPERATIONS {
@@ -79,7 +80,7 @@ fn count(config: BrokerConfig, prepare: fn(&Broker) -> Operation) -> [f64; 3] {
 
 #[test]
 fn durable_operations_cost_what_the_table_says() {
-    let rows: [(_, fn(&Broker) -> Operation); 7] = [
+    let rows: [(_, Prepare); 7] = [
         ("1 record", |broker| records(broker, 1, 1)),
         ("100 records in 1 partition", |broker| records(broker, 1, 100)),
         ("100 records in 16 partitions", |broker| records(broker, 16, 100)),
