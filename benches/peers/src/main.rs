@@ -14,8 +14,8 @@
 //!
 //! Each repetition (`--reps`, 3 by default) runs all engines in sequence, so that noise affects them alike. A table
 //! shows the median, minimum and maximum, and each engine's ratio to the bare loop of the same repetition, where higher
-//! is better. The summary at the end marks where thalweg loses. Run nothing else meanwhile, and trust ratios more than
-//! rates.
+//! is better. The summary at the end marks where thalweg loses, and gives its ratio to each engine. `--chart FILE` draws those
+//! ratios as an SVG image. Run nothing else meanwhile, and trust ratios more than rates.
 //!
 //! | table | workload |
 //! |---|---|
@@ -53,6 +53,7 @@
 //!
 //! Each engine's module describes its configuration, which follows that engine's own advice for this use.
 
+mod chart;
 mod engines;
 mod harness;
 mod jobs;
@@ -89,8 +90,20 @@ fn run() -> Result<()> {
     let plan = RunOptions::new(&arguments)?;
     let mut report = Report::default();
     let ended = plan.run(&mut report);
-    write!(std::io::stdout(), "{report}")?; // partial results, even after a failure
+    write!(std::io::stdout(), "{}\n{report}", processor())?; // partial results, even after a failure
+    if let (Ok(()), Some(path)) = (&ended, &plan.chart) {
+        let svg = chart::draw(&report.comparisons(), &processor())?;
+        std::fs::write(path, svg).map_err(|error| format!("cannot write the chart to {path}: {error}"))?;
+    }
     ended
+}
+
+/// Describes the processor, on which the ratios depend.
+fn processor() -> String {
+    let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = text.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    format!("{}, {cores} cores", model.unwrap_or("unknown processor"))
 }
 
 /// The parsed command-line arguments.
@@ -100,22 +113,25 @@ struct RunOptions {
     /// The comma-separated, lower-case parts of engine names from `--only`.
     only: Option<String>,
     workloads: Vec<String>,
+    /// The file from `--chart`.
+    chart: Option<String>,
 }
 
 impl RunOptions {
     fn new(arguments: &[String]) -> Result<Self> {
-        let mut plan = RunOptions { scale: FULL, repetitions: 3, only: None, workloads: Vec::new() };
+        let mut plan = RunOptions { scale: FULL, repetitions: 3, only: None, workloads: Vec::new(), chart: None };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--quick" => (plan.scale, plan.repetitions) = (QUICK, 1),
                 "--reps" => plan.repetitions = arguments.next().ok_or("--reps NUMBER")?.parse()?,
+                "--chart" => plan.chart = Some(arguments.next().ok_or("--chart FILE")?.clone()),
                 "--only" => plan.only = Some(arguments.next().ok_or("--only NAME,NAME")?.to_lowercase()),
                 name if WORKLOADS.iter().any(|workload| workload.0 == name) => plan.workloads.push(name.to_owned()),
                 other => {
                     let names = WORKLOADS.map(|workload| workload.0).join(", ");
                     return Err(format!(
-                        "{other}: give --quick, --reps NUMBER, --only NAME,NAME, or workloads: {names}"
+                        "{other}: give --quick, --reps NUMBER, --only NAME,NAME, --chart FILE, or workloads: {names}"
                     )
                     .into());
                 }

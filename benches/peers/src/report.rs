@@ -48,6 +48,33 @@ impl Report {
     }
 }
 
+/// thalweg's rate as a multiple of another engine's in the same repetition.
+pub(crate) struct Comparison<'a> {
+    pub(crate) workload: String,
+    pub(crate) engine: &'a str,
+    /// The median, minimum and maximum.
+    pub(crate) ratios: [f64; 3],
+}
+
+impl Report {
+    /// Compares each configuration of thalweg with each other engine, in every table of rates.
+    pub(crate) fn comparisons(&self) -> Vec<Comparison<'_>> {
+        let mut comparisons = Vec::new();
+        for table in self.0.iter().filter(|table| table.unit == Unit::ThousandsPerSecond) {
+            let engines = table.rows.iter().filter(|row| row.0 != ENGINES[0].name);
+            let (own, others): (Vec<_>, Vec<_>) = engines.partition(|row| row.0.starts_with("thalweg"));
+            for (name, rates) in own {
+                comparisons.extend(others.iter().map(|(engine, others)| Comparison {
+                    workload: format!("{}{}", table.what, name.trim_start_matches("thalweg")),
+                    engine,
+                    ratios: spread(rates.iter().zip(others).map(|(own, other)| own / other).collect()),
+                }));
+            }
+        }
+        comparisons
+    }
+}
+
 /// The result of one engine, as median, minimum and maximum.
 struct Standing {
     engine: &'static str,
@@ -86,7 +113,12 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|table| writeln!(f, "\n{table}"))?;
         self.plot_latencies(f)?;
-        self.summary(f)
+        self.summary(f)?;
+        writeln!(f, "\n{:<64}{:>10}{:>20}", "thalweg to each engine", "ratio", "min .. max")?;
+        self.comparisons().iter().try_for_each(|Comparison { workload, engine, ratios }| {
+            let [median, min, max] = ratios.map(number);
+            writeln!(f, "  {workload:<50}{engine:<12}{median:>10}{:>20}", format!("{min} .. {max}"))
+        })
     }
 }
 
@@ -149,7 +181,7 @@ fn bar(millis: f64) -> String {
 }
 
 /// Formats a number with three significant digits and at most four decimals.
-fn number(figure: f64) -> String {
+pub(crate) fn number(figure: f64) -> String {
     let decimals = (2 - figure.max(1e-2).log10().floor() as i32).max(0) as usize;
     format!("{figure:.decimals$}")
 }
@@ -168,6 +200,18 @@ mod tests {
         }
         assert_eq!(report.0[0].standings()[1].ratios, [0.5, 0.1, 0.75]);
         assert!(report.to_string().contains("0.500"), "{report}");
+    }
+
+    #[test]
+    fn comparisons_pair_the_repetitions_and_omit_the_bare_loop() {
+        let mut report = Report::default();
+        for (engine, figures) in [("bare loop", [1.0; 3]), ("thalweg", [8.0, 2.0, 3.0]), ("redb", [2.0, 4.0, 1.0])] {
+            for figure in figures {
+                report.add(engine, "append".to_owned(), Unit::ThousandsPerSecond, figure);
+            }
+        }
+        let found: Vec<_> = report.comparisons().iter().map(|it| (it.engine, it.ratios)).collect();
+        assert_eq!(found, [("redb", [3.0, 0.5, 4.0])]);
     }
 
     #[test]
