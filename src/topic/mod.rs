@@ -39,6 +39,7 @@ pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
+pub(crate) use background::eviction::COMPACTION_WAIT;
 pub(crate) use background::flusher::Flusher;
 pub(crate) use background::reclaimer::QueueSpace;
 pub(crate) use create_if_missing::describe_or_create;

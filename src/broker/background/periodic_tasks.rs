@@ -171,6 +171,11 @@ impl PeriodicTasks {
         if self.config.has_background_compaction() && self.schedule.lock().uptime(now) < SHORT_LIFE {
             self.panic_counter().catch("log compaction", || self.topics.compact_before_close(deadline));
         }
+        if !self.topics.is_before(Some(deadline)) {
+            tracing::info!(
+                "retention and compaction have used their {CATCH_UP_TIME:?} at the close, and leave the rest to the next run"
+            );
+        }
     }
 
     fn catch_up_on_expiry(&self, now: Instant, deadline: Option<Instant>) {

@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
 use crate::error::Result;
+use crate::topic::COMPACTION_WAIT;
 
 /// How often a sender that is blocked by `store.max.bytes` tries to free space.
 const DISK_SPACE_RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How long a sender without a deadline waits for a compaction that can free space.
-const COMPACTION_WAIT: Duration = Duration::from_secs(60);
 
 /// Makes `size` bytes available in a full store. It first frees the data that was given up, and then applies `store.full.policy`.
 /// The policy `block` waits until `deadline`, or forever if that is `None`. The caller must hold no lock.

@@ -174,8 +174,11 @@ impl CompactionManager {
             throttle: &|bytes| {
                 self.current_compaction_io_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 let has_overrun = has_passed(deadline().map(|deadline| deadline + OVERRUN_MAX));
-                if has_overrun {
-                    self.state.lock().has_overrun = true;
+                if has_overrun && !std::mem::replace(&mut self.state.lock().has_overrun, true) {
+                    tracing::info!(
+                        "the compaction of {} has run out of time, and is left to the cleaner thread",
+                        partition.name()
+                    );
                 }
                 !has_overrun && throttle(bytes)
             },

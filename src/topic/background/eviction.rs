@@ -17,8 +17,8 @@ use crate::topic::topic::Topic;
 use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
 
-/// How long an eviction waits for a compaction that may make it unnecessary.
-const COMPACTION_WAIT: Duration = Duration::from_secs(60);
+/// How long an eviction, or a sender without a deadline, waits for a compaction that can free space.
+pub(crate) const COMPACTION_WAIT: Duration = Duration::from_secs(60);
 
 impl Topics {
     /// Returns the space accounting for all logs.

@@ -23,7 +23,7 @@ pub(super) mod cleaner_signal;
 mod clock_file;
 pub(super) mod clock_jump;
 pub(super) mod compaction;
-mod eviction;
+pub(super) mod eviction;
 pub(super) mod flusher;
 pub(super) mod reclaimer;
 pub(super) mod seal_thread;

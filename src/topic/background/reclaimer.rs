@@ -19,6 +19,7 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::cap::Cap;
@@ -46,6 +47,9 @@ const SMALL_COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// On a full disk, a log with fewer new bytes is not compacted for space, because its roll would use up the disk space reserve.
 const FULL_DISK_DIRTY_BYTES_MIN: Cap<u64> = Cap::new(256 << 10, 1024);
+
+/// Problems with freeing space are logged at most this often, because every refused record can meet them again.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The layer that knows which records of queues are finished. Its calls can wake tasks, so the caller must hold no lock.
 pub(crate) trait QueueSpace: Send + Sync {
@@ -83,6 +87,7 @@ pub(crate) struct SpaceReclaimer {
     has_checked_retention: AtomicBool,
     /// Held while the logs are searched for space. No waiter is woken meanwhile, because a woken task may need space too.
     search: Mutex<SearchHistory>,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -196,7 +201,7 @@ impl Topics {
     /// Frees data that was given up, for a writer that has found the disk full or needs `bytes` more in the store. It waits until
     /// `deadline` for a compaction that can help, or briefly without one. The caller must hold no lock.
     ///
-    /// Errors are ignored. The writer reports the lack of space itself, and the next retention check meets any other error again.
+    /// Errors are only logged, because the writer reports the lack of space itself.
     #[cold]
     pub(crate) fn reclaim_space(&self, bytes: u64, deadline: Option<Instant>) {
         let was_disk_full = self.disk_space_reserve().is_disk_full();
@@ -225,6 +230,32 @@ impl Topics {
         let deadline = deadline.filter(|_| !is_disk_full).map_or(soonest, |deadline| deadline.max(soonest));
         // On a full disk, the writer may get by without the compaction.
         self.compact_until(deadline, if is_disk_full { now } else { deadline }, &is_needed);
+        if !is_disk_full && is_needed() {
+            self.warn_about_space(format_args!(
+                "the store is full and compaction has not freed space in time, so store.full.policy applies; raise \
+                 store.max.bytes if this recurs"
+            ));
+        }
+    }
+
+    /// Logs a problem with freeing space, unless one was logged within [`WARNING_INTERVAL`].
+    fn warn_about_space(&self, problem: fmt::Arguments<'_>) {
+        let (now, mut last) = (self.layout.clock.instant(), self.reclaimer().last_warning.lock());
+        if last.is_none_or(|last| last + WARNING_INTERVAL <= now) {
+            *last = Some(now);
+            drop(last);
+            tracing::warn!("{problem}");
+        }
+    }
+
+    /// Runs one step that frees space in `partition`, and logs its error. The next search or retention check tries again.
+    fn try_to_free<T>(&self, partition: &Arc<Partition>, what: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
+        let outcome = self.catch_partition_panic(partition, step);
+        // Calls that use a partition report that it is unavailable or deleted.
+        if let (Err(error), Ok(_)) = (&outcome, partition.log()) {
+            self.warn_about_space(format_args!("cannot {what} of {} to free space: {error}", partition.name()));
+        }
+        outcome.ok()
     }
 
     /// Runs the steps for the logs, but only requests the compaction.
@@ -273,7 +304,7 @@ impl Topics {
         for partition in partitions {
             let delete =
                 || partition.log().and_then(|log| log.enforce_retention(self.layout.clock.now(), may_expire(log)));
-            if !self.catch_partition_panic(partition, delete).is_ok_and(|removed| removed.segments == 0) {
+            if self.try_to_free(partition, "delete segments", delete).is_none_or(|removed| 0 < removed.segments) {
                 changed.push(Arc::clone(partition));
             }
         }
@@ -288,7 +319,7 @@ impl Topics {
         gains.sort_by_key(|(gain, _)| Reverse(*gain));
         for (_, partition) in gains.into_iter().take_while(|_| bytes_to_keep < self.disk_usage().bytes()) {
             let trim = || partition.log()?.trim_first_segment(by_size, self.layout.clock.now());
-            let _ = self.catch_partition_panic(partition, trim);
+            self.try_to_free(partition, "trim the first segment", trim);
             changed.push(Arc::clone(partition));
         }
     }
@@ -313,7 +344,7 @@ impl Topics {
         };
         for partition in partitions.iter().filter(|partition| partition.log().is_ok_and(is_worthwhile)) {
             let request = || partition.log().and_then(|log| log.request_compaction().and(log.sync_to(log.log_end())));
-            let _ = self.catch_partition_panic(partition, request);
+            self.try_to_free(partition, "start a compaction", request);
             history.last_compaction_request = Some(now);
             changed.push(Arc::clone(partition));
             self.flusher().cleaner_signal.notify_segment_sealed();
@@ -346,7 +377,7 @@ impl Topics {
             let first = reclaimer.oversized.lock().front().and_then(Weak::upgrade);
             if let Some(partition) = first {
                 let delete = || partition.log()?.enforce_retention(self.layout.clock.now(), false);
-                let _ = self.catch_partition_panic(&partition, delete); // the next roll or check tries again
+                self.try_to_free(&partition, "delete segments", delete);
                 changed.push(partition);
             }
             reclaimer.oversized.lock().pop_front();
