@@ -13,17 +13,18 @@ use zerocopy::IntoBytes;
 use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, RecordIter, crc32c_append};
 use crate::sync::native::Mutex;
-use crate::sys::prefetch;
+use crate::sys::{prefetch, prefetch_lines};
 use crate::types::Offset;
 
 /// A batch is cached only if its records have at least this many bytes. Verifying a smaller batch in full is as fast as
 /// a cache lookup.
 pub(super) const CACHED_BATCH_BYTES_MIN: Cap<usize> = Cap::new(8 << 10, 1024);
 
-/// Maximum number of chunks into which the records of a batch are split.
-const CHUNKS_PER_BATCH_MAX: usize = 64;
+/// Maximum number of chunks into which the records of a batch are split. A batch with offset gaps has two thirds as many,
+/// because each of them needs more memory.
+const CHUNKS_PER_BATCH_MAX: usize = 120;
 
-/// Minimum size of a chunk in bytes.
+/// Minimum average size of a chunk in bytes.
 const CHUNK_BYTES_MIN: usize = 256;
 
 /// How many bytes ahead of the current record the pass over a whole batch prefetches.
@@ -84,8 +85,19 @@ impl CrcCacheSet {
 /// The chunks of a batch whose checksum and records were valid.
 struct BatchChunks {
     header: BatchHeader,
+    /// The number of records in each chunk but the last.
+    records_per_chunk: u32,
     /// The start of each chunk, followed by the end of the last one.
-    boundaries: Box<[ChunkBoundary]>,
+    boundaries: Box<[StoredBoundary]>,
+    /// The [`ChunkBoundary::offset_delta`] of each boundary if the batch has offset gaps, and otherwise nothing.
+    offset_deltas: Box<[u32]>,
+}
+
+/// The part of a [`ChunkBoundary`] that does not follow from its index.
+#[derive(Clone, Copy)]
+struct StoredBoundary {
+    position: u32,
+    crc: u32,
 }
 
 /// A position between two records of a batch.
@@ -107,52 +119,71 @@ impl BatchChunks {
     #[cold]
     fn verify_and_split(batch: &Batch<'_>) -> Option<Self> {
         let (header, bytes) = (**batch, batch.records_bytes());
-        let chunk_bytes = (bytes.len() / CHUNKS_PER_BATCH_MAX + 1).max(CHUNK_BYTES_MIN);
-        let mut boundaries = Vec::with_capacity(bytes.len() / chunk_bytes + 2);
-        let mut start = ChunkBoundary { offset_delta: 0, record_index: 0, position: 0, crc: header.crc_of_header() };
         let mut records = RecordIter::new(*batch, bytes);
-        let (count, mut previous, last) = (records.remaining(), header.base_offset() - 1, header.last_offset());
+        let has_gaps = i64::from(header.record_count()) != header.next_offset() - header.base_offset();
+        let chunks_max = if has_gaps { CHUNKS_PER_BATCH_MAX * 2 / 3 } else { CHUNKS_PER_BATCH_MAX };
+        let records_per_chunk =
+            records.remaining().div_ceil(chunks_max.min(bytes.len() / CHUNK_BYTES_MIN).max(1)).max(1);
+        let mut boundaries = Vec::with_capacity(records.remaining().div_ceil(records_per_chunk) + 1);
+        let mut offset_deltas = Vec::with_capacity(if has_gaps { boundaries.capacity() } else { 0 });
+        let (mut start, mut previous) =
+            (StoredBoundary { position: 0, crc: header.crc_of_header() }, header.base_offset() - 1);
         prefetch(bytes.get(..PREFETCH_DISTANCE).unwrap_or(bytes));
-        boundaries.push(start);
-        while 0 < records.remaining() {
-            let from = start.position as usize;
-            while records.position() < from + chunk_bytes && 0 < records.remaining() {
-                let record = records.next()?;
-                if record.offset() <= previous || last < record.offset() || !record.has_valid_headers() {
-                    return None;
-                }
-                previous = record.offset();
-            }
-            let chunk = bytes.get(from..records.position())?;
-            let ahead = bytes.get(from + PREFETCH_DISTANCE..).unwrap_or_default();
-            prefetch(ahead.get(..chunk.len().min(PREFETCH_DISTANCE)).unwrap_or(ahead));
+        loop {
             // The casts are lossless, because the size, the record count and the offset delta of a batch are `i32`.
-            start = ChunkBoundary {
-                offset_delta: (previous + 1 - header.base_offset()) as u32,
-                record_index: (count - records.remaining()) as u32,
-                position: records.position() as u32,
-                crc: crc32c_append(start.crc, chunk),
-            };
             boundaries.push(start);
+            offset_deltas.extend(has_gaps.then(|| (previous + 1 - header.base_offset()) as u32));
+            if records.remaining() == 0 {
+                break;
+            }
+            previous = check_next_records(&mut records, records_per_chunk, previous)
+                .filter(|last| *last <= header.last_offset())?;
+            let chunk = bytes.get(start.position as usize..records.position())?;
+            start = StoredBoundary { position: records.position() as u32, crc: crc32c_append(start.crc, chunk) };
         }
-        (records.is_at_end() && start.crc == header.crc())
-            .then(|| BatchChunks { header, boundaries: boundaries.into() })
+        (records.is_at_end() && start.crc == header.crc()).then(|| BatchChunks {
+            header,
+            records_per_chunk: records_per_chunk as u32,
+            boundaries: boundaries.into(),
+            offset_deltas: offset_deltas.into(),
+        })
+    }
+
+    #[inline(always)]
+    fn boundary(&self, index: usize) -> Option<ChunkBoundary> {
+        let StoredBoundary { position, crc } = *self.boundaries.get(index)?;
+        let record_index = (index as u32 * self.records_per_chunk).min(self.header.record_count().cast_unsigned());
+        let offset_delta = self.offset_deltas.get(index).copied().unwrap_or(record_index);
+        Some(ChunkBoundary { offset_delta, record_index, position, crc })
     }
 
     /// Returns the start and the end of the chunk with the first record whose offset delta is at least `delta`.
     #[inline(always)]
     fn chunk_around(&self, delta: u32) -> Option<[ChunkBoundary; 2]> {
-        let offset_count = u64::try_from(self.header.last_offset_delta()).ok()? + 1;
-        let chunk_count = self.boundaries.len().checked_sub(1)?;
-        let mut at = (u64::from(delta) * chunk_count as u64 / offset_count) as usize; // close if records are of similar size
-        loop {
-            match *self.boundaries.get(at..)?.first_chunk()? {
-                [start, _] if delta < start.offset_delta => at = at.checked_sub(1)?,
-                [_, end] if end.offset_delta <= delta => at += 1,
-                chunk => return Some(chunk),
-            }
+        let index = match &*self.offset_deltas {
+            [] => delta.checked_div(self.records_per_chunk)? as usize,
+            starts => starts.partition_point(|start| *start <= delta).checked_sub(1)?,
+        };
+        Some([self.boundary(index)?, self.boundary(index + 1)?])
+    }
+}
+
+/// Validates up to `count` records, whose offsets must increase from `previous` on, and returns the last offset.
+#[inline(never)] // so that the loop has all registers available
+fn check_next_records(records: &mut RecordIter<'_>, count: usize, mut previous: Offset) -> Option<Offset> {
+    let mut rest = records.clone();
+    for _ in 0..count.min(rest.remaining()) {
+        let ahead = rest.remaining_bytes().as_ptr().wrapping_add(PREFETCH_DISTANCE);
+        let record = rest.next().filter(|record| previous < record.offset() && record.has_valid_headers())?;
+        previous = record.offset();
+        // A prefetch for each record overlaps with this loop. One for each chunk would stall it.
+        prefetch_lines::<2>(ahead);
+        for distance in (128..record.size().min(PREFETCH_DISTANCE)).step_by(128) {
+            prefetch_lines::<2>(ahead.wrapping_add(distance));
         }
     }
+    *records = rest;
+    Some(previous)
 }
 
 /// Consecutive records of a batch whose checksum has been verified.
@@ -220,7 +251,7 @@ pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<
         None if delta == 0 => None,
         None => {
             let entry = BatchChunks::verify_and_split(batch)?;
-            let chunk = entry.chunk_around(delta).zip(entry.boundaries.last().copied());
+            let chunk = entry.chunk_around(delta).zip(entry.boundary(entry.boundaries.len() - 1));
             set.lock().insert(hash, entry);
             chunk.map(|([start, _], end)| [start, end]) // the rest of the batch has just been verified too
         }
@@ -270,7 +301,7 @@ mod tests {
     fn checksum_cache_does_not_accept_modified_bytes() {
         let bytes = batch_of(150, 600);
         let mut changed = bytes.clone();
-        changed[61 + 100 * 608] ^= 1;
+        changed[bytes.windows(600).position(|value| value == [100; 600]).unwrap()] ^= 1;
         assert!(verified(&changed, 10).is_none(), "a corrupt batch is not cached");
         assert!(verified(&bytes, 100).is_some());
         assert!(verified(&changed, 100).is_none());
@@ -290,6 +321,21 @@ mod tests {
             bytes[position] ^= 4;
             assert_eq!(verified(&bytes, offset), None, "byte {position}");
             bytes[position] ^= 4;
+        }
+    }
+
+    #[test]
+    fn chunk_of_a_batch_with_offset_gaps_has_the_next_record() {
+        let mut builder = BatchBuilder::new();
+        let deltas = (0..300).map(|index| index * index / 7 + index + 2);
+        deltas.clone().for_each(|delta| builder.push_at(delta, 0, None, Some(&[7; 100]), std::iter::empty()));
+        let bytes = builder.finish_uncompressed().unwrap().to_vec();
+        let batch = first(&bytes);
+        for offset in 1..=batch.last_offset() {
+            let RecordRun { position, count, .. } = verify_chunk(&batch, offset).unwrap().records;
+            let mut offsets = RecordIter::resume(batch, batch.records_bytes(), position, count).map(|it| it.offset());
+            assert!(offset == 1 || count <= 4, "{count}");
+            assert_eq!(offsets.find(|at| offset <= *at), deltas.clone().map(Offset::from).find(|at| offset <= *at));
         }
     }
 

@@ -139,8 +139,9 @@ fn cached_chunk_checksums_never_let_corrupt_record_through() {
         assert_eq!(read(150), Ok((rest(), Ok(true))));
     }
     let path = dir.path().join("00000000000000000000.log");
-    let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-    let flip = |record: u64| file.write_all_at(&[99], 61 + record * 508 + 100).unwrap();
+    let (whole, file) = (std::fs::read(&path).unwrap(), std::fs::OpenOptions::new().write(true).open(path).unwrap());
+    let value_of = |record: u8| whole.windows(500).position(|value| value == [record; 500]).unwrap() as u64;
+    let flip = |record: u8| file.write_all_at(&[99], value_of(record) + 100).unwrap();
     flip(10);
     let (returned, error) = read(150).unwrap();
     assert!(!returned.is_empty() && returned.len() < 50 && rest().starts_with(&returned), "{returned:?}");
