@@ -2,7 +2,7 @@
 //!
 //! Applications get plain re-exports. The private feature `_scheduler` replaces them with the wrappers of `crate::scheduler`.
 
-pub(crate) use std::sync::atomic::{Ordering, compiler_fence, fence};
+pub(crate) use std::sync::atomic::{Ordering, fence};
 pub(crate) use std::sync::{Arc, Weak};
 
 pub(crate) use arc_swap::Guard;

@@ -5,7 +5,7 @@
 //! same rule.
 
 use super::record::CoordinatorRecord;
-use crate::collections::HashMap;
+use crate::collections::{FastState, HashMap};
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
@@ -14,7 +14,7 @@ type PendingRecords = Vec<(ProducerIdAndEpoch, CoordinatorRecord)>;
 
 /// The offset commits of open transactions, by group and then by partition. No inner map or list is empty.
 #[derive(Debug, Default)]
-pub(super) struct PendingTxnOffsets(HashMap<String, HashMap<TopicPartition, PendingRecords>>);
+pub(super) struct PendingTxnOffsets(HashMap<String, HashMap<TopicPartition, PendingRecords, FastState>, FastState>);
 
 impl PendingTxnOffsets {
     /// Adds a record that was appended in a producer's transaction, replacing that producer's earlier one for the same

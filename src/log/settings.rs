@@ -1,8 +1,7 @@
 //! The settings of a log, which can change while it is in use.
 //!
-//! The settings are replaced under the writer lock, so they cannot change during an append. The exception is the
-//! timestamp type, which an append reads before it takes the lock. A segment keeps the capacity and index interval that
-//! it was created with, but a smaller `segment.bytes` takes effect immediately.
+//! The settings are replaced under the writer lock, so they cannot change during an append. A segment keeps the
+//! capacity and index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
 
 use super::log::{Log, LogContext};
 use super::retention::usage::DiskUsage;
@@ -142,6 +141,18 @@ mod tests {
         assert_eq!(visible(&log), (20, 20));
         append(&log, 50).unwrap();
         assert_eq!(visible(&log), (21, 21));
+    }
+
+    #[test]
+    fn append_without_sync_is_refused_once_the_topic_needs_syncs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, _) = open(dir.path(), config_with(Durability::Os));
+        let mut builder = BatchBuilder::new();
+        builder.push(1000, None, Some(b"v"), std::iter::empty());
+        log.append_without_sync(builder.finish_uncompressed().unwrap(), 1000).unwrap();
+        log.alter_config(&Arc::new(config_with(Durability::Fsync)));
+        log.append_without_sync(builder.finish_uncompressed().unwrap(), 1000).unwrap_err();
+        assert_eq!(log.log_end(), 1);
     }
 
     /// Defends D4.

@@ -198,7 +198,7 @@ impl PartitionWriter {
     #[inline(never)]
     fn append_via_producer(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
         self.is_healthy = false;
-        let sent = self.producer.send(record.partition(self.name.partition()))?.wait()?;
+        let sent = self.producer.send(&record.partition(self.name.partition()))?.wait()?;
         self.is_healthy = self.refresh_target().is_ok(); // the record is in the log, so an error is not returned
         Ok(sent.offset)
     }

@@ -169,7 +169,7 @@ impl Producer {
     ///   transaction.
     #[inline]
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
-        dispatch!(&self.backend, send(record))
+        dispatch!(&self.backend, send(&record))
     }
 
     /// [Sends](Producer::send) a record that owns its data, such as a `String`.

@@ -179,17 +179,18 @@ impl Producer {
 }
 
 impl TransportProducer {
-    pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
+    pub(super) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         block_on(self.send_inner(record, true))
     }
 
     pub(super) fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        let result = block_on(self.send_inner(record.clone(), false));
+        let result = block_on(self.send_inner(&record, false));
         result.map_err(|error| TrySendError { record, error })
     }
 
     pub(super) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
-        let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> = Box::pin(self.send_inner(record, true));
+        let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> =
+            Box::pin(async move { self.send_inner(&record, true).await });
         SendFuture::for_remote_broker(sending)
     }
 
@@ -197,7 +198,7 @@ impl TransportProducer {
         self.check_open()?;
         let mut sent = SentAll::new();
         for record in records {
-            sent.push(self.send(record).unwrap_or_else(|error| self.reject(error)), &[]);
+            sent.push(self.send(&record).unwrap_or_else(|error| self.reject(error)), &[]);
         }
         Ok(sent)
     }
@@ -233,7 +234,7 @@ impl TransportProducer {
         check_can_schedule(&self.config)?;
         if let Some((id, delayed)) = self.transport.delayed_job(&record, at)? {
             let (reply, slot) = Reply::pending();
-            self.send(delayed.as_record())?.on_complete(move |sent| slot.complete(sent.map(drop)));
+            self.send(&delayed.as_record())?.on_complete(move |sent| slot.complete(sent.map(drop)));
             return Ok(ScheduleAck::from_reply(id, reply));
         }
         let intercepted = (!self.interceptors.is_empty()).then(|| self.interceptors.on_send(&record));
@@ -314,12 +315,12 @@ impl TransportProducer {
         SystemClock.instant().checked_add(self.config.get_max_block())
     }
 
-    async fn send_inner(&self, record: ProducerRecord<'_>, may_wait: bool) -> Result<Ack> {
+    async fn send_inner(&self, record: &ProducerRecord<'_>, may_wait: bool) -> Result<Ack> {
         self.check_open()?;
         if self.interceptors.is_empty() {
-            return self.finish_send(self.partition_and_enqueue(&record, may_wait).await, may_wait);
+            return self.finish_send(self.partition_and_enqueue(record, may_wait).await, may_wait);
         }
-        let owned = self.interceptors.on_send(&record);
+        let owned = self.interceptors.on_send(record);
         let sent = self.finish_send(self.partition_and_enqueue(&owned.as_record(), may_wait).await, may_wait);
         match &sent {
             Ok(ack) => {

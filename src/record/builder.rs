@@ -15,7 +15,6 @@ use super::malformed::Malformed;
 use super::record::Record;
 use super::stamp::BatchStamp;
 use super::varint::{varint_size, varlong_size, write_varint, write_varlong};
-use crate::sync::{Ordering, compiler_fence};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TimestampType};
 
 /// The batch header fields that cannot be computed from the batch's records. The default values are those that a
@@ -572,27 +571,6 @@ pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch
         header.base_offset = base_offset.into();
         header.leader_epoch = leader_epoch.into();
     }
-}
-
-/// Copies a finished batch into a mapped file, writing its size field last. Until the size is written, the bytes do not
-/// parse as a batch, even if the process is killed during the copy.
-///
-/// `to` must hold zeros and have the batch's length; with another length nothing is copied. The write order is enforced
-/// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
-#[inline]
-pub(crate) fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
-    const SIZE_FIELD_POSITION: usize = size_of::<Offset>();
-    let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
-    let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())
-    else {
-        return;
-    };
-    rest.copy_from_slice(batch_rest);
-    let ((offset, size), (batch_offset, batch_size)) =
-        (head.split_at_mut(SIZE_FIELD_POSITION), batch_head.split_at(SIZE_FIELD_POSITION));
-    offset.copy_from_slice(batch_offset);
-    compiler_fence(Ordering::Release);
-    size.copy_from_slice(batch_size);
 }
 
 /// Marks a finished batch as `LogAppendTime`, so that all its records have the timestamp `now`.

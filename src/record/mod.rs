@@ -86,9 +86,7 @@ mod varint;
 pub(crate) use batch::{Batch, Batches};
 #[cfg(feature = "_fuzzing")]
 pub(crate) use builder::update_crc;
-pub(crate) use builder::{
-    BatchBuilder, BatchFields, assign_offsets, copy_batch_writing_size_last, stamp_log_append_time,
-};
+pub(crate) use builder::{BatchBuilder, BatchFields, assign_offsets, stamp_log_append_time};
 pub(crate) use compress::{DecompressBuffer, Decompressor};
 pub(crate) use control::{ControlType, EndTransaction, ProducerIdAndEpoch};
 pub(crate) use crc::{crc32c, crc32c_append};

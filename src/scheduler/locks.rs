@@ -99,6 +99,18 @@ impl<T> Mutex<T> {
         Some(Guard::new(self, self.0.try_lock()?))
     }
 
+    pub(crate) fn try_lock_until(&self, deadline: Instant) -> Option<MutexGuard<'_, T>> {
+        if !is_active() {
+            return Some(Guard::new(self, self.0.try_lock_until(deadline)?));
+        }
+        loop {
+            let guard = self.try_lock();
+            if guard.is_some() || wait_for(Event::Unlock(address(self)), Some(deadline)) {
+                return guard;
+            }
+        }
+    }
+
     pub fn get_mut(&mut self) -> &mut T {
         self.0.get_mut()
     }

@@ -47,7 +47,7 @@ pub(crate) struct ExpectedOffsets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     /// An interrupted append. The file ends inside the batch, or the batch runs into preallocated zeros, or its size
-    /// field is still zero after an interrupted [mapped append](crate::record::copy_batch_writing_size_last).
+    /// field is still zero after an interrupted [mapped append](crate::sys::WriteMap).
     Torn,
     /// Only zeros up to the end of the file: space that was allocated but never written.
     Zeros,
@@ -423,9 +423,6 @@ mod tests {
     #[test]
     fn scan_reports_interrupted_mmap_append_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, b"second"));
-        let mut stored = vec![0; second.len()];
-        crate::record::copy_batch_writing_size_last(&mut stored, &second);
-        assert_eq!(stored, second);
         for missing in [8..12, 0..12, 0..20, 0..second.len() - 2] {
             let mut bytes = [&first[..], &second, &[0; 10_000]].concat();
             bytes[first.len() + missing.start..first.len() + missing.end].fill(0);

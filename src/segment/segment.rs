@@ -8,11 +8,11 @@ use super::index_files::IndexFiles;
 use super::indexes::{Indexer, Indexes};
 use super::names::{SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
 use super::reader::{ReaderLivenessToken, SegmentReader};
-use crate::record::{self, Batch, BatchHeader};
+use crate::record::{Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak, native};
 use crate::sys::{
-    AccessPattern, AppendFile, AppendFileOptions, Disk, DiskFile, Evict, Eviction, FileBytes, HeldMemory, OpenFiles,
-    OpenMode, SyncPoint, WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
+    AccessPattern, AppendFile, AppendFileOptions, CopySource, Disk, DiskFile, Evict, Eviction, FileBytes, HeldMemory,
+    OpenFiles, OpenMode, SyncPoint, WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -101,9 +101,8 @@ pub(crate) struct SegmentWriter {
     first_timestamp: Option<Timestamp>,
     /// Whether the file must be preallocated before the next append.
     needs_preallocation: bool,
-    /// The writable memory map through which small batches are appended. Used only with durability `os`, and only if
-    /// the file system supports it.
-    write_map: Option<WriteMap>,
+    /// The writable memory map through which small batches are appended, if the file system supports that.
+    write_map: Option<Box<dyn WriteMap>>,
     /// How much of the indexes has been written to the index files.
     index_files: IndexFiles,
 }
@@ -436,17 +435,20 @@ impl Segment {
 
     /// Appends a finished batch and the batches that follow it, with one system call if possible. After a failure,
     /// [`written_end`](Segment::written_end) shows which of them were appended before it.
+    ///
+    /// If `may_use_map` is set, a single batch is copied into the writable map if it fits.
     pub(crate) fn append(
         &self,
         writer: &mut SegmentWriter,
         batch: &Batch<'_>,
         following: &[Batch<'_>],
+        may_use_map: bool,
     ) -> Result<(), WriteFailure> {
         let (file, batches) = (&writer.active.file, || std::iter::once(batch).chain(following));
         let mut file_pos = file.published_len();
         let appended = match following {
-            [] => file.append_parts(&[IoSlice::new(batch.bytes())]),
-            _ => file.append_parts(&batches().map(|batch| IoSlice::new(batch.bytes())).collect::<Vec<_>>()),
+            [] => file.append_parts(&[IoSlice::new(batch.bytes())], writer.write_map.as_mut().filter(|_| may_use_map)),
+            _ => file.append_parts(&batches().map(|batch| IoSlice::new(batch.bytes())).collect::<Vec<_>>(), None),
         };
         for batch in batches() {
             if file_pos == file.published_len() {
@@ -457,7 +459,7 @@ impl Segment {
                 writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
             }
             file_pos += batch.size() as FilePos;
-            self.written_end.advance_to(self.base(), SegmentEnd { offset: batch.next_offset(), file_pos });
+            self.written_end.set(self.base(), SegmentEnd { offset: batch.next_offset(), file_pos });
         }
         appended.inspect_err(|_| writer.write_map = None)?; // a failed append may truncate the mapped range
         self.write_indexes_if_due(writer, self.written_end());
@@ -470,11 +472,9 @@ impl Segment {
     pub(crate) fn append_mapped(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
         let SegmentWriter { active: written, indexer, write_map, .. } = writer;
         let file_pos = written.file.published_len();
-        let Some(destination) = write_map.as_mut().and_then(|write_map| write_map.slice_mut(file_pos, batch.len()))
-        else {
+        if !write_map.as_mut().is_some_and(|write_map| write_map.try_store_batch(file_pos, batch)) {
             return false;
-        };
-        record::copy_batch_writing_size_last(destination, batch);
+        }
         indexer.index_batch(self.base(), file_pos, header, &written.indexes);
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish_up_to(end.file_pos);
@@ -485,11 +485,11 @@ impl Segment {
         true
     }
 
-    /// Opens a writable map for the next [mapped appends](Segment::append_mapped).
-    pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter) -> io::Result<()> {
+    /// Opens a writable map for the next appends, up to the file position `to`.
+    pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter, to: u64) -> io::Result<()> {
         writer.write_map = None; // unmap first: maps count against a limit
         self.write_indexes_if_due(writer, self.written_end());
-        writer.write_map = Some(writer.active.file.open_write_map()?);
+        writer.write_map = Some(writer.active.file.open_write_map(to)?);
         Ok(())
     }
 
@@ -548,11 +548,11 @@ impl Segment {
         Ok(())
     }
 
-    /// Copies the bytes at `file_pos` of an unsealed segment into `buffer`. Returns false if only a sync of the segment
+    /// Copies the bytes at `file_pos` of an unsealed segment into `buffer`. Returns `None` if only a sync of the segment
     /// can make them durable. See [`AppendFile::try_copy_for_journal`].
-    pub(crate) fn try_copy_for_journal(&self, file_pos: FilePos, buffer: &mut [u8]) -> bool {
-        let active = self.files.lock().active.clone();
-        active.is_some_and(|active| active.file.try_copy_for_journal(file_pos, buffer))
+    pub(crate) fn try_copy_for_journal(&self, file_pos: FilePos, buffer: &mut [u8]) -> Option<CopySource> {
+        let active = self.files.lock().active.clone()?;
+        active.file.try_copy_for_journal(file_pos, buffer)
     }
 
     /// See [`AppendFile::has_unsynced_truncation`].
@@ -782,6 +782,17 @@ impl SegmentWriter {
     /// Returns whether small batches may be appended through a writable map.
     pub(crate) fn supports_write_maps(&self) -> bool {
         self.active.file.supports_write_maps()
+    }
+
+    /// See [`AppendFile::choose_write_map_end`].
+    pub(crate) fn choose_write_map_end(&self) -> Option<u64> {
+        self.active.file.choose_write_map_end()
+    }
+
+    /// See [`AppendFile::journaled_len`].
+    #[inline]
+    pub(crate) fn journaled_len(&self) -> FilePos {
+        self.active.file.journaled_len()
     }
 
     /// See [`AppendFile::is_synced_often`].

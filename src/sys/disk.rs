@@ -6,10 +6,10 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 
+use super::PinnedDirectory;
 use super::sync::sync_many::SyncMethod;
 use super::sync::sync_point::SyncPoint;
 use super::system::inode;
-use super::{PinnedDirectory, WriteMap};
 use crate::sync::Arc;
 use crate::types::{FilePos, Timestamp};
 
@@ -219,12 +219,27 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// Maps `range` for writing. The range must already have been written, so that its blocks are allocated.
-    fn map_for_writing(&self, _range: Range<FilePos>) -> io::Result<WriteMap> {
+    fn map_for_writing(&self, _range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns the underlying file, for example to map it.
     fn as_file(&self) -> &File;
+}
+
+/// A writable memory map of the part of a file that the next appends will fill. The range is filled with zeros by an
+/// ordinary write before it is mapped. A full disk thus fails that write, instead of raising a signal during a write to
+/// the map.
+///
+/// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash and need no system
+/// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
+/// every record.
+pub(crate) trait WriteMap: fmt::Debug + Send + Sync {
+    /// Copies a record batch to file position `pos`, which must not lie within the bytes that readers can already see. The
+    /// size field is copied last, so a killed process leaves no batch that merely looks complete.
+    ///
+    /// Returns false if the batch does not fit into the map, or if the data directory may no longer be modified.
+    fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool;
 }
 
 /// The failure of [`DiskFile::write_parts_at`].

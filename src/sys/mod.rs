@@ -49,11 +49,11 @@ mod unix;
 
 pub(crate) use borrow::BorrowMark;
 pub(crate) use copy_on_write::CopyOnWriteDisk;
-pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
+pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode, WriteMap};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
-pub(crate) use file::append_file::{AppendFile, AppendFileOptions, WriteFailure};
+pub(crate) use file::append_file::{AppendFile, AppendFileOptions, CopySource, WriteFailure};
 pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
 pub(crate) use file::file_bytes::{AccessPattern, FileBytes};
 pub(crate) use file::followed_file::{FollowedFile, check_reached_device, is_sync_denied};
@@ -97,7 +97,7 @@ use portable as file_system;
 #[cfg(all(unix, not(thalweg_portable)))]
 use unix as file_system;
 
-pub(crate) use file_system::{DirectoryScope, ForkGuard, PinnedDirectory, RealDisk, SharedLock, WriteMap};
+pub(crate) use file_system::{DirectoryScope, ForkGuard, PinnedDirectory, RealDisk, SharedLock};
 #[cfg(not(feature = "_scheduler"))]
 pub(crate) use file_system::{Listener, Poller, Stream};
 #[cfg(feature = "_scheduler")]

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::topic::Topic;
 use super::topic_name::is_internal;
-use crate::collections::HashMap;
+use crate::collections::{FastState, HashMap};
 use crate::config::TopicConfig;
 use crate::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::sync::Arc;
 /// topics.
 #[derive(Debug, Default)]
 pub(super) struct TopicMap {
-    topics: HashMap<Arc<str>, Arc<Topic>>,
+    topics: HashMap<Arc<str>, Arc<Topic>, FastState>,
     /// The topic name for each topic id.
     by_id: HashMap<Uuid, Arc<str>>,
     /// The number of topics for each metric name, which is the topic name with `.` replaced by `_`. Only topics whose

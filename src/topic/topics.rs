@@ -187,6 +187,9 @@ impl Topics {
 
     /// Returns the partition with this topic name and number.
     pub(crate) fn partition(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
+        if let Some(topic) = self.by_name.read().get(name.topic()) {
+            return topic.partition(name.partition()).cloned();
+        }
         self.get(name.topic())?.partition(name.partition()).cloned()
     }
 

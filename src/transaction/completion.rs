@@ -8,11 +8,10 @@ use super::entry::{ExclusiveOperation, TransactionEntry, TransactionEntryState};
 use super::record::TransactionMetadata;
 use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoing, PrepareAbort, PrepareCommit};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::AppendInfo;
 use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch};
 use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition};
-use crate::types::{Durability, Offset, TopicPartition};
+use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::TimerTask;
 
 /// The delay before the coordinator retries ending a transaction.
@@ -249,24 +248,28 @@ pub(super) fn append_marker(
     producer: ProducerIdAndEpoch,
     is_commit: bool,
 ) -> Result<Offset> {
-    let append = |batch: &mut [u8]| partition.append(batch, Durability::Fsync, true);
-    Ok(build_marker(partition, producer, is_commit, append)?.end_offset)
+    let mut marker = Marker::new(producer, is_commit, partition.clock().now());
+    Ok(partition.append(marker.batch()?, Durability::Fsync, true)?.end_offset)
 }
 
-/// Encodes a commit or abort marker for `partition`, and passes it to `append`.
-pub(super) fn build_marker(
-    partition: &Partition,
-    producer: ProducerIdAndEpoch,
-    is_commit: bool,
-    append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
-) -> Result<AppendInfo> {
-    let key = if is_commit { ControlType::Commit } else { ControlType::Abort }.to_key();
-    let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
-    let mut batch = BatchBuilder::new();
-    batch.set_producer(producer.id, producer.epoch, -1);
-    batch.set_transactional(true);
-    batch.set_control(true);
-    batch.push(partition.clock().now(), Some(&key), Some(&value), std::iter::empty());
-    let batch = batch.finish(Compression::None, None);
-    append(batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))?)
+/// A commit or abort marker, which can be appended to several partitions.
+pub(super) struct Marker(BatchBuilder);
+
+impl Marker {
+    pub(super) fn new(producer: ProducerIdAndEpoch, is_commit: bool, now: Timestamp) -> Self {
+        let key = if is_commit { ControlType::Commit } else { ControlType::Abort }.to_key();
+        let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
+        let mut batch = BatchBuilder::new();
+        batch.set_producer(producer.id, producer.epoch, -1);
+        batch.set_transactional(true);
+        batch.set_control(true);
+        batch.push(now, Some(&key), Some(&value), std::iter::empty());
+        Marker(batch)
+    }
+
+    /// Returns the batch for one append. Each call writes its header again, because an append changes that.
+    pub(super) fn batch(&mut self) -> Result<&mut [u8]> {
+        let batch = self.0.finish(Compression::None, None);
+        batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))
+    }
 }

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::acknowledged::AcknowledgedRanges;
-use super::entry::TransactionEntry;
+use super::entry::{TransactionEntry, TransactionEntryState};
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
-use crate::collections::HashMap;
+use crate::collections::{FastState, HashMap};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;
@@ -32,7 +32,7 @@ pub(crate) struct TransactionCoordinator {
     pub(super) max_transaction_timeout: Duration,
     /// The value of `transactional.id.expiration.ms`.
     pub(super) id_expiration: Duration,
-    pub(super) entries: Mutex<HashMap<String, Arc<TransactionEntry>>>,
+    pub(super) entries: Mutex<HashMap<String, Arc<TransactionEntry>, FastState>>,
     /// The partitions of `__transaction_state` that could not be replayed. Their transactional ids fail with the stored
     /// error.
     pub(super) failed_partitions: HashMap<i32, Error>,
@@ -95,28 +95,31 @@ impl TransactionCoordinator {
         operation.sync().map(|()| producer)
     }
 
-    /// Adds partitions to the producer's transaction. The first partition starts the transaction. Writes no state
+    /// Adds `partition` to the transaction of an in-process producer, and calls `append` like
+    /// [`append_in_transaction`](Self::append_in_transaction). The first partition starts the transaction. Writes no state
     /// record, because recovery finds the transaction in the partitions' logs.
-    pub(crate) fn add_partitions_to_transaction(
+    pub(crate) fn add_partition_and_append<T>(
         &self,
         id: &str,
         producer: ProducerIdAndEpoch,
-        partitions: &[TopicPartition],
-    ) -> Result<()> {
-        self.add_partitions(id, producer, partitions, false)
+        partition: &TopicPartition,
+        append: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let entry = self.entry(id)?;
+        let mut guard = entry.lock_for_producer(producer)?;
+        self.add_partitions(&entry, &mut guard, std::slice::from_ref(partition), false)?;
+        append()
     }
 
-    /// Implements [`add_partitions_to_transaction`](Self::add_partitions_to_transaction). If this call starts the transaction, `survives_restart` decides whether the
-    /// transaction continues after a restart.
+    /// Adds partitions to the transaction of `entry`, whose lock is `guard`. If this call starts the transaction, `survives_restart`
+    /// decides whether the transaction continues after a restart.
     pub(super) fn add_partitions(
         &self,
-        id: &str,
-        producer: ProducerIdAndEpoch,
+        entry: &TransactionEntry,
+        guard: &mut TransactionEntryState,
         partitions: &[TopicPartition],
         survives_restart: bool,
     ) -> Result<()> {
-        let entry = self.entry(id)?;
-        let mut guard = entry.lock_for_producer(producer)?;
         if partitions.iter().all(|partition| guard.metadata.partitions.contains(partition)) {
             return Ok(());
         }
@@ -140,7 +143,7 @@ impl TransactionCoordinator {
             partitions.iter().filter(|name| guard.metadata.partitions.insert((*name).clone())).collect();
         let mut stored = entry.check_record_size(&guard.metadata);
         match stored {
-            Ok(()) if survives_restart => stored = entry.update(&mut guard, mark_ongoing),
+            Ok(()) if survives_restart => stored = entry.update(guard, mark_ongoing),
             Ok(()) => mark_ongoing(&mut guard.metadata),
             Err(_) => {}
         }
@@ -266,11 +269,13 @@ mod tests {
         };
         let producer = init(None).unwrap();
         let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();
-        coordinator.add_partitions_to_transaction("id", producer, &long).unwrap();
+        let entry = coordinator.entry("id").unwrap();
+        let add = |names: &[TopicPartition]| coordinator.add_partitions(&entry, &mut entry.lock(), names, false);
+        add(&long).unwrap();
         let mut next = 0;
         for count in (0..12).rev().map(|power| 1 << power) {
             let more: Vec<_> = (next..next + count).map(|number| TopicPartition::new("t", number)).collect();
-            next += if coordinator.add_partitions_to_transaction("id", producer, &more).is_ok() { count } else { 0 };
+            next += if add(&more).is_ok() { count } else { 0 };
         }
         assert!((1..4095).contains(&next), "the transaction must be within one partition of the size limit");
         init(Some(producer)).unwrap();

@@ -5,8 +5,6 @@
 //! i32 count  [string topic  i32 partition  uuid topic id  i64 offset after the transaction's last record]
 //! ```
 
-use std::collections::BTreeMap;
-
 use uuid::Uuid;
 
 use crate::error::{ErrorKind, Result};
@@ -22,9 +20,9 @@ pub(super) const STAGED_HEADER: &str = "thalweg.staged";
 /// The name of the record header that lists committed records whose markers may not be durable.
 pub(super) const COMMITTED_HEADER: &str = "thalweg.committed";
 
-/// The end of one producer's transactional records in each of several partitions.
+/// The end of one producer's transactional records in each of several partitions, sorted by partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RecordEnds(BTreeMap<TopicPartition, RecordEnd>);
+pub(super) struct RecordEnds(Vec<(TopicPartition, RecordEnd)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordEnd {
@@ -54,25 +52,38 @@ impl RecordEnds {
     }
 
     pub(super) fn insert(&mut self, partition: &Partition, offset: Offset) {
-        self.0.insert(partition.name().clone(), RecordEnd { topic_id: partition.topic_id(), offset, marker_end: None });
+        self.set(partition.name().clone(), RecordEnd { topic_id: partition.topic_id(), offset, marker_end: None });
+    }
+
+    fn set(&mut self, name: TopicPartition, end: RecordEnd) {
+        let is_last = self.0.last().is_none_or(|(last, _)| *last < name); // callers usually insert in order
+        match if is_last { Err(self.0.len()) } else { self.search(&name) } {
+            Ok(index) => self.0[index].1 = end,
+            Err(index) => self.0.insert(index, (name, end)),
+        }
+    }
+
+    fn search(&self, name: &TopicPartition) -> std::result::Result<usize, usize> {
+        self.0.binary_search_by(|(listed, _)| listed.cmp(name))
     }
 
     /// Adds the ends of a later transaction. They replace earlier ones, because a log that has the later records also has
     /// the earlier marker.
     pub(super) fn extend(&mut self, later: RecordEnds) {
-        self.0.extend(later.0);
+        later.0.into_iter().for_each(|(name, end)| self.set(name, end));
     }
 
     /// Records that the commit marker in the partition `name` ends at `marker_end`.
     pub(super) fn set_marker_end(&mut self, name: &TopicPartition, marker_end: Offset) {
-        if let Some(end) = self.0.get_mut(name) {
-            end.marker_end = Some(marker_end);
+        if let Ok(index) = self.search(name) {
+            self.0[index].1.marker_end = Some(marker_end);
         }
     }
 
     /// Returns whether the producer's open transaction in `partition` consists of listed records.
     pub(super) fn lacks_marker_in(&self, partition: &Partition, producer_id: i64) -> bool {
-        let end = self.0.get(partition.name()).filter(|end| end.topic_id == partition.topic_id());
+        let end = self.search(partition.name()).ok().map(|index| self.0[index].1);
+        let end = end.filter(|end| end.topic_id == partition.topic_id());
         end.is_some_and(|end| partition.log().is_ok_and(|log| end.lacks_marker(log, producer_id)))
     }
 
@@ -83,7 +94,7 @@ impl RecordEnds {
 
     /// Removes the partitions that were deleted, or whose marker is durable.
     pub(super) fn remove_durably_marked(&mut self, topics: &Topics, producer_id: i64) {
-        self.0.retain(|name, end| {
+        self.0.retain_mut(|(name, end)| {
             let partition = match end.partition(topics, name) {
                 Ok(Some(partition)) => partition,
                 found => return found.is_err(),
@@ -106,7 +117,7 @@ impl RecordEnds {
     ///
     /// The error of an unavailable partition, if the result depends on it.
     pub(super) fn have_all_survived(&self, topics: &Topics, producer_id: i64) -> Result<bool> {
-        let evidence_in = |(name, end): (_, &RecordEnd)| match end.partition(topics, name)? {
+        let evidence_in = |(name, end): &(_, RecordEnd)| match end.partition(topics, name)? {
             Some(partition) => end.evidence(&partition, producer_id),
             None => Ok(Evidence::Intact),
         };
@@ -136,12 +147,12 @@ impl RecordEnds {
     }
 
     pub(super) fn decode(header: &[u8]) -> std::result::Result<Self, Malformed> {
-        let (mut reader, mut ends) = (Reader::new(header), BTreeMap::new());
+        let (mut reader, mut ends) = (Reader::new(header), RecordEnds::default());
         for _ in 0..reader.array_count()? {
             let name = TopicPartition::new(reader.string()?, reader.i32()?);
-            ends.insert(name, RecordEnd { topic_id: reader.uuid()?, offset: reader.i64()?, marker_end: None });
+            ends.set(name, RecordEnd { topic_id: reader.uuid()?, offset: reader.i64()?, marker_end: None });
         }
-        Ok(RecordEnds(ends))
+        Ok(ends)
     }
 }
 

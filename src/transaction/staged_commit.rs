@@ -27,7 +27,7 @@
 
 use std::collections::BTreeSet;
 
-use super::completion::{append_marker, build_marker, has_offsets};
+use super::completion::{Marker, append_marker, has_offsets};
 use super::coordinator::TransactionCoordinator;
 use super::entry::{ExclusiveOperation, TransactionEntry};
 use super::record::TransactionState::{CompleteCommit, PrepareCommit};
@@ -35,10 +35,9 @@ use super::record_ends::RecordEnds;
 use super::state_log;
 use crate::cap::Cap;
 use crate::error::Result;
-use crate::record::ProducerIdAndEpoch;
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::{Durability, Offset};
+use crate::types::{Offset, Timestamp};
 
 /// The most partitions that a state record lists as staged, and as committed. Both lists then fit into one batch, even with
 /// the longest topic names.
@@ -64,12 +63,13 @@ impl TransactionCoordinator {
 
         let mut guard = operation.lock();
         guard.is_last_state_record_staged = true;
-        let metadata = &mut guard.metadata;
-        (metadata.state, metadata.update_time) = (PrepareCommit, self.clock.now());
+        let (metadata, now) = (&mut guard.metadata, self.clock.now());
+        (metadata.state, metadata.update_time) = (PrepareCommit, now);
         metadata.committed_ends.extend(ends);
         let (producer, had_offsets) = (metadata.producer, has_offsets(&metadata.partitions));
+        let mut marker = Marker::new(producer, true, now);
         for (partition, _) in &sync_targets {
-            if let Ok(marker_end) = publish_commit_marker(partition, producer) {
+            if let Ok(marker_end) = publish_commit_marker(partition, &mut marker, now) {
                 metadata.committed_ends.set_marker_end(partition.name(), marker_end);
                 metadata.partitions.remove(partition.name());
             }
@@ -216,9 +216,8 @@ impl TransactionCoordinator {
 
 /// Appends the marker of a durable commit and shows the transaction to readers, without waiting for a sync. Returns the offset
 /// after the marker.
-fn publish_commit_marker(partition: &Arc<Partition>, producer: ProducerIdAndEpoch) -> Result<Offset> {
-    let append = |batch: &mut [u8]| partition.append(batch, Durability::Os, false);
-    let appended = build_marker(partition, producer, true, append)?;
+fn publish_commit_marker(partition: &Arc<Partition>, marker: &mut Marker, now: Timestamp) -> Result<Offset> {
+    let appended = partition.append_at(marker.batch()?, now)?;
     partition.log()?.publish_commit(appended.base_offset);
     Ok(appended.end_offset)
 }

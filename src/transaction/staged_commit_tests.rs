@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::completion::build_marker;
+use super::completion::Marker;
 use super::record::TransactionState;
 use crate::broker::Broker;
 use crate::config::{BrokerConfig, IsolationLevel, TopicConfig};
@@ -120,9 +120,8 @@ impl<'a> TestProducer<'a> {
             batch.set_transactional(true);
             batch.push(self.broker.engine().clock.now(), None, Some(value.as_bytes()), std::iter::empty());
             *sequence += 1;
-            transactions.add_partitions_to_transaction(self.id, self.producer, &[name(topic)]).unwrap();
             let append = || partition.append(batch.finish(Compression::None, None).unwrap(), Durability::Os, true);
-            transactions.append_in_transaction(self.id, self.producer, partition.name(), append).unwrap();
+            transactions.add_partition_and_append(self.id, self.producer, partition.name(), append).unwrap();
         }
     }
 
@@ -131,7 +130,7 @@ impl<'a> TestProducer<'a> {
         let (transactions, groups) = (&self.broker.engine().transactions, &self.broker.engine().coordinator);
         let offsets = [(name("a"), crate::client_types::OffsetAndMetadata::new(0).with_metadata(value))];
         let partition = groups.offsets_partition(self.id).unwrap();
-        transactions.add_partitions_to_transaction(self.id, self.producer, &[partition.name().clone()]).unwrap();
+        transactions.add_partition_and_append(self.id, self.producer, partition.name(), || Ok(())).unwrap();
         let commit = TransactionalCommit {
             group: self.id,
             member: None,
@@ -403,8 +402,7 @@ fn published_commit_is_readable_while_its_marker_follows_unsynced_records() {
     let partition = world.broker.partition(&name("a")).unwrap();
     partition.sync_to(2).unwrap();
     world.append_plain("a");
-    let marker =
-        build_marker(&partition, producer.producer, true, |batch| partition.append(batch, Durability::Os, true));
+    let marker = partition.append(Marker::new(producer.producer, true, 1000).batch().unwrap(), Durability::Os, true);
     assert!(world.committed("a").is_empty());
     partition.log().unwrap().publish_commit(marker.unwrap().base_offset);
     assert_eq!((world.committed("a"), partition.high_watermark().unwrap()), (FIRST.map(String::from).into(), 2));

@@ -1,10 +1,12 @@
 //! The coordinator operations for producers and admin clients in other processes.
 
 use super::coordinator::TransactionCoordinator;
+use super::entry::TransactionEntry;
 #[cfg(any(test, feature = "server"))]
-use super::{entry::TransactionEntry, record::TransactionMetadata};
+use super::record::TransactionMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerIdAndEpoch;
+use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
@@ -28,14 +30,15 @@ impl TransactionCoordinator {
     ) -> Result<()> {
         // Report a permanent storage error as `TransactionAbortable`. Kafka's clients would retry a storage error
         // forever instead of aborting the transaction.
-        self.add_partitions(id, producer, partitions, true).map_err(|error| {
-            match error.is_storage() && !error.is_retriable() {
-                true => Error::new(ErrorKind::TransactionAbortable {
-                    reason: "the log of a partition in the transaction has failed and rejects appends",
-                })
-                .caused_by(error),
-                false => error,
-            }
+        let add = |entry: Arc<TransactionEntry>| {
+            self.add_partitions(&entry, &mut *entry.lock_for_producer(producer)?, partitions, true)
+        };
+        self.entry(id).and_then(add).map_err(|error| match error.is_storage() && !error.is_retriable() {
+            true => Error::new(ErrorKind::TransactionAbortable {
+                reason: "the log of a partition in the transaction has failed and rejects appends",
+            })
+            .caused_by(error),
+            false => error,
         })?;
         self.entry(id)?.sync()
     }

@@ -16,7 +16,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use crate::log::recovery::torn_write::{has_blank_part, is_within_one_sector};
 use crate::record::Batch;
 use crate::segment::SegmentEnd;
-use crate::sys::{BLOCK_BYTES, BlockBuffer};
+use crate::sys::{BLOCK_BYTES, BlockBuffer, CopySource};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The number of a frame. The first frame of a journal has number 0, and each later frame the next higher one.
@@ -118,13 +118,12 @@ impl FrameBuffer {
     }
 
     /// Adds an entry with the batches up to `end`, which `read` must copy into its argument. Returns false and adds
-    /// nothing if `read` does, or if the bytes are not the expected batches. The page cache can return other bytes after
-    /// a failed write-back.
+    /// nothing if `read` fails, or if it has read other bytes than the expected batches from their file.
     pub(super) fn try_push(
         &mut self,
         location: EntryLocation<'_>,
         end: SegmentEnd,
-        read: impl FnOnce(&mut [u8]) -> bool,
+        read: impl FnOnce(&mut [u8]) -> Option<CopySource>,
     ) -> bool {
         let (old_end, batches_len) = (self.end, end.file_pos - location.start.file_pos);
         let header = EntryHeader {
@@ -140,7 +139,11 @@ impl FrameBuffer {
             self.extend(part.len()).copy_from_slice(part);
         }
         let batches = self.extend(batches_len as usize);
-        let is_valid = read(batches) && end_of_valid_batches(batches, location.start) == Some(end);
+        let is_valid = match read(batches) {
+            Some(CopySource::Memory) => true,
+            Some(CopySource::File) => end_of_valid_batches(batches, location.start) == Some(end),
+            None => false,
+        };
         if !is_valid {
             self.end = old_end;
         }

@@ -19,12 +19,14 @@ const DELETED_ROLL_BYTES_MIN: Cap<FilePos> = Cap::new(4 << 20, 512);
 
 impl Log {
     /// Returns whether an active segment of `len` bytes should roll although it has not reached `segment.bytes`.
-    pub(in crate::log) fn should_roll_early(&self, len: FilePos) -> bool {
-        let len = u64::from(len);
-        EARLY_ROLL_BYTES_MIN.get() <= len && {
-            let config = self.config();
-            self.should_roll_queue_segment_early(&config, len) || self.segment_bytes_under_limits(&config) <= len
-        }
+    pub(in crate::log) fn should_roll_early(&self, config: &TopicConfig, len: FilePos) -> bool {
+        EARLY_ROLL_BYTES_MIN.get() <= u64::from(len) && self.early_roll_len(config) <= u64::from(len)
+    }
+
+    /// Returns the size in bytes from which the active segment should roll, even if it has not reached `segment.bytes`.
+    pub(in crate::log) fn early_roll_len(&self, config: &TopicConfig) -> u64 {
+        let for_queue = self.queue_roll_len(config).unwrap_or(u64::MAX).max(EARLY_ROLL_BYTES_MIN.get());
+        self.segment_bytes_under_limits(config).min(for_queue)
     }
 
     /// Returns the size in bytes up to which segments grow or are merged.

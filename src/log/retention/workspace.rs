@@ -33,14 +33,11 @@ impl Log {
         self.config().is_job_queue()
     }
 
-    /// Returns whether this log is a job queue whose active segment, of `len` bytes, should be rolled before it reaches
-    /// `segment.bytes`. That is the case once the segment holds a sixteenth of the log, unless it is very small or
-    /// preallocated.
-    pub(super) fn should_roll_queue_segment_early(&self, config: &TopicConfig, len: u64) -> bool {
-        QUEUE_EARLY_ROLL_BYTES_MIN.get() <= len
-            && config.is_job_queue()
-            && !config.get_preallocate()
-            && self.size() / 16 <= len
+    /// Returns the size in bytes at which a job queue rolls its active segment, even below `segment.bytes`. That is a sixteenth of the
+    /// log, unless the segment would be very small. Returns `None` for other logs, and for preallocated segments.
+    pub(super) fn queue_roll_len(&self, config: &TopicConfig) -> Option<u64> {
+        let rolls_early = config.is_job_queue() && !config.get_preallocate();
+        rolls_early.then(|| (self.size() / 16).max(QUEUE_EARLY_ROLL_BYTES_MIN.get()))
     }
 
     /// Returns the bytes of disk space to reserve so that this queue can be drained on a full disk. That is an eighth

@@ -9,7 +9,7 @@ use crate::log::Log;
 use crate::record::{self, Batch, BatchHeader};
 use crate::segment::Segment;
 use crate::sys::{WriteFailure, is_out_of_handles};
-use crate::types::{FilePos, Offset, Timestamp, TimestampType};
+use crate::types::{Durability, FilePos, Offset, Timestamp, TimestampType};
 
 /// With durability `fsync`, an open after a kill reads everything after the checkpoint from the device. So a checkpoint follows
 /// whenever the segment has grown by this many bytes.
@@ -71,11 +71,24 @@ impl Log {
         now: Timestamp,
     ) -> Result<AppendInfo> {
         if following.bytes.is_empty()
-            && let Some(appended) = self.append_mapped(batch, now)
+            && let Some(appended) = self.append_mapped(batch, now, true)
         {
             return Ok(appended);
         }
         self.append_with_disk_full_handling(batch, following, now, TopicConfig::get_max_message_bytes)
+    }
+
+    /// Appends like [`append`](Log::append), provided that the batch is visible at once, needs no sync and keeps its timestamps.
+    /// It fails with `RecordTooLarge` under other settings, even if they change during the call.
+    pub(crate) fn append_without_sync(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
+        if let Some(appended) = self.append_mapped(batch, now, false) {
+            return Ok(appended);
+        }
+        let limit = |config: &TopicConfig| match (config.get_durability(), config.get_message_timestamp_type()) {
+            (Durability::Os, TimestampType::CreateTime) => config.get_max_message_bytes(),
+            _ => 0,
+        };
+        self.append_with_disk_full_handling(batch, &mut FollowingBatches::default(), now, limit)
     }
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
@@ -138,12 +151,8 @@ impl Log {
         now: Timestamp,
         limit: BatchSizeLimitFn,
     ) -> Result<AppendInfo> {
-        let stamped = self.config().get_message_timestamp_type() == TimestampType::LogAppendTime;
-        if stamped {
-            record::stamp_log_append_time(batch, now);
-        }
-
         let mut writer = self.writer.lock();
+        let config = self.config(); // under the lock, so that the settings cannot change
         self.check_not_failed()?;
         if writer.rejects_appends {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
@@ -151,7 +160,11 @@ impl Log {
         if let Some(Err(error)) = writer.segment_writer.as_ref().map(|file| file.check_eviction_sync()) {
             return Err(self.mark_failed(crate::log::log::sync_failure_error(&writer.active.path(), error)));
         }
-        self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
+        self.check_size(&config, batch, limit)?;
+        let stamped = config.get_message_timestamp_type() == TimestampType::LogAppendTime;
+        if stamped {
+            record::stamp_log_append_time(batch, now);
+        }
         let base_offset = writer.active.written_end().offset;
         record::assign_offsets(batch, base_offset, self.leader_epochs.latest());
         let batch = Batch::parse_first(batch).ok().flatten().ok_or_else(|| {
@@ -171,12 +184,12 @@ impl Log {
         let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let file_pos = writer.end().file_pos;
-        let rolled = self.must_roll(&mut writer, &batch, file_pos, now);
+        let rolled = self.must_roll(&mut writer, &config, &batch, file_pos, now);
         if rolled {
             // Refill the disk space reserve before creating a new segment, but only for appends that may not use the
             // reserve. For the others, reserved space may have just been released so that they can succeed. Taking it
             // back would make them fail and retry forever.
-            if !self.context.may_use_disk_space_reserve && !self.is_job_queue() && !batch.is_control() {
+            if !self.context.may_use_disk_space_reserve && !config.is_job_queue() && !batch.is_control() {
                 let _ = self.context.disk_space_reserve.reacquire(); // refill it before creating a new file
             }
             self.roll(&mut writer)?;
@@ -186,7 +199,14 @@ impl Log {
             self.check_not_failed()?;
         }
         let FollowingBatches { bytes: following, error: following_error } = following;
-        let following = self.prepare_following(&mut writer, batch, following, stamped, now);
+        let following = self.prepare_following(&mut writer, &config, batch, following, now);
+        if let LogWriter { active, segment_writer: Some(segment_writer), .. } = &mut *writer {
+            segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
+        }
+        let durability = config.get_durability();
+        let may_use_map = Durability::Os < durability
+            && following.is_empty()
+            && self.prepare_journaled_map(&mut writer, &config, batch.size() as u64);
         let LogWriter {
             active,
             segment_writer: Some(segment_writer),
@@ -199,9 +219,8 @@ impl Log {
         else {
             return Err(Error::illegal_state("there is no segment to append to").in_partition(self.partition()));
         };
-        segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
         let mut write = || {
-            let written = active.append(segment_writer, &batch, &following);
+            let written = active.append(segment_writer, &batch, &following, may_use_map);
             *failed_batch_crc = None;
             written.map_err(|failure| {
                 let end = active.written_end().offset;
@@ -230,14 +249,16 @@ impl Log {
         self.context.disk_usage.add_appended(size as u64);
         first_append.get_or_insert(now);
         drop(guard);
-        let wants_checkpoint = if self.exposes_only_durable_records() {
+        let wants_checkpoint = if durability == Durability::Fsync {
             u64::from(active.written_end().file_pos) % self.context.open_files.pacer.scaled(FSYNC_CHECKPOINT_BYTES)
                 < size as u64
         } else {
             active.advance_visible_end(active.written_end());
             false
         };
-        self.on_batch_written_with_pwrite(&mut writer, size);
+        if durability == Durability::Os {
+            self.on_batch_written_with_pwrite(&mut writer, size);
+        }
         Ok(AppendInfo {
             base_offset,
             end_offset: end,
@@ -253,24 +274,24 @@ impl Log {
     fn prepare_following<'a>(
         &self,
         writer: &mut LogWriter,
+        config: &TopicConfig,
         first: Batch<'a>,
         following: &'a mut [&mut [u8]],
-        stamped: bool,
         now: Timestamp,
     ) -> Vec<Batch<'a>> {
         let (mut previous, mut file_pos) = (first, writer.end().file_pos);
-        if file_pos == 0 {
+        if following.is_empty() || file_pos == 0 {
             return Vec::new(); // the age of a segment is known only once its first batch is written
         }
         let prepare = |bytes: &'a mut &mut [u8]| {
-            self.check_size(bytes, TopicConfig::get_max_message_bytes).ok()?;
-            if stamped {
+            self.check_size(config, bytes, TopicConfig::get_max_message_bytes).ok()?;
+            if config.get_message_timestamp_type() == TimestampType::LogAppendTime {
                 record::stamp_log_append_time(bytes, now);
             }
             record::assign_offsets(bytes, previous.next_offset(), self.leader_epochs.latest());
             let batch = Batch::parse_first(bytes).ok().flatten()?;
             file_pos += previous.size() as FilePos;
-            if !continues(&previous, &batch) || self.must_roll(writer, &batch, file_pos, now) {
+            if !continues(&previous, &batch) || self.must_roll(writer, config, &batch, file_pos, now) {
                 return None;
             }
             previous = batch;
@@ -279,10 +300,10 @@ impl Log {
         following.iter_mut().map_while(prepare).collect()
     }
 
-    fn check_size(&self, batch: &[u8], limit: BatchSizeLimitFn) -> Result<()> {
+    fn check_size(&self, config: &TopicConfig, batch: &[u8], limit: BatchSizeLimitFn) -> Result<()> {
         let size = batch.len();
-        let segment = usize::try_from(self.config().get_segment_bytes()).unwrap_or(usize::MAX);
-        let limit = limit(&self.config()).min(segment);
+        let segment = usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX);
+        let limit = limit(config).min(segment);
         if size <= limit || is_transaction_marker(batch) {
             return Ok(());
         }

@@ -48,12 +48,16 @@ impl Log {
     }
 
     /// Appends a batch by copying it into the segment's writable memory map, and opens a new map if the current one is
-    /// full. Returns `None` without appending if the batch must be written with `pwrite` instead.
+    /// full. Returns `None` without appending if the batch must be written with `pwrite` instead, or if it
+    /// would get the append time although `may_stamp` is not set.
     #[inline]
-    pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<AppendInfo> {
+    pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp, may_stamp: bool) -> Option<AppendInfo> {
         let mut writer = self.writer.lock();
         let uses_log_append_time = writer.mapped_append_state.uses_log_append_time;
         if uses_log_append_time {
+            if !may_stamp {
+                return None;
+            }
             record::stamp_log_append_time(batch, now);
         }
         let base_offset = match self.copy_into_map(&mut writer, batch, now)? {
@@ -145,7 +149,7 @@ impl Log {
         }
         writer.mapped_append_state.small_pwrite_count = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
         let config = self.config();
-        if self.should_roll_early(writer.end().file_pos) {
+        if self.should_roll_early(&config, writer.end().file_pos) {
             return; // the next batch takes the regular path, which rolls
         }
         self.grow_disk_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
@@ -155,15 +159,19 @@ impl Log {
             && !writer.must_roll
             && writer.failed_batch_crc.is_none()
             && self.context.disk_space_reserve.restore_if_depleted().is_ok();
-        let timestamp_max = self.max_timestamp_before_roll(writer);
+        let (timestamp_max, len_max) =
+            (writer.max_timestamp_before_roll(&config), self.expected_segment_len(writer, &config));
         let LogWriter { active, segment_writer, mapped_append_state: mapped, .. } = writer;
         let (Some(timestamp_max), Some(segment_writer)) = (timestamp_max.filter(|_| may_map), segment_writer) else {
             return;
         };
-        // Appends through the memory map are limited only by the capacity that the segment was opened with. Do not open
-        // a map if `segment.bytes` has since been lowered below that capacity.
-        let is_possible = segment_writer.capacity() <= self.segment_bytes() && segment_writer.supports_write_maps();
-        if is_possible && active.open_write_map(segment_writer).is_ok() {
+        if !segment_writer.supports_write_maps() {
+            return;
+        }
+        // Only the end of the map limits the appends, so it must not lie beyond the next roll.
+        let to = segment_writer.choose_write_map_end().map(|to| to.min(len_max));
+        if to.is_some_and(|to| active.open_write_map(segment_writer, to).is_ok()) {
+            crate::sync::count_rare_path("unsynced appends use a map", || true);
             let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_BYTES_MAX as usize);
             let uses_log_append_time = config.get_message_timestamp_type() == TimestampType::LogAppendTime;
             *mapped = MappedAppendState {
@@ -199,7 +207,7 @@ impl LogWriter {
 
     /// Closes the segment's writable memory map. Batches are written with `pwrite` until a new map is opened.
     pub(in crate::log) fn close_write_map(&mut self) {
-        self.mapped_append_state = MappedAppendState::default();
+        (self.mapped_append_state, self.journaled_map_end) = (MappedAppendState::default(), 0);
         if let Some(segment_writer) = &mut self.segment_writer {
             segment_writer.close_write_map();
         }

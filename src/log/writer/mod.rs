@@ -1,8 +1,8 @@
 //! The write path of a log. One thread at a time appends to the end of the active segment.
 //!
 //! An append goes to the end of the active segment or to a [new segment](roll), and gets the offsets that follow the
-//! previous batch. Small batches may take the [mapped fast path](mapped_append), and consecutive batches of one
-//! producer can share a system call.
+//! previous batch. Small batches may take the [mapped fast path](mapped_append), or be
+//! [mapped while the journal covers them](journaled_map). Consecutive batches of one producer can share a system call.
 //!
 //! # Invariants
 //!
@@ -14,6 +14,7 @@
 //! The active segment may end in a torn batch or in a preallocated tail, and rolled segments may be unsealed.
 
 mod append;
+mod journaled_map;
 mod mapped_append;
 mod roll;
 
@@ -52,6 +53,8 @@ pub(super) struct LogWriter {
     producers: ProducerStateManager,
     /// The state for appending small batches through a writable memory map, without a system call.
     mapped_append_state: MappedAppendState,
+    /// The file position from which the next journaled append opens a new writable map.
+    journaled_map_end: u64,
     /// Whether the log is counted among those that this process has appended to.
     is_counted_as_written: bool,
     /// Whether appends fail with `Closed`. It is set at the close, or shortly before.
@@ -73,6 +76,7 @@ impl LogWriter {
             failed_batch_crc: None,
             producers,
             mapped_append_state: MappedAppendState::default(),
+            journaled_map_end: 0,
             is_counted_as_written: false,
             rejects_appends: false,
             closed: false,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::LogWriter;
 use crate::cap::Cap;
+use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::random::random_uuid;
@@ -23,38 +24,26 @@ impl Log {
     pub(super) fn must_roll(
         &self,
         writer: &mut LogWriter,
+        config: &TopicConfig,
         batch: &Batch<'_>,
         file_pos: FilePos,
         now: Timestamp,
     ) -> bool {
         let base = writer.active.base();
-        // Use the smaller of the segment's capacity and `segment.bytes`. The capacity can be larger if the file already
-        // exceeded `segment.bytes` when it was opened.
-        let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
-        let full = u64::from(file_pos) + batch.size() as u64 > u64::from(capacity)
-            || self.should_roll_early(file_pos)
-            || INTERNAL_SEGMENT_BYTES_MAX.get() < file_pos && self.partition().topic().starts_with("__");
+        let full = u64::from(file_pos) + batch.size() as u64 > writer.capacity(config)
+            || self.should_roll_early(config, file_pos)
+            || self.internal_segment_len_max() < file_pos;
         let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
-        full || is_offset_overflow || writer.must_roll || (file_pos > 0 && self.must_roll_by_age(writer, batch, now))
+        full || is_offset_overflow || writer.must_roll || (file_pos > 0 && writer.must_roll_by_age(config, batch, now))
     }
 
-    /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of
-    /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
-    fn must_roll_by_age(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
-        let age_max = self.segment_age_max_ms(writer);
-        let age = match writer.first_timestamp() {
-            Some(timestamp) => batch.max_timestamp().saturating_sub(timestamp),
-            None => now.saturating_sub(writer.first_append_time.unwrap_or(now)),
-        };
-        age > age_max
+    /// Returns the size in bytes that the active segment is expected to reach before it rolls.
+    pub(super) fn expected_segment_len(&self, writer: &LogWriter, config: &TopicConfig) -> u64 {
+        writer.capacity(config).min(self.early_roll_len(config)).min(self.internal_segment_len_max().into())
     }
 
-    /// Returns the largest batch timestamp that can be appended without rolling the active segment because of
-    /// `segment.ms`. Returns `None` if the segment's first batch has no timestamp, so that its age is measured by the
-    /// wall clock.
-    pub(super) fn max_timestamp_before_roll(&self, writer: &mut LogWriter) -> Option<Timestamp> {
-        let age_max = self.segment_age_max_ms(writer);
-        writer.first_timestamp().map(|first| first.saturating_add(age_max))
+    fn internal_segment_len_max(&self) -> FilePos {
+        if self.partition().topic().starts_with("__") { INTERNAL_SEGMENT_BYTES_MAX.get() } else { FilePos::MAX }
     }
 
     /// Rolls the active segment if it is older than `segment.ms` at `now`, and `segment.roll.timer` is set or the log is compacted.
@@ -77,21 +66,10 @@ impl Log {
         // Use `now` instead if that timestamp is in the future.
         let written = writer.first_timestamp().filter(|timestamp| *timestamp <= now).unwrap_or(now);
         let began = *writer.first_append_time.get_or_insert(written);
-        if now.saturating_sub(began) <= self.segment_age_max_ms(&mut writer) {
+        if now.saturating_sub(began) <= writer.segment_age_max_ms(&self.config()) {
             return Ok(false);
         }
         self.roll(&mut writer).map(|()| true)
-    }
-
-    /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
-    fn segment_age_max_ms(&self, writer: &mut LogWriter) -> i64 {
-        let config = self.config();
-        let (mut age, jitter) = (config.get_segment_age(), config.get_segment_jitter());
-        if config.get_cleanup_policy().compacts() {
-            age = age.min(config.get_max_compaction_lag()); // the active segment is never compacted
-        }
-        let drawn = *writer.roll_jitter.get_or_insert_with(|| random_below(jitter.min(age)));
-        i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
     }
 
     /// Starts a new active segment at the log end offset. The old one is sealed later, outside the writer lock, by
@@ -166,6 +144,41 @@ impl Log {
 }
 
 impl LogWriter {
+    /// Returns the size in bytes that the active segment must not exceed. Its file has room for more if it already
+    /// exceeded `segment.bytes` when it was opened.
+    fn capacity(&self, config: &TopicConfig) -> u64 {
+        u64::from(self.segment_writer.as_ref().map_or(0, SegmentWriter::capacity)).min(config.get_segment_bytes())
+    }
+
+    /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of
+    /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
+    fn must_roll_by_age(&mut self, config: &TopicConfig, batch: &Batch<'_>, now: Timestamp) -> bool {
+        let age_max = self.segment_age_max_ms(config);
+        let age = match self.first_timestamp() {
+            Some(timestamp) => batch.max_timestamp().saturating_sub(timestamp),
+            None => now.saturating_sub(self.first_append_time.unwrap_or(now)),
+        };
+        age > age_max
+    }
+
+    /// Returns the largest batch timestamp that can be appended without rolling the active segment because of
+    /// `segment.ms`. Returns `None` if the segment's first batch has no timestamp, so that its age is measured by the
+    /// wall clock.
+    pub(super) fn max_timestamp_before_roll(&mut self, config: &TopicConfig) -> Option<Timestamp> {
+        let age_max = self.segment_age_max_ms(config);
+        self.first_timestamp().map(|first| first.saturating_add(age_max))
+    }
+
+    /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
+    fn segment_age_max_ms(&mut self, config: &TopicConfig) -> i64 {
+        let (mut age, jitter) = (config.get_segment_age(), config.get_segment_jitter());
+        if config.get_cleanup_policy().compacts() {
+            age = age.min(config.get_max_compaction_lag()); // the active segment is never compacted
+        }
+        let drawn = *self.roll_jitter.get_or_insert_with(|| random_below(jitter.min(age)));
+        i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
+    }
+
     /// Returns the largest timestamp of the active segment's first batch.
     pub(in crate::log) fn first_timestamp(&self) -> Option<Timestamp> {
         match &self.segment_writer {

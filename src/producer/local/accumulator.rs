@@ -57,6 +57,8 @@ pub(in crate::producer) struct BatchLimits {
     pub(in crate::producer) durability: Durability,
     /// Whether the topic is a job queue, whose log appends one batch at a time.
     pub(super) is_job_queue: bool,
+    /// Whether the log sets the timestamps, which the acknowledgement of a direct append cannot report.
+    pub(super) uses_log_append_time: bool,
 }
 
 impl BatchLimits {

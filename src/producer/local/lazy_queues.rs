@@ -13,12 +13,13 @@ type QueueChunk = [OnceLock<Arc<PartitionQueue>>; CHUNK_LEN];
 #[derive(Debug)]
 pub(super) struct LazyQueues {
     chunks: Box<[OnceLock<Box<QueueChunk>>]>,
+    partition_count: usize,
 }
 
 impl LazyQueues {
     /// Creates an empty table for `count` partitions.
     pub(super) fn new(count: usize) -> Self {
-        LazyQueues { chunks: (0..count.div_ceil(CHUNK_LEN)).map(|_| OnceLock::new()).collect() }
+        LazyQueues { chunks: (0..count.div_ceil(CHUNK_LEN)).map(|_| OnceLock::new()).collect(), partition_count: count }
     }
 
     /// Returns the queue of a partition, if it has been created.
@@ -44,7 +45,7 @@ impl LazyQueues {
         let chunks =
             self.chunks.iter().enumerate().filter_map(|(part, queues)| Some((part * CHUNK_LEN, queues.get()?)));
         chunks.flat_map(|(first, queues)| {
-            queues.iter().enumerate().filter_map(move |(index, queue)| Some((first + index, queue.get()?)))
+            (first..self.partition_count).zip(&**queues).filter_map(|(number, queue)| Some((number, queue.get()?)))
         })
     }
 }

@@ -44,12 +44,12 @@ impl LocalProducer {
     }
 
     #[inline]
-    pub(in crate::producer) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
+    pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let core = &*self.core;
         if !core.interceptors.is_empty() {
-            return self.send_intercepted(&record);
+            return self.send_intercepted(record);
         }
-        core.send(&record)
+        core.send(record)
     }
 
     #[cold]
@@ -198,7 +198,11 @@ impl LocalProducer {
         };
         core.close_all_partition_queues();
         match flushed {
-            Ok(true) => Ok(()),
+            Ok(true) if is_in_callback() => Ok(()),
+            Ok(true) => {
+                core.queues.all().iter().for_each(|queue| queue.wait_for_direct_append(deadline));
+                Ok(())
+            }
             Ok(false) => {
                 let what =
                     "the producer was closed before all records were written; the remaining records failed".to_owned();

@@ -142,8 +142,12 @@ impl ProducerCore {
             let (now, len_max) = (self.now(), queues.limits.batch_size_max());
             let info = || RecordSizesAndTimestamp::of(record, now);
             if queue.synchronous_senders.has_any()
-                && let Some((direct, size)) = queue.try_append_if_unbatched(self, record, now, len_max)
+                && let Some(appended) = queue.try_append_if_unbatched(self, record, now, len_max)
             {
+                let (direct, size) = match appended {
+                    Ok(appended) => appended,
+                    Err(error) => return self.finish_send(None, Err(error)),
+                };
                 if is_sticky {
                     self.report_to_sticky_partitioner(queues, size, true);
                 }
@@ -473,6 +477,7 @@ impl ProducerCore {
     pub(super) fn push_error_to_send_failure(&self, queue: &PartitionQueue, push_error: PushError) -> Box<SendFailure> {
         Box::new(match push_error {
             PushError::NeedsMemory(bytes) => SendFailure::Blocked(NeededResource::Memory(bytes)),
+            PushError::WriteFailed(error) => SendFailure::Rejected(error),
             PushError::TransactionEnded => SendFailure::Rejected(transaction_ended_error()),
             // The topic was deleted, or the producer closed.
             PushError::Retired => match self.check_open() {

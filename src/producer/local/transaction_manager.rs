@@ -121,10 +121,10 @@ impl TransactionManager {
             }
             (phase, _) => return Err(wrong_phase_error(phase)),
         }
-        let coordinator = &core.engine.transactions;
-        coordinator.add_partitions_to_transaction(&self.id, producer, std::slice::from_ref(partition))?;
-        self.has_partitions.store(true, Ordering::Relaxed);
-        coordinator.append_in_transaction(&self.id, producer, partition, append)
+        core.engine.transactions.add_partition_and_append(&self.id, producer, partition, || {
+            self.has_partitions.store(true, Ordering::Relaxed);
+            append()
+        })
     }
 
     /// Records an error that prevents the transaction from committing. Call it before the error becomes visible to any

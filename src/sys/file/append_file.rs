@@ -21,7 +21,7 @@ use crate::types::{FilePos, ReadMode};
 ///
 /// `pwrite` is preferred to writing through a map for two reasons. A full disk or a failing device then causes an error
 /// instead of a signal, and a sync writes back only the modified bytes instead of whole page cache folios. Files
-/// without a durability guarantee can also be appended to through a [`WriteMap`].
+/// that are seldom synced can also be appended to through a [`WriteMap`].
 ///
 /// Readers need no lock, and the bytes of a returned slice never change.
 ///
@@ -116,7 +116,8 @@ const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: Cap<FilePos> = Cap::new(256 * 1024, 512)
 /// Minimum and maximum size in bytes of a writable memory map of the file. While appends are frequent, each new map is
 /// up to twice as large as the previous one. Each map ends at a multiple of its size, so that it covers whole page
 /// cache folios.
-const WRITE_MAP_BYTES_MIN_MAX: [u64; 2] = [16 << 10, 4 << 20];
+const WRITE_MAP_BYTES_MIN: Cap<u64> = Cap::new(16 << 10, 1024);
+const WRITE_MAP_BYTES_MAX: u64 = 4 << 20;
 
 /// A commit of fewer bytes than this is small compared with the folios that a write through a map makes dirty.
 const SMALL_COMMIT_BYTES: Cap<FilePos> = Cap::new(256 << 10, 1024);
@@ -133,6 +134,15 @@ pub(crate) enum WriteFailure {
     /// The append failed, and the bytes that it may have partly written could not be truncated. No further append is
     /// allowed.
     Torn(io::Error),
+}
+
+/// Where a copy of appended bytes has come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopySource {
+    /// The bytes were kept in memory, and so are exactly those that were appended.
+    Memory,
+    /// The bytes were read back. The page cache can return other bytes after a failed write-back.
+    File,
 }
 
 /// The initial length, size limit and durability requirement of an [`AppendFile`].
@@ -305,7 +315,7 @@ impl AppendFile {
     #[cfg(test)]
     pub(crate) fn append(&self, bytes: &[u8]) -> Result<FilePos, WriteFailure> {
         let start = self.published_len();
-        self.append_parts(&[IoSlice::new(bytes)]).map(|()| start)
+        self.append_parts(&[IoSlice::new(bytes)], None).map(|()| start)
     }
 
     /// Appends `parts`, with one system call if possible. They are readable on return, and durable after the next
@@ -314,7 +324,13 @@ impl AppendFile {
     /// A failure concerns one part and those after it. The parts before it stay appended, as
     /// [`published_len`](AppendFile::published_len) shows. Undoing them would be unsafe: the truncation is not synced,
     /// so a power cut could bring back a complete part that was reported as failed.
-    pub(crate) fn append_parts(&self, parts: &[IoSlice<'_>]) -> Result<(), WriteFailure> {
+    ///
+    /// A single part, which must then be a record batch, is copied into `map` instead if it fits.
+    pub(crate) fn append_parts(
+        &self,
+        parts: &[IoSlice<'_>],
+        map: Option<&mut Box<dyn WriteMap>>,
+    ) -> Result<(), WriteFailure> {
         let mut tail = self.append_lock.lock();
         let start = self.published_len();
         let mut end = FilePos::try_from(parts.iter().map(|part| part.len()).sum::<usize>())
@@ -324,7 +340,12 @@ impl AppendFile {
             .ok_or_else(|| WriteFailure::RolledBack(io::Error::from(io::ErrorKind::FileTooLarge)))?;
         let file = self.handle.get().map_err(WriteFailure::RolledBack)?;
         self.handle.dirty.store(true, Ordering::Release); // before the write: eviction may follow right after it
-        let written = file.write_parts_at(parts, u64::from(start)).map_err(|PartialWrite { complete_len, error }| {
+        let is_stored = match (map, parts) {
+            (Some(map), [batch]) => map.try_store_batch(start, batch),
+            _ => false,
+        };
+        let written = if is_stored { Ok(()) } else { file.write_parts_at(parts, u64::from(start)) };
+        let written = written.map_err(|PartialWrite { complete_len, error }| {
             end = start + complete_len as FilePos;
             // The failed write may have been partial. Readers cannot see those bytes, but they must be truncated before
             // the next append. Truncating also drops the preallocated space, so the file grows with each append from
@@ -383,11 +404,15 @@ impl AppendFile {
         }
     }
 
-    /// Returns whether appends may be written through a memory map. The file system must support that safely. The file
-    /// must also have no durability guarantee, because a sync after a mapped write is slow: it writes back whole page
-    /// cache folios.
+    /// Returns whether the file system can safely append through a memory map.
     pub(crate) fn supports_write_maps(&self) -> bool {
-        !self.writes_zeros_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
+        self.handle.get().is_ok_and(|file| file.supports_write_maps())
+    }
+
+    /// Returns the number of unsynced bytes if the journal makes the appends durable, and otherwise 0.
+    #[inline]
+    pub(crate) fn journaled_len(&self) -> FilePos {
+        if self.journal_tail.is_journaled() { self.unsynced_len() } else { 0 }
     }
 
     /// Returns whether callers keep syncing the file after few bytes. Appends should then use `pwrite`, after which a sync writes
@@ -398,21 +423,30 @@ impl AppendFile {
             && self.unsynced_len() < SMALL_COMMIT_BYTES.get()
     }
 
-    /// Creates a writable memory map of the space after the appended bytes. Successive maps grow, up to a limit. The
-    /// file must [support writable maps](AppendFile::supports_write_maps).
-    ///
-    /// Bytes copied into the map become readable with [`publish_up_to`](AppendFile::publish_up_to). Do not access the
-    /// map again after anything that can truncate the file: a failed `append_parts`, or a call to `preallocate`,
-    /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
-    pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
-        let mut tail = self.append_lock.lock();
-        let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
-        let [min_len, max_len] = WRITE_MAP_BYTES_MIN_MAX;
-        let larger = (tail.write_map_len * 2).clamp(min_len, max_len);
+    /// Chooses where the next writable map ends. Successive maps grow, up to a limit. Returns `None` for a file that was
+    /// opened for durable appends, because [`trim_unused_zeros`](AppendFile::trim_unused_zeros) would keep the zeros of a large map.
+    pub(crate) fn choose_write_map_end(&self) -> Option<u64> {
+        if self.writes_zeros_ahead {
+            return None;
+        }
+        let (mut tail, end) = (self.append_lock.lock(), u64::from(self.published_len()));
+        let min_len = WRITE_MAP_BYTES_MIN.get();
+        let larger = (tail.write_map_len * 2).clamp(min_len, WRITE_MAP_BYTES_MAX);
         if larger <= (end / 8).max(min_len) {
             tail.write_map_len = larger; // the unused part stays a small fraction of the file
         }
-        let to = (end + min_len).next_multiple_of(tail.write_map_len).min(u64::from(self.capacity()));
+        Some((end + min_len).next_multiple_of(tail.write_map_len.max(min_len)))
+    }
+
+    /// Creates a writable memory map from the end of the appended bytes up to the position `to`, or the capacity. The
+    /// file must [support writable maps](AppendFile::supports_write_maps).
+    ///
+    /// Do not access the map again after anything that can truncate the file: a failed `append_parts`, or a call to `preallocate`,
+    /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
+    pub(crate) fn open_write_map(&self, to: u64) -> io::Result<Box<dyn WriteMap>> {
+        let mut tail = self.append_lock.lock();
+        let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
+        let to = to.min(u64::from(self.capacity()));
         if to <= end {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
@@ -450,20 +484,20 @@ impl AppendFile {
         if self.handle.eviction_sync_failed.load(Ordering::Acquire) { Err(earlier_sync_error()) } else { Ok(()) }
     }
 
-    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if they cannot be
+    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns `None` if they cannot be
     /// read, or if the file itself must be synced: to report an earlier sync failure, or to make the truncation of a
     /// failed append durable.
-    pub(crate) fn try_copy_for_journal(&self, position: FilePos, buffer: &mut [u8]) -> bool {
+    pub(crate) fn try_copy_for_journal(&self, position: FilePos, buffer: &mut [u8]) -> Option<CopySource> {
         let has_failed = self.handle.sync_failed.try_lock().is_some_and(|failed| *failed);
         if has_failed || self.journal_tail.has_unsynced_truncation() {
-            return false;
+            return None;
         }
         if self.journal_tail.take(position, buffer) {
-            return true;
+            return Some(CopySource::Memory);
         }
         // Do not reopen the file. That could evict and sync another one, while the caller blocks other commits.
-        let file = self.handle.file.lock().clone();
-        file.is_some_and(|file| file.read_at(buffer, u64::from(position)).is_ok_and(|len| len == buffer.len()))
+        let file = self.handle.file.lock().clone()?;
+        (file.read_at(buffer, u64::from(position)).ok()? == buffer.len()).then_some(CopySource::File)
     }
 
     /// Makes all earlier appends durable. Once the sync itself has failed, every later call fails too, and the file

@@ -13,7 +13,6 @@ mod socket;
 pub(crate) use directory::{DirectoryScope, PinnedDirectory, SharedLock};
 pub(crate) use disk::RealDisk;
 pub(super) use no_map::Mapping;
-pub(crate) use no_map::WriteMap;
 pub(crate) use process::ForkGuard;
 pub(crate) use socket::{Listener, Poller, Stream};
 

@@ -53,13 +53,3 @@ impl Mapping {
         match *self {}
     }
 }
-
-/// An uninhabited stand-in for the writable map. Files are written with system calls instead.
-#[derive(Debug)]
-pub(crate) enum WriteMap {}
-
-impl WriteMap {
-    pub(crate) fn slice_mut(&mut self, _pos: FilePos, _len: usize) -> Option<&mut [u8]> {
-        match *self {}
-    }
-}

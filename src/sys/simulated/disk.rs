@@ -238,6 +238,13 @@ impl SimulatedDisk {
         self.state.lock().ignores_drop_cache = true;
     }
 
+    /// Lets brokers append through writable memory maps, as they do on ext4. Such an append is an operation of the kind `store`. No
+    /// fault makes it fail, and no hold blocks it.
+    #[doc(hidden)]
+    pub fn enable_write_maps(&self) {
+        self.state.lock().has_write_maps = true;
+    }
+
     /// Lets a broker divide the work on hundreds of partitions among up to `threads` threads, as it does on a real disk.
     /// The default is 1, because the order of the operations otherwise differs between runs.
     #[doc(hidden)]

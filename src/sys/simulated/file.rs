@@ -13,9 +13,10 @@ use super::fault::OperationKind;
 use super::hold::Gate;
 use super::observer::{Attempt, ObserverSlot};
 use super::state::{DiskState, RestOfSync};
+use super::write_map::SimulatedWriteMap;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint};
-use crate::types::Timestamp;
+use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint, WriteMap};
+use crate::types::{FilePos, Timestamp};
 
 /// An open file of the simulated disk. Reads come from the real file. Writes go to the real file and into the change
 /// log.
@@ -280,6 +281,15 @@ impl DiskFile for SimulatedFile {
         let mut cached = vec![0; stored.len()];
         self.file.read_at(&mut cached, range.start)?;
         if cached == stored { Err(io::ErrorKind::Unsupported.into()) } else { Ok(false) }
+    }
+
+    fn supports_write_maps(&self) -> bool {
+        self.state.lock().has_write_maps
+    }
+
+    fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
+        let (state, file, observer) = (Arc::clone(&self.state), Arc::downgrade(&self.file), self.observer.clone());
+        Ok(Box::new(SimulatedWriteMap { state, inode: self.inode, path: self.path.clone(), file, range, observer }))
     }
 
     fn as_file(&self) -> &File {

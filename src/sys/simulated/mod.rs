@@ -30,6 +30,7 @@ pub(super) mod socket;
 mod state;
 #[cfg(test)]
 mod tests;
+mod write_map;
 
 pub use change::Operation;
 pub use clock::SimulatedClock;

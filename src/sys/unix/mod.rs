@@ -36,4 +36,3 @@ pub(super) use overlay::map_follows_writes;
 pub(crate) use process::ForkGuard;
 pub(crate) use real_disk::RealDisk;
 pub(crate) use socket::{Listener, Poller, Stream};
-pub(crate) use write_map::WriteMap;

@@ -22,10 +22,11 @@ use super::direct_io::{DIRECT, DirectReader};
 use super::directory_scope::DirectoryScope;
 use super::file_system_sync::FileSystemSync;
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
-use super::write_map::{WriteMap, overwrites_in_place};
+use super::write_map::{RealWriteMap, overwrites_in_place};
 #[cfg(target_os = "linux")]
 use super::{mapping::write_back, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
+use crate::sys::WriteMap;
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
 use crate::sys::sync::sync_point::SyncPoint;
@@ -475,9 +476,9 @@ impl DiskFile for RealFile {
         self.read_mode == ReadMode::Mmap && overwrites_in_place(&self.file)
     }
 
-    fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<WriteMap> {
+    fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
         self.check_not_lost_or_forked()?;
-        WriteMap::open(&self.file, range, self.data_dir.as_ref())
+        Ok(Box::new(RealWriteMap::open(&self.file, range, self.data_dir.as_ref())?))
     }
 
     #[cfg(target_os = "linux")]

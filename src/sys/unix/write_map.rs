@@ -3,23 +3,19 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{Ordering, compiler_fence};
 
 use memmap2::{MmapMut, MmapOptions};
 
 use super::held_directory::PinnedDirectory;
 use super::map_count::MmapPermit;
 use crate::sync::Arc;
-use crate::types::FilePos;
+use crate::sys::WriteMap;
+use crate::types::{FilePos, Offset};
 
-/// A writable memory map of the part of a file that the next appends will fill. The range is filled with zeros by an
-/// ordinary write before it is mapped. A full disk thus fails that write, instead of raising a signal during a write to
-/// the map.
-///
-/// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash and need no system
-/// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
-/// every record.
+/// The [`WriteMap`] of a real file.
 #[derive(Debug)]
-pub(crate) struct WriteMap {
+pub(super) struct RealWriteMap {
     map: MmapMut,
     start: FilePos,
     /// The data directory that contains the file. Writes are rejected once that directory is known to have been
@@ -28,7 +24,7 @@ pub(crate) struct WriteMap {
     _permit: MmapPermit,
 }
 
-impl WriteMap {
+impl RealWriteMap {
     /// Maps `range` of `file` and prefaults its pages. [`overwrites_in_place`] must be true for the file.
     pub(super) fn open(
         file: &File,
@@ -38,7 +34,7 @@ impl WriteMap {
         let permit = MmapPermit::try_acquire(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
-        // SAFETY: `slice_mut` is the only access to the map, and only the file's single appender uses it. It writes
+        // SAFETY: `try_store_batch` is the only access to the map, and only the file's single appender uses it. It writes
         // only after the published end, so no other reference to those bytes exists in this process. The map is never
         // accessed after a truncation: the writer drops it before it trims or stops using the file, and immediately
         // after a failed append, which truncates. Other processes that read these bytes verify their CRCs.
@@ -48,20 +44,42 @@ impl WriteMap {
             Err(error) if error.kind() != io::ErrorKind::InvalidInput => return Err(error), // InvalidInput: before Linux 5.14
             _ => {}
         }
-        Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: permit })
+        Ok(RealWriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: permit })
     }
+}
 
-    /// Returns the `len` bytes at file position `pos` for the writer to fill. `pos` must not lie within the bytes that
-    /// readers can already see. Returns `None` if the bytes are not all mapped, or if the data directory may no longer
-    /// be modified.
-    #[inline]
-    pub(crate) fn slice_mut(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
+impl WriteMap for RealWriteMap {
+    fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool {
         if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check_not_lost_or_forked().is_err()) {
-            return None;
+            return false;
         }
-        let start = pos.checked_sub(self.start)? as usize;
-        self.map.get_mut(start..start.checked_add(len)?)
+        let rest = pos.checked_sub(self.start).and_then(|start| self.map.get_mut(start as usize..));
+        let Some(destination) = rest.and_then(|rest| rest.get_mut(..batch.len())) else { return false };
+        copy_batch_writing_size_last(destination, batch);
+        true
     }
+}
+
+/// Copies a finished batch into a mapped file, writing its size field last. Until the size is written, the bytes do not
+/// parse as a batch, even if the process is killed during the copy.
+///
+/// `to` must hold zeros and have the batch's length; with another length nothing is copied. The write order is enforced
+/// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
+#[inline]
+fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
+    const SIZE_FIELD_POSITION: usize = size_of::<Offset>();
+    const LOG_OVERHEAD: usize = SIZE_FIELD_POSITION + size_of::<i32>();
+    let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
+    let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())
+    else {
+        return;
+    };
+    rest.copy_from_slice(batch_rest);
+    let ((offset, size), (batch_offset, batch_size)) =
+        (head.split_at_mut(SIZE_FIELD_POSITION), batch_head.split_at(SIZE_FIELD_POSITION));
+    offset.copy_from_slice(batch_offset);
+    compiler_fence(Ordering::Release);
+    size.copy_from_slice(batch_size);
 }
 
 /// Returns whether the file system overwrites blocks in place, so that a mapped write never needs new disk space. A
@@ -79,5 +97,17 @@ pub(super) fn overwrites_in_place(file: &File) -> bool {
     {
         let _ = file;
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_includes_every_byte_of_the_batch() {
+        let (batch, mut stored) = (Vec::from_iter(1..=70), [0; 70]);
+        copy_batch_writing_size_last(&mut stored, &batch);
+        assert_eq!(stored[..], batch);
     }
 }

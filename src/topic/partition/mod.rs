@@ -288,6 +288,12 @@ impl Partition {
         self.after_append(log, log.append(batch, now), Durability::Os, false)
     }
 
+    /// Like [`append_at`](Partition::append_at), for a caller that will not sync. See [`Log::append_without_sync`].
+    pub(crate) fn append_without_sync(self: &Arc<Self>, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
+        let log = self.log()?;
+        self.after_append(log, log.append_without_sync(batch, now), Durability::Os, false)
+    }
+
     /// Like [`append`](Partition::append), and also appends as many of the batches in `following` as can share the
     /// system call. See [`Log::append_with_following`].
     pub(crate) fn append_with_following(

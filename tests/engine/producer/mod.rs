@@ -9,6 +9,7 @@ mod close;
 mod combined_writes;
 mod deleted_topic;
 mod direct_append;
+mod direct_writes;
 mod large_records;
 mod limits;
 mod memory;

@@ -1,6 +1,7 @@
 //! The write calls, syncs and written bytes of durable operations, compared with a checked-in table.
 //!
 //! A simulated broker has no threads, so the counts are exact. They exclude background work, which runs between the operations.
+//! The disk has writable maps, as ext4 does. The zeros that precede a map count as a write.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use thalweg::{Broker, BrokerConfig, ConsumerConfig, ProducerConfig, ProducerReco
 use crate::support::{SimulatedBroker, tp};
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions/counts-io.txt");
-const OPERATIONS: usize = 20;
+/// Enough for every partition to have its map during the counted operations.
+const OPERATIONS: usize = 100;
 const VALUE: [u8; 300] = [7; 300];
 
 type Operation = Box<dyn FnMut()>;
@@ -60,22 +62,23 @@ fn offset_commit(broker: &Broker) -> Operation {
     })
 }
 
-/// Returns the write calls, syncs and written KiB of one operation, after a warm-up.
-fn count(config: BrokerConfig, prepare: Prepare) -> [f64; 3] {
+/// Returns the write calls, syncs and written KiB of one operation. It averages over `operations`, after as many for a warm-up.
+fn count(config: BrokerConfig, prepare: Prepare, operations: usize) -> [f64; 3] {
     let SimulatedBroker { broker, disk, store: _store } = SimulatedBroker::new(config);
+    disk.enable_write_maps();
     let (mut operation, background, mut counted) = (prepare(&broker), Background::of(&broker), Vec::new());
-    for _ in 0..2 * OPERATIONS {
+    for _ in 0..2 * operations {
         let start = disk.operations();
         operation();
         counted.push(start..disk.operations());
         background.run_due();
     }
     let history = disk.history();
-    let measured = || counted[OPERATIONS..].iter().flat_map(|range| &history[range.clone()]);
+    let measured = || counted[operations..].iter().flat_map(|range| &history[range.clone()]);
     let writes = || measured().filter(|it| it.kind == "write");
     let syncs = measured().filter(|it| it.kind.starts_with("sync")).count();
     let kibibytes = writes().map(|it| it.len).sum::<u64>() as f64 / 1024.0;
-    [writes().count() as f64, syncs as f64, kibibytes].map(|total| total / OPERATIONS as f64)
+    [writes().count() as f64, syncs as f64, kibibytes].map(|total| total / operations as f64)
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn durable_operations_cost_what_the_table_says() {
     let mut table = "# For one durable operation: THALWEG_RENEW=1 cargo test --test engine io_counts\n".to_owned();
     writeln!(table, "{:<30}{:>8}{:>8}{:>8}", "#", "writes", "syncs", "KiB").unwrap();
     for (name, prepare) in rows {
-        let [writes, syncs, kibibytes] = count(BrokerConfig::new(), prepare);
+        let [writes, syncs, kibibytes] = count(BrokerConfig::new(), prepare, OPERATIONS);
         writeln!(table, "{name:<30}{writes:>8.1}{syncs:>8.1}{kibibytes:>8.0}").unwrap();
     }
     if std::env::var_os("THALWEG_RENEW").is_some() {
@@ -103,6 +106,6 @@ fn durable_operations_cost_what_the_table_says() {
 
 #[test]
 fn counts_show_the_syncs_that_the_journal_saves() {
-    let syncs = |config| count(config, transaction)[1];
+    let syncs = |config| count(config, transaction, 20)[1]; // all within the journal's first file
     assert_eq!([BrokerConfig::new(), BrokerConfig::new().journal_max_bytes(0)].map(syncs), [1.0, 5.0]);
 }

@@ -56,17 +56,17 @@ pub(crate) fn cut_power(scenario: Scenario, broker: Broker, skipped_sync: Option
 
 /// The records of the topic `t`, each with the disk operation at which it was acknowledged.
 #[derive(Default)]
-struct Acknowledged([Vec<(usize, String)>; 2]);
+pub(crate) struct Acknowledged([Vec<(usize, String)>; 2]);
 
 impl Acknowledged {
-    fn send(&mut self, scenario: &Scenario, broker: &Broker, partition: usize, len: usize) {
+    pub(crate) fn send(&mut self, scenario: &Scenario, broker: &Broker, partition: usize, len: usize) {
         let value = format!("{:.<len$}", self.0[partition].len());
         try_send(broker, "t", partition as i32, &value).unwrap();
         self.0[partition].push((scenario.now(), value));
     }
 
     /// Checks that each partition holds a prefix of its records, including all that were acknowledged by operation `at`.
-    fn check(&self, crashed: &CrashedDirectory, at: usize) -> Result<(), String> {
+    pub(crate) fn check(&self, crashed: &CrashedDirectory, at: usize) -> Result<(), String> {
         // Releases without a journal unlink the clean-shutdown marker first, and so cannot open a guarded directory.
         let is_guarded = crashed.data.join(CLEAN_SHUTDOWN).is_dir();
         let broker = crashed.open()?;
@@ -88,7 +88,7 @@ impl Acknowledged {
     }
 }
 
-fn create_topic(scenario: &mut Scenario, config: TopicConfig) {
+pub(crate) fn create_topic(scenario: &mut Scenario, config: TopicConfig) {
     let broker = scenario.open();
     broker.create_topic("t", 2, config).unwrap();
     broker.close().unwrap();

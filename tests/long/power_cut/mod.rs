@@ -25,6 +25,7 @@ mod jobs;
 mod journal;
 mod journal_faults;
 mod many_partitions;
+mod mapped_appends;
 mod metadata_files;
 mod model;
 mod negative_controls;

@@ -80,6 +80,9 @@ impl Workload {
         steps: usize,
     ) -> Self {
         let mut workload = Workload::begin(skipped_sync, dir, seed, kind);
+        if seed % 4 >= 2 && skipped_sync.is_none() {
+            workload.disk.enable_write_maps();
+        }
         // Half of the workloads use the journal. No negative control does, because it would hide a segment's missing sync.
         if seed % 2 == 1 && skipped_sync.is_none() {
             workload.uses_journal = true;

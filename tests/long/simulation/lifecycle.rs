@@ -92,6 +92,9 @@ impl Machine {
         if self.world.environment.plan.has_small_background_sizes {
             self.disk.shrink_background_sizes();
         }
+        if self.world.environment.plan.has_write_maps {
+            self.disk.enable_write_maps();
+        }
         self.mount_store();
         let process = Process::new(&self.world, &self.disk, &self.store.0, &self.data);
         devices::attach(&process);

@@ -2,8 +2,10 @@
 
 use std::num::NonZero;
 
+use super::direct_append::DirectAttempt;
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
 use crate::client_types::ProducerRecord;
+use crate::error::Error;
 use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::sending::SendAttempt;
@@ -34,6 +36,8 @@ pub(in crate::producer) enum PushError {
     Retired,
     /// The transaction in which the send started has ended.
     TransactionEnded,
+    /// The record was written directly, which has failed for good.
+    WriteFailed(Error),
 }
 
 /// Maximum uncompressed size of a compressed batch, as a multiple of `batch.size`. It is bounded because readers
@@ -79,11 +83,12 @@ impl PartitionQueue {
         let mut state = self.state.lock();
         if state.open_batch.is_none() && attempt.following.is_empty() {
             match self.try_append_directly(state, core, record, timestamp, now, usize::MAX) {
-                Ok((direct, size)) => {
+                DirectAttempt::Appended(direct, size) => {
                     (attempt.direct, attempt.pushed) = (Some(direct), PushResult { delta: 0, size, is_full: true });
                     return Ok(None);
                 }
-                Err(unchanged) => state = unchanged,
+                DirectAttempt::Failed(error) => return Err(PushError::WriteFailed(error)),
+                DirectAttempt::NeedsBatch(locked) => state = locked,
             }
         }
         let batch = loop {

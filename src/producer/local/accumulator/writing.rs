@@ -403,7 +403,7 @@ impl QueueState {
 ///
 /// The partition then accepts no more writes. The log may have a batch that the producer's sequence number does not count,
 /// and would acknowledge the next batch as a duplicate of that one.
-fn fail_partition_on_panic<T>(
+pub(super) fn fail_partition_on_panic<T>(
     core: &ProducerCore,
     partition: &Partition,
     append: impl FnOnce() -> Result<T>,

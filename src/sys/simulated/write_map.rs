@@ -1,0 +1,56 @@
+//! A writable memory map of a simulated file.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use super::change::{DiskChange, Inode, Operation};
+use super::fault::OperationKind;
+use super::observer::{Attempt, ObserverSlot};
+use super::state::DiskState;
+use crate::sync::{Arc, Mutex, Weak};
+use crate::sys::{DiskFile, WriteMap};
+use crate::types::FilePos;
+
+/// The position of the size field in a batch.
+const SIZE_FIELD: Range<usize> = 8..12;
+
+/// Stores a batch in two operations, so that a crash can come before its size.
+#[derive(Debug)]
+pub(super) struct SimulatedWriteMap {
+    pub(super) state: Arc<Mutex<DiskState>>,
+    pub(super) inode: Inode,
+    pub(super) path: PathBuf,
+    /// The real file. A map holds no descriptor, so this one refuses batches once the file is closed.
+    pub(super) file: Weak<dyn DiskFile>,
+    pub(super) range: Range<FilePos>,
+    pub(super) observer: ObserverSlot,
+}
+
+impl SimulatedWriteMap {
+    fn try_store(&self, file: &dyn DiskFile, pos: u64, bytes: &[u8]) -> bool {
+        self.observer.announce(Attempt { len: bytes.len(), ..Attempt::new(OperationKind::Write, &self.path) });
+        let mut state = self.state.lock();
+        if state.is_process_killed {
+            return false;
+        }
+        let is_in_file = file.len().is_ok_and(|len| pos + bytes.len() as u64 <= len);
+        assert!(is_in_file, "a store beyond the end of {} would raise SIGBUS", self.path.display());
+        if file.write_at(bytes, pos).is_err() {
+            return false;
+        }
+        let operation = Operation::new("store", &self.path).with_byte_range(pos, bytes.len() as u64);
+        state.record(DiskChange::Write { inode: self.inode, pos, bytes: bytes.into() }, operation);
+        true
+    }
+}
+
+impl WriteMap for SimulatedWriteMap {
+    fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool {
+        let fits = self.range.start <= pos && pos as usize + batch.len() <= self.range.end as usize;
+        let Some(file) = self.file.upgrade().filter(|_| fits) else { return false };
+        let mut without_size = batch.to_vec();
+        without_size[SIZE_FIELD].fill(0);
+        self.try_store(&*file, pos.into(), &without_size)
+            && self.try_store(&*file, u64::from(pos) + SIZE_FIELD.start as u64, &batch[SIZE_FIELD])
+    }
+}
