@@ -243,7 +243,7 @@ impl SegmentReader {
         if let Some(damage) = first_mismatch {
             return Err(damage.into()); // later offsets may have been miscounted, so the target may have been skipped
         }
-        if offset < self.context.offset_gaps_allowed_below {
+        if offset < self.context.offset_gaps_allowed_below.max(end.offset) {
             self.verify_batch_before_offset_gap(previous_pos, &mut headers)?;
         }
         Ok(None)

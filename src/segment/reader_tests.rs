@@ -1,5 +1,7 @@
 //! Tests that the range checked for page cache residency covers everything that a fetch reads, and that a reader sees its end.
 
+use std::io::{Seek, Write};
+
 use super::*;
 use crate::record::{Batch, BatchBuilder, Compression};
 use crate::scheduler::{Simulation, thread};
@@ -67,6 +69,21 @@ fn page_cache_check_covers_fetch_of_large_batches() {
 #[test]
 fn page_cache_check_covers_batch_larger_than_fetch_size() {
     assert_spans(6000, |_| 1);
+}
+
+/// Otherwise a fetch would find no batch, and continue after the records that the corrupt header hides.
+#[test]
+fn lowered_last_offset_delta_of_the_last_batch_is_reported() {
+    const LAST_OFFSET_DELTA_AT: u64 = 23;
+    let (_dir, reader) = reader(3, 100);
+    let (file_pos, _) = reader.find_batch(5, reader.end).unwrap().unwrap();
+    let path = reader.context.path(SegmentFile::Log);
+    let mut file = std::fs::File::options().write(true).open(path).unwrap();
+    file.seek(io::SeekFrom::Start(u64::from(file_pos) + LAST_OFFSET_DELTA_AT)).unwrap();
+    file.write_all(&0i32.to_be_bytes()).unwrap();
+
+    assert!(matches!(reader.find_batch(5, reader.end), Err(ReadFailure::Damage(at)) if at.file_pos == file_pos));
+    assert!(matches!(reader.find_batch(6, reader.end), Ok(None)));
 }
 
 /// Returns the first schedule that fails to read the last batch beside the segment's first append, which replaces its reader.
