@@ -34,7 +34,7 @@ pub(crate) const EMPTY_ORIGINAL_RECORD_HEADER: &str = "__dlq.errors.empty";
 pub(crate) const JOB_ID_HEADER: &str = "__dlq.errors.job.id";
 
 /// Maximum number of dead letters that are written with one sync.
-const DEAD_LETTERS_PER_SYNC: Cap<i64> = Cap::new(100, 2);
+const DEAD_LETTERS_PER_SYNC: Cap<usize> = Cap::new(100, 2);
 
 /// Delay before a failed dead-letter write is retried.
 const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -77,31 +77,30 @@ impl SharePartition {
         }
         let _guard = DeadLetterWriterGuard(self);
         loop {
-            let (first, last, is_sent, letters) = {
+            let (is_sent, letters) = {
                 let state = self.lock_state_if_open()?;
                 if state.is_closing || state.dead_letter_failure.as_ref().is_some_and(|(_, at)| self.now() < *at) {
                     return Ok(());
                 }
-                let Some((first, last, delivery_count, is_sent)) =
-                    state.in_flight.next_offsets_to_archive(DEAD_LETTERS_PER_SYNC.get())
-                else {
-                    return Ok(());
-                };
-                let failed = |offset| {
+                let mut pending = state.in_flight.offsets_to_archive().take(DEAD_LETTERS_PER_SYNC.get()).peekable();
+                let Some(&(.., is_sent)) = pending.peek() else { return Ok(()) };
+                let failed = |(offset, delivery_count, _)| {
                     let reason = state.in_flight.annotations().failure_reason(offset);
                     let reason =
                         reason.unwrap_or_else(|| format!("the process ended during delivery {delivery_count}"));
                     FailedRecord { offset, delivery_count, reason }
                 };
-                let letters: Vec<_> = (first..=last).map(failed).collect();
+                let letters: Vec<_> = pending.take_while(|(.., other)| *other == is_sent).map(failed).collect();
                 // Retries and lock expiries must not wait for the sync.
                 self.group.context.timer.allow_concurrent_run(self);
                 self.schedule_timer(&state);
-                (first, last, is_sent, letters)
+                (is_sent, letters)
             };
-            let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.append_dead_letters(&rules, &letters) };
-            if first < end {
-                self.archive_dead_lettered(first, end - 1)?;
+            let (count, sent) =
+                if is_sent { (letters.len(), Ok(())) } else { self.append_dead_letters(&rules, &letters) };
+            if let Some(durable @ [_, ..]) = letters.get(..count) {
+                let runs = durable.chunk_by(|a, b| a.offset + 1 == b.offset && a.delivery_count == b.delivery_count);
+                self.archive_dead_lettered(runs.filter_map(|run| Some((run.first()?.offset, run.last()?.offset))))?;
             }
             match sent {
                 Ok(()) => self.state.lock().dead_letter_failure = None,
@@ -126,7 +125,7 @@ impl SharePartition {
         loop {
             let can_write = self.write_dead_letters().is_ok() && self.group.rules().is_some();
             let mut state = self.lock_state_if_open()?;
-            let is_pending = state.in_flight.next_offsets_to_archive(1).is_some_and(|(first, ..)| first < end);
+            let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
             match state.dead_letter_thread {
                 _ if !is_pending || !can_write || state.is_closing || state.dead_letter_failure.is_some() => {
                     return Ok(state);
@@ -148,18 +147,17 @@ impl SharePartition {
         }
     }
 
-    /// Appends and syncs a dead letter for each of the consecutive records in `letters`, and for a queue also their
-    /// outcomes. Returns the offset in the source partition below which all of that is durable, and the first error.
-    fn append_dead_letters(&self, rules: &GroupRules, letters: &[FailedRecord]) -> (Offset, Result<()>) {
+    /// Appends and syncs a dead letter for each record in `letters`, and for a queue also their outcomes. Returns for how many of the
+    /// leading records all of that is durable, and the first error.
+    fn append_dead_letters(&self, rules: &GroupRules, letters: &[FailedRecord]) -> (usize, Result<()>) {
         let topics = &self.group.context.topics;
-        let first = letters.first().map_or(0, |failed| failed.offset);
         let target_partition =
             |topic: Arc<Topic>| topic.partition(self.partition.name().partition() % topic.partition_count()).cloned();
         let target =
             rules.dead_letter_topic.as_ref().map(|name| get_or_create(topics, name).and_then(target_partition));
         let target = match target.transpose() {
             Ok(target) => target,
-            Err(error) => return (first, Err(error)),
+            Err(error) => return (0, Err(error)),
         };
         let (mut reader, mut deaths) = (BufferedRecordReader::default(), Vec::new());
         let recorded = letters.iter().try_for_each(|failed| {
@@ -174,19 +172,19 @@ impl SharePartition {
             topics.flusher().sync_thread.sync_to(write.as_slice()).into_iter().collect::<Result<()>>()
         };
         if let Err(error) = sync(deaths.iter().rev().find_map(|death| death.write.clone())) {
-            return (first, Err(error));
+            return (0, Err(error));
         }
-        let mut end = first;
+        let mut count = 0;
         let appended = letters.iter().zip(deaths).try_for_each(|(failed, death)| {
             if let Some(records) = self.read_failed_record(&mut reader, failed)?.filter(|_| !death.has_other_outcome) {
                 self.append_dead_letter(rules, target.as_ref(), failed, records.iter().next(), death)?;
             }
-            end = failed.offset + 1;
+            count += 1;
             Ok(())
         });
         match sync(target.map(|target| (Arc::clone(&target), target.log_end().unwrap_or(0)))) {
-            Ok(()) => (end, appended.and(recorded)),
-            failed => (first, failed),
+            Ok(()) => (count, appended.and(recorded)),
+            failed => (0, failed),
         }
     }
 

@@ -71,12 +71,13 @@ impl InFlightRecords {
         Some(StateChange::DeliveryEnded { part: range, count, next })
     }
 
-    /// Returns the next range of at most `max` consecutive records that must be written to the dead-letter topic and
-    /// archived. The tuple holds the first offset, the last offset, the delivery count, and whether the dead letters
-    /// were already written.
-    pub(in crate::share) fn next_offsets_to_archive(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
-        let (first, dead) = self.archiving.iter().find(|(_, dead)| !dead.is_archive_write_pending)?;
-        Some((first, dead.last.min(first + max - 1), dead.delivery_count, dead.is_dead_letter_written))
+    /// Returns the records that must be written to the dead-letter topic and archived, in order. Each tuple holds the offset, the
+    /// delivery count, and whether the dead letter was already written.
+    pub(in crate::share) fn offsets_to_archive(&self) -> impl Iterator<Item = (Offset, i16, bool)> {
+        self.archiving.iter().filter(|(_, dead)| !dead.is_archive_write_pending).flat_map(|(first, dead)| {
+            let (delivery_count, is_written) = (dead.delivery_count, dead.is_dead_letter_written);
+            (first..=dead.last).map(move |offset| (offset, delivery_count, is_written))
+        })
     }
 
     /// Marks records whose dead letters are durable as pending archival, and returns the change to write.

@@ -538,15 +538,12 @@ impl Simulation {
     }
 
     fn write_dead_letters(&mut self) {
-        let found = self.actual.next_offsets_to_archive(1 + self.random.below(4) as i64);
-        let found = found.map(|(first, last, count, _)| (first, last, count));
-        let expected =
-            self.records.iter().find(|(_, (model_state, _))| *model_state == ModelState::Archiving { goes: false });
-        assert_eq!(
-            found.map(|(first, _, count)| (first, count)),
-            expected.map(|(offset, (_, count))| (*offset, *count))
-        );
-        let Some((first, last, count)) = found else { return };
+        let found: Vec<_> = self.actual.offsets_to_archive().map(|(offset, count, _)| (offset, count)).collect();
+        let expected = self.records.iter().filter(|(_, (state, _))| *state == ModelState::Archiving { goes: false });
+        assert_eq!(found, expected.map(|(offset, (_, count))| (*offset, *count)).collect::<Vec<_>>());
+        let Some(run) = found.chunk_by(|a, b| (a.0 + 1, a.1) == *b).next() else { return };
+        let (first, count) = run[0];
+        let last = first + (self.random.below(4) as Offset).min(run.len() as Offset - 1);
         for offset in first..=last {
             assert_eq!(
                 self.records.insert(offset, (ModelState::Archiving { goes: true }, count)),

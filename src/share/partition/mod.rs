@@ -477,15 +477,19 @@ impl SharePartition {
         Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(self.partition.name())
     }
 
-    /// Archives records whose dead letters are durable, and appends that change to the state log.
-    pub(super) fn archive_dead_lettered(&self, first: Offset, last: Offset) -> Result<()> {
+    /// Archives records whose dead letters are durable, and appends that change to the state log. Each run is the first and the last
+    /// offset of consecutive records with one delivery count.
+    pub(super) fn archive_dead_lettered(&self, runs: impl Iterator<Item = (Offset, Offset)>) -> Result<()> {
         let round = {
             let mut state = self.state.lock();
-            let change = state.in_flight.mark_dead_lettered(first, last);
-            if self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_some()) {
-                state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
+            let has_topic = self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_some());
+            for (first, last) in runs {
+                let change = state.in_flight.mark_dead_lettered(first, last);
+                if has_topic {
+                    state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
+                }
+                state.unwritten_changes.extend(change);
             }
-            state.unwritten_changes.extend(change);
             Arc::clone(&state.next_write)
         };
         self.write_state_changes(&round).map(drop)

@@ -33,7 +33,7 @@ impl SharePartition {
     fn next_timer_deadline(&self, state: &SharePartitionState) -> Option<Micros> {
         let may_write_dead_letters = state.dead_letter_thread.is_none() && !state.is_closing;
         let has_dead_letters = may_write_dead_letters
-            && state.in_flight.next_offsets_to_archive(1).is_some()
+            && state.in_flight.offsets_to_archive().next().is_some()
             && self.group.rules().is_some();
         let dead = has_dead_letters.then(|| state.dead_letter_failure.as_ref().map_or(0, |(_, at)| *at));
         state

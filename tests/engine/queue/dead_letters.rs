@@ -238,3 +238,24 @@ fn discard_waits_for_the_sync_of_a_concurrent_discard() {
         assert_eq!(offsets(&Broker::open(after.path().join("data")).unwrap()), [0; 0]);
     });
 }
+
+#[test]
+fn scattered_dead_letters_share_their_syncs() {
+    let syncs_if_every = |step: i64| {
+        let world = SimulatedDir::new();
+        let broker = world.open();
+        let queue = broker.queue("q").unwrap();
+        queue.push_all((0..300 * step).map(|number| number.to_string())).unwrap().wait().unwrap();
+        for number in 0..300 * step {
+            let job = queue.take(Duration::ZERO).unwrap().unwrap();
+            if number % step == 0 { job.reject("gone") } else { job.accept() }.detach();
+        }
+        let before = world.disk.operations();
+        Background::of(&broker).run_timers();
+        let syncs = world.disk.history()[before..].iter().filter(|operation| operation.point.is_some()).count();
+        assert_eq!(offsets(&broker), (0..300).map(|number| number * step).collect::<Vec<_>>());
+        assert!(queue.is_empty().unwrap());
+        syncs
+    };
+    assert_eq!(syncs_if_every(2), syncs_if_every(1));
+}
