@@ -115,7 +115,7 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// |---|---|
 /// | connections | `local.socket.max.connections`, 100; a waiting `ReadOnlyBroker` uses one too |
 /// | a request, and so a record | `local.socket.request.max.bytes`, 8 MiB; and 200,000 list items |
-/// | per connection | 30,000 waiting requests of 40 MiB in all, 20,000 running jobs, 1,000 queue handles that work |
+/// | per connection | 30,000 waiting requests of 40 MiB in all, as many again of workers, 20,000 running jobs, 1,000 queue handles that work |
 /// | a listing of jobs | 64 MiB |
 ///
 /// For each connection, the owner has one thread, and up to four more during administrative calls. It buffers one request and 1 MiB of

@@ -31,10 +31,17 @@ pub(super) enum Handling {
     Respond(Result<Vec<u8>>),
     Append(Result<PendingAppend>),
     /// Polls a future on the session's thread.
-    Task(LocalBoxFuture<'static, Result<Vec<u8>>>),
+    Task(Requester, LocalBoxFuture<'static, Result<Vec<u8>>>),
     /// Like `Task`, for the end of a job, which the session completes even if it ends.
     End(LocalBoxFuture<'static, Result<Vec<u8>>>),
     Blocking(BlockingCall),
+}
+
+/// The sender of a request. Each has its own limits for waiting requests, because a refusal ends a worker for good.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requester {
+    Worker,
+    Other,
 }
 
 /// The parts of a session that a request can use.
@@ -156,11 +163,11 @@ requests! { |call, session, engine|
     #[cfg(feature = "cron")]
     RemoveRecurring => blocking(call),
 
-    TakeJob => task(Rc::clone(session.jobs).take(call)),
+    TakeJob => task_for(Requester::Worker, Rc::clone(session.jobs).take(call)),
     EndJob => Handling::End(Rc::clone(session.jobs).end(call).map(|result| result.map(|()| Vec::new())).boxed_local()),
     RenewJob => respond(session.jobs.renew(&call)),
     SetJobProgress => respond(session.jobs.set_progress(call)),
-    WatchJobs => task(Rc::clone(session.jobs).watch(call)),
+    WatchJobs => task_for(Requester::Worker, Rc::clone(session.jobs).watch(call)),
     ReclaimJobs => respond(session.jobs.reclaim(&call, session.workers)),
     ClosePool => respond(session.jobs.close_pool(&call)),
 
@@ -210,7 +217,11 @@ fn respond<T: Wire>(result: Result<T>) -> Handling {
 }
 
 fn task<T: Wire>(future: impl Future<Output = Result<T>> + 'static) -> Handling {
-    Handling::Task(future.map(|result| result.map(|response| encode(&response))).boxed_local())
+    task_for(Requester::Other, future)
+}
+
+fn task_for<T: Wire>(requester: Requester, future: impl Future<Output = Result<T>> + 'static) -> Handling {
+    Handling::Task(requester, future.map(|result| result.map(|response| encode(&response))).boxed_local())
 }
 
 /// The store can hang, so this wait occupies no thread.

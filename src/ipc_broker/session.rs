@@ -19,7 +19,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::backup::SessionExports;
 use super::group_commit::GroupCommit;
 use super::listener::spawn_call;
-use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext};
+use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext, Requester};
 use crate::broker::Broker;
 use crate::cap::Cap;
 use crate::clock::{Clock, SystemClock};
@@ -33,7 +33,7 @@ use crate::sys::{FileId, PeerRights, Poller, Stream};
 /// The size of unsent responses at which a session stops handling requests.
 const OUTPUT_BYTES_MAX: Cap<usize> = Cap::new(1 << 20, 64);
 
-/// The largest number of requests of a session that wait, for example for a job.
+/// The largest number of requests of a session that wait, for each [`Requester`].
 const WAITING_REQUESTS_MAX: Cap<usize> = Cap::new(30_000, 12);
 
 /// The largest total size of those requests once they are decoded, in addition to the size limit of one request.
@@ -95,12 +95,12 @@ pub(super) struct Session<'env> {
     appends: GroupCommit,
     tasks: FuturesUnordered<LocalBoxFuture<'static, Response>>,
     ends: FuturesUnordered<LocalBoxFuture<'static, Response>>,
-    /// The handle and the request size of each task.
-    task_handles: HashMap<u64, (AbortHandle, usize)>,
+    /// The handle, the sender and the request size of each task.
+    task_handles: HashMap<u64, (AbortHandle, Requester, usize)>,
     /// The blocking calls that wait for a thread, with their ids and request sizes.
     queued_calls: VecDeque<(u64, BlockingCall, usize)>,
-    /// The total size of the requests of `tasks` and `queued_calls`.
-    waiting_bytes: usize,
+    /// The requests of `tasks` and `queued_calls`.
+    waiting: WaitingRequests,
     blocking_calls: usize,
     blocking_results: Arc<Mutex<Vec<Response>>>,
     jobs: Rc<LentJobs>,
@@ -129,7 +129,7 @@ impl<'env> Session<'env> {
             ends: FuturesUnordered::new(),
             task_handles: HashMap::default(),
             queued_calls: VecDeque::new(),
-            waiting_bytes: 0,
+            waiting: WaitingRequests::default(),
             blocking_calls: 0,
             blocking_results: Arc::default(),
             exports: Arc::default(),
@@ -280,7 +280,7 @@ impl<'env> Session<'env> {
         self.last_handled_id = if id == 0 { self.last_handled_id } else { id };
         match request.handle(&context) {
             Handling::NoResponse => {}
-            Handling::Cancel(other) => self.task_handles.get(&other).map_or((), |(handle, _)| handle.abort()),
+            Handling::Cancel(other) => self.task_handles.get(&other).map_or((), |(handle, ..)| handle.abort()),
             Handling::Respond(result) => self.respond((id, result)),
             Handling::Append(Ok(append)) => {
                 if let Some(complete) = self.appends.add(id, append) {
@@ -288,7 +288,7 @@ impl<'env> Session<'env> {
                 }
             }
             Handling::Append(Err(error)) => self.respond((id, Err(error))),
-            Handling::Task(task) => self.start_task(id, task, size),
+            Handling::Task(requester, task) => self.start_task(id, requester, task, size),
             Handling::End(mut end) => match end.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(result) => self.respond((id, result)),
                 Poll::Pending => self.ends.push(end.map(move |result| (id, result)).boxed_local()),
@@ -297,7 +297,7 @@ impl<'env> Session<'env> {
                 self.start_blocking_call(id, call)
             }
             Handling::Blocking(call) => {
-                if self.admit_waiting_request(id, size) {
+                if self.admit_waiting_request(id, Requester::Other, size) {
                     self.queued_calls.push_back((id, call, size));
                 }
             }
@@ -308,12 +308,18 @@ impl<'env> Session<'env> {
         self.output.push(&encode_response(id, &result));
     }
 
-    fn start_task(&mut self, id: u64, mut task: LocalBoxFuture<'static, Result<Vec<u8>>>, size: usize) {
+    fn start_task(
+        &mut self,
+        id: u64,
+        requester: Requester,
+        mut task: LocalBoxFuture<'static, Result<Vec<u8>>>,
+        size: usize,
+    ) {
         // The first poll keeps the effects of the requests in order.
         if let Poll::Ready(result) = task.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return self.respond((id, result));
         }
-        if !self.admit_waiting_request(id, size) {
+        if !self.admit_waiting_request(id, requester, size) {
             return;
         }
         let (handle, registration) = AbortHandle::new_pair();
@@ -321,16 +327,17 @@ impl<'env> Session<'env> {
         self.tasks.push(
             task.map(move |result| (id, result.unwrap_or_else(|_| Err(Error::new(ErrorKind::Wakeup))))).boxed_local(),
         );
-        self.task_handles.insert(id, (handle, size));
+        self.task_handles.insert(id, (handle, requester, size));
     }
 
     /// Counts a request that must wait. If that would exceed a limit, it responds with an error and returns false.
-    fn admit_waiting_request(&mut self, id: u64, size: usize) -> bool {
-        let is_admitted = self.tasks.len() + self.queued_calls.len() < WAITING_REQUESTS_MAX.get()
-            && self.waiting_bytes + size <= WAITING_BYTES_MAX + self.context.terms.request_bytes_max
+    fn admit_waiting_request(&mut self, id: u64, requester: Requester, size: usize) -> bool {
+        let load = self.waiting.of(requester);
+        let is_admitted = load.count < WAITING_REQUESTS_MAX.get()
+            && load.bytes + size <= WAITING_BYTES_MAX + self.context.terms.request_bytes_max
             && !self.task_handles.contains_key(&id);
         if is_admitted {
-            self.waiting_bytes += size;
+            load.add(size);
         } else {
             self.respond((id, Err(Error::illegal_state("the connection has too many requests that wait"))));
         }
@@ -377,13 +384,15 @@ impl<'env> Session<'env> {
             && self.can_handle_requests()
             && let Some((id, call, size)) = self.queued_calls.pop_front()
         {
-            self.waiting_bytes -= size;
+            self.waiting.of(Requester::Other).remove(size);
             self.start_blocking_call(id, call);
         }
         while self.output.len() < OUTPUT_BYTES_MAX.get()
             && let Poll::Ready(Some(response)) = self.tasks.poll_next_unpin(&mut Context::from_waker(waker))
         {
-            self.waiting_bytes -= self.task_handles.remove(&response.0).map_or(0, |(_, size)| size);
+            if let Some((_, requester, size)) = self.task_handles.remove(&response.0) {
+                self.waiting.of(requester).remove(size);
+            }
             self.respond(response);
         }
     }
@@ -392,5 +401,40 @@ impl<'env> Session<'env> {
         for response in self.appends.commit(self.context.broker.engine()) {
             self.respond(response);
         }
+    }
+}
+
+/// The requests of a session that wait, by their sender.
+#[derive(Default)]
+struct WaitingRequests {
+    of_workers: Load,
+    of_others: Load,
+}
+
+impl WaitingRequests {
+    fn of(&mut self, requester: Requester) -> &mut Load {
+        match requester {
+            Requester::Worker => &mut self.of_workers,
+            Requester::Other => &mut self.of_others,
+        }
+    }
+}
+
+/// A number of requests, and their total size in bytes.
+#[derive(Default)]
+struct Load {
+    count: usize,
+    bytes: usize,
+}
+
+impl Load {
+    fn add(&mut self, size: usize) {
+        self.count += 1;
+        self.bytes += size;
+    }
+
+    fn remove(&mut self, size: usize) {
+        self.count -= 1;
+        self.bytes -= size;
     }
 }

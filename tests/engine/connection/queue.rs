@@ -282,3 +282,23 @@ fn push_to_a_deleted_queue_fails_without_waiting_for_its_topic() {
     queue.push("job").unwrap().wait().unwrap();
     assert_eq!(local.len().unwrap(), 1);
 }
+
+#[test]
+fn workers_can_wait_for_jobs_after_other_requests_have_reached_their_limit() {
+    let pair = Pair::new();
+    let (images, mails) = (pair.connection.queue("images").unwrap(), pair.connection.queue("mails").unwrap());
+    let id = images.job("resize").push().wait().unwrap().id;
+    let _waits: Vec<_> = (0..30_000).map(|_| images.finished(id)).collect();
+    let refused = images.finished(id).wait().unwrap_err();
+    assert!(refused.to_string().contains("too many requests that wait"), "{refused}");
+
+    let mut take = std::pin::pin!(mails.take_async());
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    // The first poll may only yield.
+    for _ in 0..2 {
+        assert!(take.as_mut().poll(&mut context).is_pending());
+    }
+    assert_eq!(mails.len().unwrap(), 0); // the owner has now read the worker's request
+    pair.broker.queue("mails").unwrap().job("to: ann").push().wait().unwrap();
+    assert_eq!(block_on(take).unwrap().unwrap().value(), b"to: ann");
+}
