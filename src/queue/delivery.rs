@@ -127,7 +127,7 @@ impl Delivery {
     /// Marks the job as failed. It is retried after a backoff that grows with each attempt, or moved to the dead-letter
     /// topic after the last attempt.
     ///
-    /// `reason` is shown in descriptions and in the dead letter, truncated to 4 KiB. It includes the causes of an
+    /// `reason` is shown in descriptions and in the dead letter, shortened to 4 KiB. It includes the causes of an
     /// error, as described at [`End::from_error`], and survives a restart.
     pub fn fail(self, reason: impl fmt::Display) -> ShareAck {
         self.end(End::Fail(failure_reason(&reason)))

@@ -29,9 +29,9 @@
 //!
 //! # Failure reasons
 //!
-//! The reason for a failure is stored with the job, up to 4 KiB, or 200 bytes once a partition has 1,024 different reasons. It
-//! includes the chain of causes if the handler returns a `Box<dyn Error>`, an `io::Error` or an `anyhow::Error`. For other error
-//! types, use `End::from_error`.
+//! The reason for a failure is stored with the job, up to 4 KiB, or 200 bytes once a partition has 1,024 reasons. A longer one
+//! loses its middle, so its root cause remains. It includes the chain of causes if the handler returns a `Box<dyn Error>`, an `io::Error`
+//! or an `anyhow::Error`. For other error types, use `End::from_error`.
 //!
 //! # Dead letters
 //!

@@ -66,6 +66,7 @@ pub(crate) use read_only::{
 pub(crate) use retention::RetainedRecords;
 pub(crate) use settings::queue::read_queue_settings;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};
+pub(crate) use state::annotations::shorten_failure_reason;
 pub(crate) use wakeups::DeferredWakeups;
 
 /// The failure of a job that has exceeded its time limit.

@@ -183,14 +183,13 @@ pub(super) fn dead_letter_of_corrupt(record: &ConsumedRecord, queue: &str, topic
 
 fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, used_attempts: i16, reason: &str) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
-    let reason_len = (0..=REASON_BYTES_MAX.min(reason.len())).rfind(|len| reason.is_char_boundary(*len));
     let origin = [
         ("topic", record.partition.topic().to_owned()),
         ("partition", record.partition.partition().to_string()),
         ("offset", record.offset.to_string()),
         ("group", queue.to_owned()),
         ("delivery.count", used_attempts.to_string()),
-        ("message", reason.get(..reason_len.unwrap_or(0)).unwrap_or_default().to_owned()),
+        ("message", crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned()),
         ("timestamp", record.timestamp.to_string()),
     ];
     letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
@@ -237,6 +236,9 @@ mod tests {
         let job = job_with_header("__dlq.errors.message", b"older");
         let letter = DeadLetter::new(stored(job.dead_letter("mails", "dlq.mails", 3, &"€".repeat(2000)))).unwrap();
         assert_eq!((letter.offset, letter.timestamp, letter.delivery_count), (7, 5, 3));
-        assert_eq!((letter.job_id(), letter.message), (Some(job.id), "€".repeat(1365)));
+        assert_eq!(
+            (letter.job_id(), letter.message),
+            (Some(job.id), ["€".repeat(341), "€".repeat(1022)].join(" ... "))
+        );
     }
 }

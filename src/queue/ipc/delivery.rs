@@ -111,8 +111,7 @@ impl IpcDelivery {
         let mut end = end.map(|end| effective_end(self, end));
         if let Some(End::Fail(reason) | End::Reject(reason)) = &mut end {
             self.log_failure(reason);
-            let len = (0..=REASON_BYTES_MAX).rfind(|len| reason.is_char_boundary(*len));
-            reason.truncate(len.unwrap_or(0));
+            *reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned();
         }
         let (delivery, offset) = (self.terms.delivery, self.record.offset());
         let in_flight = self.active.take().map(|active| IpcPool::begin_end(active, delivery));

@@ -1,6 +1,8 @@
 //! Annotations of unfinished records: failure reasons and crash exemptions. Kafka's share state has no fields for them,
 //! so they are stored in a tagged field.
 
+use std::borrow::Cow;
+
 use crate::cap::Cap;
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::sync::Arc;
@@ -13,6 +15,19 @@ const MAX_FAILURE_REASON_BYTES: usize = 4096;
 /// bound memory.
 const MAX_FULL_LENGTH_FAILURE_REASONS: Cap<usize> = Cap::new(1024, 2);
 const TRUNCATED_FAILURE_REASON_BYTES: usize = 200;
+
+/// Shortens `reason` to at most `len_max` bytes, which must be at least 8. It omits the middle, because the start says what has
+/// failed, and the end of a chain of errors is the root cause.
+pub(crate) fn shorten_failure_reason(reason: &str, len_max: usize) -> Cow<'_, str> {
+    const OMISSION: &str = " ... ";
+    if reason.len() <= len_max {
+        return Cow::Borrowed(reason);
+    }
+    let start = (0..=len_max / 4).rev().find_map(|end| reason.get(..end)).unwrap_or_default();
+    let end_len_max = len_max.saturating_sub(start.len() + OMISSION.len());
+    let end = (reason.len() - end_len_max..).find_map(|from| reason.get(from..)).unwrap_or_default();
+    Cow::Owned([start, OMISSION, end].concat())
+}
 
 /// Extra information about a range of records, as stored in the share state log: a failure reason, or a count of
 /// deliveries that are exempt from the delivery limit.
@@ -71,14 +86,14 @@ impl AnnotationMap {
         self.apply(annotation);
     }
 
-    /// Records why a delivery failed. A long reason is truncated.
+    /// Records why a delivery failed. A long reason is shortened.
     pub(in crate::share) fn set_failure_reason(&mut self, first: Offset, last: Offset, reason: &str) {
         let len_max = if self.reasons.run_count() < MAX_FULL_LENGTH_FAILURE_REASONS.get() {
             MAX_FAILURE_REASON_BYTES
         } else {
             TRUNCATED_FAILURE_REASON_BYTES
         };
-        let reason = (0..=reason.len().min(len_max)).rev().find_map(|end| reason.get(..end)).unwrap_or_default();
+        let reason = shorten_failure_reason(reason, len_max);
         self.add(Annotation { first, last, kind: AnnotationKind::Reason(reason.into()) });
     }
 
@@ -123,5 +138,33 @@ impl AnnotationMap {
             .iter()
             .map(|(first, run)| (first, run.last, AnnotationKind::DeliveryLimitExemption(run.value)));
         reasons.chain(exemptions).map(|(first, last, kind)| Annotation { first, last, kind }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortened_reason_has_whole_characters_from_both_ends() {
+        let reason = format!("ab{}z", "é€😀".repeat(9));
+        for len_max in 8..reason.len() {
+            let short = shorten_failure_reason(&reason, len_max);
+            let (start, end) = short.split_once(" ... ").unwrap();
+            assert!((len_max - 3..=len_max).contains(&short.len()), "{short}");
+            assert!(!start.is_empty() && reason.starts_with(start) && !end.is_empty() && reason.ends_with(end));
+        }
+        assert_eq!(shorten_failure_reason(&reason, reason.len()), reason);
+    }
+
+    #[test]
+    fn root_cause_is_kept_however_many_records_have_failed() {
+        let mut annotations = AnnotationMap::default();
+        for offset in 0..2000 {
+            let reason = format!("cannot send {offset}{}: refused", ": a layer".repeat(500));
+            annotations.set_failure_reason(offset, offset, &reason);
+            let kept = annotations.failure_reason(offset).unwrap();
+            assert!(kept.starts_with(&format!("cannot send {offset}:")) && kept.ends_with(": refused"), "{kept}");
+        }
     }
 }

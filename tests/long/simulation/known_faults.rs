@@ -21,7 +21,7 @@ macro_rules! known_faults {
 known_faults! {
     /// No new job starts while the limit of waiting jobs is reached.
     RetriesStopHealthyJobs,
-    /// The reason for a failure is cut short while many jobs have one.
+    /// The reason for a failure loses its middle while many jobs have one.
     OutageCutsFailureReasons,
     /// A redrive runs an old version of a `replace` key after a newer one has succeeded.
     RedriveRunsOutdatedVersion,

@@ -202,7 +202,10 @@ impl Jobs {
         if reason.starts_with("job ") && reason != whole {
             let symptom = format!("job#{number} has the reason {reason:?}");
             let failed = self.jobs.iter().filter(|job| job.runs.iter().any(|run| !run.has_succeeded())).count();
-            assert!(self.environment.plan.may_lower_caps() && 2 <= failed && whole.starts_with(reason), "{symptom}");
+            let has_both_ends = reason.split_once(" ... ").is_some_and(|(start, end)| {
+                whole.starts_with(start) && whole.ends_with(end) && end.ends_with("the connection was refused")
+            });
+            assert!(self.environment.plan.may_lower_caps() && 2 <= failed && has_both_ends, "{symptom}");
             KnownFault::OutageCutsFailureReasons.report(symptom);
         }
     }
