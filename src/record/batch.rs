@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use super::compress::Decompressor;
-use super::crc::{crc32c, crc32c_prefetching};
+use super::crc::crc32c_prefetching;
 use super::header::{ATTRIBUTES_OFFSET, BatchHeader, Compression, HEADER_LEN};
 use super::malformed::Malformed;
 use super::record::RawRecord;
@@ -106,30 +106,6 @@ impl<'a> Batch<'a> {
         let computed = crc32c_prefetching(self.bytes.get(ATTRIBUTES_OFFSET..).unwrap_or_default(), following);
         let stored = self.crc();
         if stored == computed { Ok(()) } else { Err(Malformed::BadCrc { stored, computed }) }
-    }
-
-    /// Returns the total size of the leading batches of `bytes` that have a valid CRC and at most `size_max` bytes each. It ends
-    /// with the first batch that reaches `total_min` bytes. Nothing but the sizes and the CRCs is checked.
-    ///
-    /// The checksum of a short batch is one chain of dependent instructions. In this loop, the processor works on several at once.
-    #[inline(never)]
-    pub(crate) fn verify_crcs_of_run(
-        bytes: &[u8],
-        size_max: usize,
-        total_min: usize,
-        prefetch: impl Fn(&[u8]),
-    ) -> usize {
-        let mut rest = bytes;
-        while bytes.len() - rest.len() < total_min
-            && let Some(header) = BatchHeader::from_prefix_unchecked(rest)
-            && (HEADER_LEN..=size_max).contains(&header.size())
-            && let Some((batch, after)) = rest.split_at_checked(header.size())
-            && crc32c(batch.split_at(ATTRIBUTES_OFFSET).1) == header.crc()
-        {
-            prefetch(after);
-            rest = after;
-        }
-        bytes.len() - rest.len()
     }
 
     /// Checks that `record_bytes`, the uncompressed records, holds exactly as many well-formed records as the header declares,
@@ -262,23 +238,6 @@ mod tests {
 
     fn parse_error(bytes: &[u8]) -> Option<Malformed> {
         Batch::parse_first(bytes).err()
-    }
-
-    #[test]
-    fn run_of_verified_batches_ends_before_a_corrupt_one() {
-        let size = golden::plain_batch_bytes().len();
-        let mut bytes = golden::plain_batch_bytes().repeat(5);
-        let verified =
-            |bytes: &[u8], size_max, total_min| Batch::verify_crcs_of_run(bytes, size_max, total_min, |_| {});
-        assert_eq!(verified(&bytes, size, usize::MAX), 5 * size);
-        assert_eq!(verified(&bytes, size, size + 1), 2 * size);
-        assert_eq!(verified(&bytes, size - 1, usize::MAX), 0);
-        assert_eq!(verified(&bytes[..5 * size - 1], size, usize::MAX), 4 * size);
-        for position in (0..bytes.len()).filter(|position| matches!(position % size, 8..12 | 17..)) {
-            bytes[position] ^= 0x81;
-            assert_eq!(verified(&bytes, 1000, usize::MAX), position / size * size, "byte {position}");
-            bytes[position] ^= 0x81;
-        }
     }
 
     #[test]

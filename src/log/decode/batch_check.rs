@@ -1,8 +1,6 @@
 //! Validation of fetched batches. It also decides which batches the reader skips, such as control batches and aborted
 //! batches.
 
-use std::ops::Range;
-
 use super::crc_cache::{self, VerifiedChunk};
 use crate::error::{Error, ErrorKind};
 use crate::log::fetch::read::Fetched;
@@ -22,15 +20,7 @@ pub(in crate::log) struct BatchValidator<'a> {
     expected: Option<Offset>,
     /// Batches on the fast path end at or below this offset: the high watermark, unless that is 2^31 or more ahead.
     fast_path_end: u64,
-    /// The addresses of consecutive short batches whose checksums were verified together.
-    verified_run: Range<usize>,
 }
-
-/// The size in bytes of the largest batch whose checksum is verified together with those of its neighbours.
-const RUN_BATCH_BYTES_MAX: usize = 276;
-
-/// The size in bytes from which such a run ends. Its records are then read from the fastest cache.
-const RUN_BYTES: usize = 2048;
 
 /// A position at a batch boundary within a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -125,8 +115,7 @@ impl<'a> BatchValidator<'a> {
     #[inline]
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
         let fast_path_end = fetched.high_watermark().min(fetched.offset().saturating_add(i32::MAX.into()));
-        let fast_path_end = fast_path_end.max(0).cast_unsigned();
-        BatchValidator { fetched, check_crcs, expected: None, fast_path_end, verified_run: 0..0 }
+        BatchValidator { fetched, check_crcs, expected: None, fast_path_end: fast_path_end.max(0).cast_unsigned() }
     }
 
     /// Returns the fetched batch at `cursor`, and the bytes that follow it in the same segment slice. Returns `None`
@@ -226,28 +215,14 @@ impl<'a> BatchValidator<'a> {
     /// caller uses [`validate_batch`](BatchValidator::validate_batch).
     #[inline(always)]
     pub(in crate::log) fn validate_fast(
-        &mut self,
+        &self,
         bytes: &'a [u8],
         expected: Offset,
     ) -> Option<(Batch<'a>, &'a [u8], Offset)> {
         let (batch, rest, next_offset) = Batch::parse_expected_before(bytes, expected, self.fast_path_end)?;
-        let is_valid = batch.attributes().is_plain() && (!self.check_crcs || self.has_valid_crc(&batch, bytes, rest));
+        let is_valid =
+            batch.attributes().is_plain() && (!self.check_crcs || batch.verify_crc_prefetching(rest).is_ok());
         is_valid.then_some((batch, rest, next_offset))
-    }
-
-    /// Verifies the checksum of `batch`, with which `bytes` start, and which is followed by `rest`.
-    #[inline(always)]
-    fn has_valid_crc(&mut self, batch: &Batch<'_>, bytes: &[u8], rest: &[u8]) -> bool {
-        let start = bytes.as_ptr().addr();
-        if self.verified_run.contains(&start) {
-            return true;
-        }
-        if RUN_BATCH_BYTES_MAX < batch.size() || rest.is_empty() {
-            return batch.verify_crc_prefetching(rest).is_ok();
-        }
-        let prefetch = |after: &[u8]| prefetch_lines::<3>(after.as_ptr().wrapping_add(2 * RUN_BYTES));
-        self.verified_run = start..start + Batch::verify_crcs_of_run(bytes, RUN_BATCH_BYTES_MAX, RUN_BYTES, prefetch);
-        !self.verified_run.is_empty()
     }
 
     /// Returns whether the header of `batch` claims an impossible last offset. That is the case if the batch ends after
