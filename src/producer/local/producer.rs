@@ -199,9 +199,10 @@ impl LocalProducer {
         core.close_all_partition_queues();
         match flushed {
             Ok(true) if is_in_callback() => Ok(()),
+            Ok(true) if core.queues.all().iter().all(|queue| queue.wait_for_direct_append(deadline)) => Ok(()),
             Ok(true) => {
-                core.queues.all().iter().for_each(|queue| queue.wait_for_direct_append(deadline));
-                Ok(())
+                let what = "the producer was closed while another thread was still writing a record".to_owned();
+                Err(Error::new(ErrorKind::Timeout { what }))
             }
             Ok(false) => {
                 let what =

@@ -218,9 +218,9 @@ impl PartitionQueue {
         DirectAttempt::Appended(DirectAppend { queue: Arc::clone(self), offset, durable, send_order }, len)
     }
 
-    /// Waits until `deadline` for a direct append that began before the queue was retired.
-    pub(in crate::producer::local) fn wait_for_direct_append(&self, deadline: Option<Instant>) {
-        drop(deadline.map_or_else(|| Some(self.writer.lock()), |deadline| self.writer.try_lock_until(deadline)));
+    /// Waits until `deadline` for a direct append that began before the queue was retired. Returns whether none is left.
+    pub(in crate::producer::local) fn wait_for_direct_append(&self, deadline: Option<Instant>) -> bool {
+        deadline.map_or_else(|| Some(self.writer.lock()), |deadline| self.writer.try_lock_until(deadline)).is_some()
     }
 
     /// Locks `writer` if the settings allow a direct append, and no batch is waiting to be written.
