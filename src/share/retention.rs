@@ -20,7 +20,7 @@ use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
-use crate::topic::{Partition, QueueSpace, none_if_unknown};
+use crate::topic::{Partition, QueueSpace};
 use crate::types::Offset;
 use crate::wait::WakeDeferringMutex;
 
@@ -31,8 +31,8 @@ const BYTES_BETWEEN_STATE_PRUNE_CHECKS: Cap<u64> = Cap::new(64 << 10, 512);
 /// partitions. This is a small part of the disk space that the broker sets aside by default for a full disk.
 const MAX_SUPERSEDED_STATE_BYTES: Cap<u64> = Cap::new(128 << 10, 4096);
 
-/// When a producer frees disk space, it looks at no more than this many ranges of unfinished records in each
-/// share-partition. The share-partition is locked meanwhile, which blocks its workers.
+/// When a producer frees disk space, it looks at about this many ranges of unfinished records in each
+/// share-partition. The background task that follows a rejected write looks at all.
 const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: Cap<usize> = Cap::new(10_000, 2);
 
 /// The locks and bookkeeping for deleting finished records and obsolete share state.
@@ -308,10 +308,7 @@ impl ShareGroups {
         for share in
             self.share_partitions_by_state_partition().remove(&partition.name().partition()).unwrap_or_default()
         {
-            let mut writer = share.writer.lock();
-            if none_if_unknown(share.lock_state_if_open().map(drop))?.is_some() {
-                share.write_snapshot(&mut writer)?;
-            }
+            share.write_snapshot()?;
         }
         self.context.state_log.rewrite_states_of_unreadable_topics(partition, now)?;
         log.sync_to(log.log_end())?;
@@ -375,20 +372,9 @@ impl GroupsByTopic {
         }
         let mut ranges = Vec::new();
         for share in share_partitions {
-            let state_log = {
-                // While `writer` is locked, no write is in progress, so every record that is finished in memory is also
-                // finished in the state log. That log is synced below.
-                let writer = share.writer.lock();
-                let state = share.state.lock();
-                let (mut from, mut count) = (0, 0);
-                while let Some((first, last)) = state.in_flight.first_unfinished_range_from(from) {
-                    count += 1;
-                    from = if count < ranges_max { last + 1 } else { Offset::MAX };
-                    ranges.push(first..from);
-                }
-                ranges.push(state.in_flight.end()..Offset::MAX);
-                Arc::clone(&writer.log)
-            };
+            ranges.extend(share.unfinished_ranges_up_to_count(Offset::MAX, ranges_max));
+            // Once `writer` is free, every record that was finished in memory is also finished in the state log.
+            let state_log = Arc::clone(&share.writer.lock().log);
             let log = state_log.log().ok()?;
             let end = log.log_end();
             if log.durable_offset() < end {

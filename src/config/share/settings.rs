@@ -129,10 +129,10 @@ settings! {
         fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
 
         /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting
-        /// for a retry, no new records are taken from it. Records that wait for their key do not count. Each takes up
-        /// to 200 bytes of memory. Default 100000, range 100 to 10000000.
+        /// for a retry, no new records are taken from it. Records that wait for their key do not count. Each takes about
+        /// 60 bytes of memory. Reaching the limit is logged. Default 10000000, range 100 to 10000000.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
-        share_partition_max_waiting_records: usize = 100_000;
+        share_partition_max_waiting_records: usize = 10_000_000;
         fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
 
         /// `share.order` (not a Kafka key): whether records with the same key are processed one at a time. Default

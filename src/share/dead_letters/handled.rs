@@ -239,7 +239,7 @@ impl SharePartition {
             .append_update(&mut Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
         if writer.needs_snapshot() {
             // Ignore a failure to write the snapshot. It is attempted again after the next state update.
-            let _ = self.write_snapshot(&mut writer);
+            let _ = self.advance_snapshot(&mut writer);
         }
         let log = Arc::clone(&writer.log);
         drop(writer);

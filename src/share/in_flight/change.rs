@@ -1,7 +1,9 @@
 //! Persistent state changes. Each is first marked as pending, and takes effect once it is written to the state log.
 
 use super::locks::delivery_runs_mut;
-use super::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use super::runs::{
+    AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange, due_time,
+};
 use super::{DeliveryRange, InFlightRecords, Micros};
 use crate::types::{Offset, Timestamp};
 
@@ -182,7 +184,7 @@ impl InFlightRecords {
             }
             StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {
                 let delivery_count = count - i16::from(!counts_as_attempt);
-                self.insert_delayed(first, DelayedOffsetRun { last, available_at: until, delivery_count });
+                self.delayed.insert(first, DelayedOffsetRun { last, due: due_time(until), delivery_count });
                 false
             }
         }

@@ -7,32 +7,34 @@
 //! from other operations. The change is then applied if it was written to the state log, and rolled back if it was not.
 
 mod change;
+mod delayed;
 mod key_order;
 mod lent;
 mod locks;
 mod plan;
 mod ranges;
 mod ready;
+mod retries;
 mod runs;
 mod summary;
 mod withdrawn;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 pub(super) use self::change::{StateAfterDelivery, StateChange};
+use self::delayed::DelayedRuns;
 use self::key_order::PerKeyOrdering;
 pub(crate) use self::lent::Blame;
 pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;
-use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DueTime, PendingChange, due_time};
 use self::withdrawn::RecordMarks;
 pub(crate) use self::withdrawn::RecordProgress;
-use super::run_map::OffsetRunMap;
+use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
-use crate::cap::Cap;
 use crate::types::{Offset, Timestamp};
 pub(crate) use summary::{DeliveryStage, UnfinishedOffsets};
 
@@ -46,9 +48,15 @@ pub(super) struct ClockReading {
     pub(super) wall: Timestamp,
 }
 
+impl ClockReading {
+    fn wall_time_of(self, due: DueTime) -> Timestamp {
+        self.wall.saturating_add(due.saturating_sub(due_time(self.monotonic)) / 1000)
+    }
+}
+
 /// Limits the memory for records that wait for an earlier record with the same key, as a number of offset ranges of 16
 /// to 64 bytes each. If `share.partition.max.waiting.records` is larger, it is the limit instead.
-const MAX_KEY_BLOCKED_OFFSET_RUNS: Cap<usize> = Cap::new(2_000_000, 3);
+const MAX_KEY_BLOCKED_OFFSET_RUNS: usize = 2_000_000;
 
 /// The delivery state of the records of one share-partition.
 #[derive(Clone, Debug, Default)]
@@ -63,10 +71,8 @@ pub(super) struct InFlightRecords {
     due_retries_and_unblocked: ReadyQueue,
     /// Available records whose last delivery was interrupted by a crash that they may have caused.
     suspected_poison_records: OffsetRunMap<AvailableOffsetRun>,
-    delayed: OffsetRunMap<DelayedOffsetRun>,
-    /// The due time and first offset of each offset range in `delayed`, earliest first. It may also contain stale
-    /// entries for ranges that were removed.
-    due_times: BinaryHeap<Reverse<(Micros, Offset)>>,
+    /// The records that wait for their time, and the due ones for which `due_retries_and_unblocked` has no room.
+    delayed: DelayedRuns,
     acquired: OffsetRunMap<AcquiredOffsetRun>,
     /// The lock expiry time and first offset of each range of acquired records, earliest first. A range is not listed
     /// while a change of its state is being written to the share state log.
@@ -106,7 +112,7 @@ impl InFlightRecords {
 
     fn start_offset_given_first_offsets(&self, acquired: Option<Offset>, archiving: Option<Offset>) -> Offset {
         let (available, suspect) = (self.available.first_offset(), self.suspected_poison_records.first_offset());
-        let delayed = self.delayed.first_offset();
+        let delayed = self.delayed.runs().first_offset();
         let ready = self.due_retries_and_unblocked.runs().first_offset();
         let blocked = self.key_ordering.blocked().first_offset();
         let all = [acquired, archiving, available, suspect, delayed, ready, blocked];
@@ -155,10 +161,10 @@ impl InFlightRecords {
     /// Returns whether so many records are waiting that no new records may be acquired. The limit bounds memory use.
     pub(super) fn has_reached_waiting_record_limit(&self, rules: &GroupRules) -> bool {
         let retries =
-            usize::try_from(self.delayed.offset_count() + self.due_retries_and_unblocked.runs().offset_count())
+            usize::try_from(self.delayed.runs().offset_count() + self.due_retries_and_unblocked.runs().offset_count())
                 .unwrap_or(usize::MAX);
-        let limit = Cap::new(rules.max_waiting_records, 3).get();
-        limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS.get()) <= self.key_ordering.blocked_offset_run_count()
+        let limit = rules.max_waiting_records;
+        limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS) <= self.key_ordering.blocked_offset_run_count()
     }
 
     /// Returns the number of acquired records.
@@ -181,7 +187,7 @@ impl InFlightRecords {
         let runnable = self.available.offset_count()
             + self.suspected_poison_records.offset_count()
             + self.due_retries_and_unblocked.runs().offset_count();
-        runnable + self.delayed.offset_count() + self.key_ordering.blocked().offset_count()
+        runnable + self.delayed.runs().offset_count() + self.key_ordering.blocked().offset_count()
     }
 
     pub(super) fn archiving_count(&self) -> i64 {
@@ -209,8 +215,11 @@ impl InFlightRecords {
         let ready =
             self.due_retries_and_unblocked.runs().iter().map(|(first, run)| (first, run.last, run.delivery_count));
         let runnable = available.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
-        let by_time =
-            self.delayed.iter().map(|(first, run)| (first, run.last, Some(run.available_at), run.delivery_count));
+        let by_time = self
+            .delayed
+            .runs()
+            .iter()
+            .map(|(first, run)| (first, run.last, Some(run.available_at()), run.delivery_count));
         let blocked = self.key_ordering.blocked().iter().map(|(first, run)| (first, run.last, None, run.value));
         runnable.chain(by_time).chain(blocked)
     }
@@ -259,7 +268,7 @@ impl InFlightRecords {
             .map(|(_, available)| available.delivery_count);
         available
             .or_else(|| self.due_retries_and_unblocked.runs().find(offset).map(|(_, ready)| ready.delivery_count))
-            .or_else(|| self.delayed.find(offset).map(|(_, delayed)| delayed.delivery_count))
+            .or_else(|| self.delayed.runs().find(offset).map(|(_, delayed)| delayed.delivery_count))
     }
 
     /// Removes the delayed and the available records in a range of offsets.
@@ -267,68 +276,14 @@ impl InFlightRecords {
         self.available.remove_range(first, last);
         self.suspected_poison_records.remove_range(first, last);
         self.due_retries_and_unblocked.remove_range(first, last);
-        self.split_delayed_at(first);
-        self.split_delayed_at(last + 1);
         self.delayed.remove_range(first, last);
-        while self.due_times.peek().is_some_and(|Reverse((until, first))| !self.is_delayed_until(*first, *until)) {
-            self.due_times.pop();
-        }
-    }
-
-    fn is_delayed_until(&self, first: Offset, until: Micros) -> bool {
-        self.delayed.find(first).is_some_and(|(at, delayed)| (at, delayed.available_at) == (first, until))
-    }
-
-    /// Makes the record at `offset` available early, if `defer_delivery` has delayed it until `until`. Returns whether
-    /// it did.
-    pub(super) fn make_deferred_record_available(&mut self, offset: Offset, until: Micros) -> bool {
-        let deferred = self.is_delayed_until(offset, until).then(|| self.delayed.remove(offset)).flatten();
-        let Some(run) = deferred else { return false };
-        self.available.insert(offset, AvailableOffsetRun::new(run.last, run.delivery_count));
-        true
-    }
-
-    fn insert_delayed(&mut self, first: Offset, delayed: DelayedOffsetRun) {
-        self.due_times.push(Reverse((delayed.available_at, first)));
-        self.delayed.insert(first, delayed);
-    }
-
-    /// Queues the retries that are due, and returns whether there were any.
-    pub(super) fn queue_due_retries(&mut self, now: ClockReading) -> bool {
-        let mut has_available = false;
-        while let Some(Reverse((until, first))) = self.due_times.peek().copied().filter(|due| due.0.0 <= now.monotonic)
-        {
-            self.due_times.pop();
-            if self.is_delayed_until(first, until)
-                && let Some(delayed) = self.delayed.remove(first)
-            {
-                let since = now.wall.saturating_sub_unsigned((now.monotonic - until) / 1000);
-                self.due_retries_and_unblocked.push_retry(
-                    first,
-                    delayed.last,
-                    delayed.delivery_count,
-                    since,
-                    Some(self.log_end),
-                );
-                has_available = true;
-            }
-        }
-        has_available
-    }
-
-    /// Returns when the next retry becomes due.
-    pub(super) fn next_retry_time(&self) -> Option<Micros> {
-        self.due_times.peek().map(|Reverse((until, _))| *until)
-    }
-
-    /// Returns whether a retry is due and waits for a worker.
-    pub(super) fn has_due_retry(&self) -> bool {
-        self.due_retries_and_unblocked.has_retry()
     }
 
     /// Returns when the next lock expires or the next retry becomes due.
     pub(super) fn next_lock_expiry_or_retry_time(&self) -> Option<Micros> {
-        self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(self.next_retry_time()).min()
+        // Deliveries make room for the retries that are already due.
+        let retry = self.next_retry_time().filter(|_| !self.due_retries_and_unblocked.has_retry_backlog());
+        self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(retry).min()
     }
 
     /// Drops all records below `to`, which were deleted from the log. Returns how many of them were unfinished.
@@ -357,19 +312,13 @@ impl InFlightRecords {
         lost - self.unfinished_count()
     }
 
-    fn split_delayed_at(&mut self, offset: Offset) {
-        if let Some(tail) = self.delayed.split_at(offset) {
-            self.due_times.push(Reverse((tail.available_at, offset)));
-        }
-    }
-
     /// Returns the first and last offset of the first range of consecutive unfinished records at or after `from`.
     pub(super) fn first_unfinished_range_from(&self, from: Offset) -> Option<(Offset, Offset)> {
         let candidates = [
             self.available.first_range_from(from),
             self.suspected_poison_records.first_range_from(from),
             self.due_retries_and_unblocked.runs().first_range_from(from),
-            self.delayed.first_range_from(from),
+            self.delayed.runs().first_range_from(from),
             self.key_ordering.blocked().first_range_from(from),
             self.acquired.first_range_from(from),
             self.archiving.first_range_from(from),
@@ -377,13 +326,49 @@ impl InFlightRecords {
         candidates.into_iter().flatten().min().map(|(first, last)| (first.max(from), last))
     }
 
-    /// Returns the unfinished offsets below `end`, including those that no record has yet.
-    pub(super) fn unfinished_ranges(&self, end: Offset) -> Vec<std::ops::Range<Offset>> {
-        let runs = std::iter::successors(self.first_unfinished_range_from(0), |run| {
-            self.first_unfinished_range_from(run.1 + 1)
-        });
-        let ranges = runs.map(|(first, last)| first..end.min(last + 1)).chain(std::iter::once(self.end..end));
-        ranges.take_while(|range| !range.is_empty()).collect()
+    /// Returns the unfinished offsets within `offsets`, including those that no record has yet. The ranges are sorted, and not adjacent.
+    pub(super) fn unfinished_ranges(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
+        fn ranges_of<T: ConsecutiveOffsets>(
+            runs: &OffsetRunMap<T>,
+            offsets: &Range<Offset>,
+        ) -> impl Iterator<Item = Range<Offset>> {
+            runs.clipped_to(offsets).map(|(first, run)| first..run.last() + 1)
+        }
+        let mut ranges: Vec<_> = ranges_of(self.delayed.runs(), &offsets).collect();
+        ranges.extend(ranges_of(&self.available, &offsets));
+        ranges.extend(ranges_of(&self.suspected_poison_records, &offsets));
+        ranges.extend(ranges_of(self.due_retries_and_unblocked.runs(), &offsets));
+        ranges.extend(ranges_of(self.key_ordering.blocked(), &offsets));
+        ranges.extend(ranges_of(&self.acquired, &offsets));
+        ranges.extend(ranges_of(&self.archiving, &offsets));
+        ranges.extend(Some(self.end.max(offsets.start)..offsets.end).filter(|range| !range.is_empty()));
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, range| (range.end == next.start).then(|| range.end = next.end).is_some());
+        ranges
+    }
+
+    /// Returns the end of the longest range from `start` that has at most `count` runs in each state. Work on all records proceeds
+    /// in such ranges, so that it holds no lock for long.
+    pub(super) fn end_of_runs_from(&self, start: Offset, count: usize) -> Offset {
+        let ends = [
+            self.available.end_of_runs_from(start, count),
+            self.suspected_poison_records.end_of_runs_from(start, count),
+            self.due_retries_and_unblocked.runs().end_of_runs_from(start, count),
+            self.delayed.runs().end_of_runs_from(start, count),
+            self.key_ordering.blocked().end_of_runs_from(start, count),
+            self.acquired.end_of_runs_from(start, count),
+            self.archiving.end_of_runs_from(start, count),
+        ];
+        ends.into_iter().fold(Offset::MAX, Offset::min)
+    }
+
+    /// Returns the number of runs of unfinished records.
+    pub(super) fn run_count(&self) -> usize {
+        let runnable = self.available.run_count()
+            + self.suspected_poison_records.run_count()
+            + self.due_retries_and_unblocked.runs().run_count();
+        let waiting = self.delayed.runs().run_count() + self.key_ordering.blocked().run_count();
+        runnable + waiting + self.acquired.run_count() + self.archiving.run_count()
     }
 
     /// Sets how many unfinished records of one key may be delivered. Returns whether that has unblocked any.

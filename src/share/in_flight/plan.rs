@@ -1,7 +1,7 @@
 //! Selection of the next records to deliver, and their acquisition.
 
 use super::ready::NextRecords;
-use super::runs::{AcquiredOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use super::runs::{AcquiredOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange, due_time};
 use super::{DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
 use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::settings::rules::GroupRules;
@@ -222,7 +222,7 @@ impl InFlightRecords {
         }
         let next_new_offset =
             (may_have_new_records && !self.has_reached_waiting_record_limit(rules)).then_some(self.end);
-        Some(match self.due_retries_and_unblocked.choose_next_records(next_new_offset)? {
+        Some(match self.due_retries_and_unblocked.choose_next_records(next_new_offset, self.log_end)? {
             NextRecords::DeliverableOffsetRun(first, run) => {
                 let source = if run.due_at == 0 { ReadPlanSource::Successor } else { ReadPlanSource::Retry };
                 plan_for(first, AvailableOffsetRun::new(run.last, run.delivery_count), source)
@@ -308,8 +308,11 @@ impl InFlightRecords {
             return None;
         }
         self.clear_deferral(first);
-        if matches!(plan.source, ReadPlanSource::New | ReadPlanSource::Successor) {
-            self.due_retries_and_unblocked.on_delivery(plan.source == ReadPlanSource::Successor);
+        match plan.source {
+            ReadPlanSource::New => self.due_retries_and_unblocked.on_new_records_delivered(),
+            ReadPlanSource::Successor => self.due_retries_and_unblocked.on_successor_delivered(),
+            ReadPlanSource::Retry => self.due_retries_and_unblocked.on_retry_delivered(),
+            ReadPlanSource::Available | ReadPlanSource::PoisonSuspects => {}
         }
         self.last_delivery_id += 1;
         let mut range = DeliveryRange { first, last, record_count: 0, delivery_id: self.last_delivery_id };
@@ -351,9 +354,9 @@ impl InFlightRecords {
             self.key_ordering.add_head_if_allowed(key, offset);
         }
         self.marks.mark_deferred(offset);
-        self.insert_delayed(
+        self.delayed.insert(
             offset,
-            DelayedOffsetRun { last: offset, available_at: until, delivery_count: plan.delivery_count },
+            DelayedOffsetRun { last: offset, due: due_time(until), delivery_count: plan.delivery_count },
         );
         true
     }

@@ -1,13 +1,11 @@
 //! Conversion between the in-memory state and the offset ranges that the state log stores.
 
-use std::cmp::Reverse;
+use std::ops::Range;
 
 use super::lent::LENT;
-use super::ready::ReadyQueue;
-use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun};
+use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
-use crate::share::run_map::OffsetRunMap;
-use crate::share::state::annotations::Annotation;
+use crate::share::state::annotations::AnnotationMap;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
@@ -15,57 +13,41 @@ impl InFlightRecords {
     /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
     /// `max_delay` caps the remaining delay of any record.
     pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: ClockReading, max_delay: Micros) -> Self {
-        let (mut free, mut due, mut waiting, mut dead) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let mut end = start;
+        let mut state = InFlightRecords::new(start);
         for range in ranges.iter().filter(|range| start <= range.last) {
-            let (first, last, count) = (range.first.max(start), range.last, range.delivery_count);
-            if end < first {
-                free.push((end, AvailableOffsetRun::new(first - 1, 0)));
+            let (first, last, delivery_count) = (range.first.max(start), range.last, range.delivery_count);
+            if state.end < first {
+                state.available.insert(state.end, AvailableOffsetRun::new(first - 1, 0));
             }
             match (range.state, range.deliver_not_before) {
                 (RecordState::Acknowledged | RecordState::Archived, _) => {}
-                (RecordState::Archiving, _) => dead.push((first, ArchivingOffsetRun::new(last, count))),
-                (_, None | Some(LENT)) => free.push((
-                    first,
-                    AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: 0 < count },
-                )),
-                (_, Some(..=0)) => free.push((first, AvailableOffsetRun::new(last, count))),
-                (_, Some(time)) if time <= now.wall => due.push((time, first, last, count)),
+                (RecordState::Archiving, _) => {
+                    state.archiving.insert(first, ArchivingOffsetRun::new(last, delivery_count))
+                }
+                (_, None | Some(LENT)) => {
+                    let was_interrupted_by_crash = 0 < delivery_count;
+                    state
+                        .available
+                        .insert(first, AvailableOffsetRun { last, delivery_count, was_interrupted_by_crash });
+                }
+                (_, Some(..=0)) => state.available.insert(first, AvailableOffsetRun::new(last, delivery_count)),
                 (_, Some(time)) => {
-                    let wait =
-                        u64::try_from(time.saturating_sub(now.wall)).unwrap_or(0).saturating_mul(1000).min(max_delay);
-                    let available_at = now.monotonic.saturating_add(wait);
-                    waiting.push((first, DelayedOffsetRun { last, available_at, delivery_count: count }));
+                    let wait = time.saturating_sub(now.wall).saturating_mul(1000).min(due_time(max_delay));
+                    let due = due_time(now.monotonic).saturating_add(wait);
+                    state.delayed.insert(first, DelayedOffsetRun { last, due, delivery_count });
                 }
             }
-            end = last + 1;
+            state.end = last + 1;
         }
-        due.sort_unstable();
-        let mut ready = ReadyQueue::default();
-        for (time, first, last, count) in due {
-            ready.push_retry(first, last, count, time, None);
-        }
-        InFlightRecords {
-            end,
-            due_retries_and_unblocked: ready,
-            available: OffsetRunMap::from_sorted(free.into_iter()),
-            due_times: waiting.iter().map(|(first, waiting)| Reverse((waiting.available_at, *first))).collect(),
-            delayed: OffsetRunMap::from_sorted(waiting.into_iter()),
-            archiving: OffsetRunMap::from_sorted(dead.into_iter()),
-            ..InFlightRecords::default()
-        }
+        state.queue_due_retries_behind(None, now);
+        state
     }
 
-    /// Restores the stored annotations of the records that are still unfinished. An annotation is a failure reason, or
-    /// a count of deliveries that are exempt from the delivery limit.
-    pub(in crate::share) fn load_annotations(&mut self, annotations: Vec<Annotation>) {
-        for note in annotations {
-            if let Some((first, _)) =
-                self.first_unfinished_range_from(note.first).filter(|(first, _)| *first <= note.last)
-            {
-                self.annotations.apply(Annotation { first, last: note.last.min(self.end - 1), ..note });
-            }
-        }
+    /// Restores the stored annotations, without those outside the start offset and the end offset.
+    pub(in crate::share) fn load_annotations(&mut self, annotations: AnnotationMap) {
+        self.annotations = annotations;
+        self.annotations.remove_range(0, self.start() - 1);
+        self.annotations.remove_range(self.end, Offset::MAX);
     }
 
     /// Returns the ranges that record `changes` in the state log. Ranges that lie entirely below `start` are left out.
@@ -76,34 +58,33 @@ impl InFlightRecords {
         merge_adjacent(ranges)
     }
 
-    /// Returns the ranges of a full snapshot.
-    pub(in crate::share) fn snapshot_ranges(&self, now: ClockReading) -> Vec<StateRange> {
-        let free = self.available.iter().chain(self.suspected_poison_records.iter());
+    /// Returns the ranges that a snapshot has for `offsets`.
+    pub(in crate::share) fn snapshot_ranges(&self, offsets: Range<Offset>, now: ClockReading) -> Vec<StateRange> {
+        let offsets = &(offsets.start.max(self.start())..offsets.end.min(self.end));
+        let free = self.available.clipped_to(offsets).chain(self.suspected_poison_records.clipped_to(offsets));
         let free = free.map(|(first, free)| {
             available(first, free.last, free.delivery_count, (!free.was_interrupted_by_crash).then_some(0))
         });
-        let waiting = self.delayed.iter().map(|(first, run)| {
-            let wait = i64::try_from(run.available_at.saturating_sub(now.monotonic) / 1000).unwrap_or(i64::MAX);
-            available(first, run.last, run.delivery_count, Some(now.wall.saturating_add(wait).max(0)))
-        });
+        let waiting =
+            self.delayed.runs().clipped_to(offsets).map(|(first, run)| {
+                available(first, run.last, run.delivery_count, Some(now.wall_time_of(run.due).max(0)))
+            });
         // These are due. A time from a clock that was ahead would become a new delay after a restart.
         let ready =
-            self.due_retries_and_unblocked.runs().iter().map(|(first, run)| {
+            self.due_retries_and_unblocked.runs().clipped_to(offsets).map(|(first, run)| {
                 available(first, run.last, run.delivery_count, Some(run.due_at.min(now.wall.max(1))))
             });
-        let blocked =
-            self.key_ordering.blocked().iter().map(|(first, run)| available(first, run.last, run.value, Some(0)));
-        let held = self
-            .acquired
-            .iter()
-            .map(|(first, held)| available(first, held.last, held.delivery_count, held.is_lent.then_some(LENT)));
-        let dead = self
-            .archiving
-            .iter()
-            .map(|(first, dead)| StateRange::new(first, dead.last, RecordState::Archiving, dead.delivery_count));
+        let blocked = self.key_ordering.blocked().clipped_to(offsets);
+        let blocked = blocked.map(|(first, run)| available(first, run.last, run.value, Some(0)));
+        let held = self.acquired.clipped_to(offsets);
+        let held =
+            held.map(|(first, held)| available(first, held.last, held.delivery_count, held.is_lent.then_some(LENT)));
+        let dead = self.archiving.clipped_to(offsets);
+        let dead =
+            dead.map(|(first, dead)| StateRange::new(first, dead.last, RecordState::Archiving, dead.delivery_count));
         let mut unfinished: Vec<_> = free.chain(waiting).chain(ready).chain(blocked).chain(held).chain(dead).collect();
         unfinished.sort_unstable_by_key(|range| range.first);
-        let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), self.start());
+        let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), offsets.start);
         let done = |first, last| StateRange::new(first, last, RecordState::Acknowledged, 0);
         for range in unfinished {
             if next < range.first {
@@ -115,8 +96,8 @@ impl InFlightRecords {
                 ranges.push(range);
             }
         }
-        if next < self.end {
-            ranges.push(done(next, self.end - 1));
+        if next < offsets.end {
+            ranges.push(done(next, offsets.end - 1));
         }
         merge_adjacent(ranges)
     }
@@ -173,7 +154,7 @@ mod tests {
     fn retry_that_became_due_while_the_clock_was_ahead_is_due_after_a_restart() {
         let (ahead, corrected) = (ClockReading { monotonic: 0, wall: 9000 }, ClockReading { monotonic: 0, wall: 1000 });
         let before = InFlightRecords::load(0, &[available(0, 0, 1, Some(8000))], ahead, Micros::MAX);
-        let after = InFlightRecords::load(0, &before.snapshot_ranges(corrected), corrected, Micros::MAX);
+        let after = InFlightRecords::load(0, &before.snapshot_ranges(0..i64::MAX, corrected), corrected, Micros::MAX);
         assert!(after.due_retries_and_unblocked.runs().find(0).is_some());
     }
 }

@@ -3,15 +3,20 @@
 //! New records are runnable in offset order. Each entry here therefore stores the end of the log at the moment it became runnable:
 //! new records below that offset are older than the entry, and the others are younger.
 //!
-//! - A *retry* runs after all older new records. Postponed jobs thus cannot monopolise the workers.
+//! - A *retry* runs after all older new records. Postponed jobs thus cannot monopolise the workers. While more retries are due
+//!   than this queue holds, younger new records take turns with them, so that the retries of an outage do not hold up healthy jobs.
 //! - A *successor* is a record that was blocked by its key and is now unblocked. It lets one older new record run
 //!   first. Waiting for all of them would block every later record of its key, and so make the group scan the whole
 //!   backlog.
 
 use std::collections::VecDeque;
 
+use crate::cap::Cap;
 use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::types::{Offset, Timestamp};
+
+/// The number of runs of due retries that are queued. The others stay among the delayed records, where they need less memory.
+const QUEUED_RETRIES_MAX: Cap<usize> = Cap::new(64, 2);
 
 /// Consecutive records that became deliverable together, because their retry is due or their key was unblocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +50,8 @@ struct DeliveryOrderEntry {
     first: Offset,
     last: Offset,
     sequence: u64,
-    /// The log end offset at the time when these records became deliverable. If a retry became due while the broker was
-    /// closed, this is `None` until that offset has been looked up by timestamp.
+    /// The log end offset at the time when these records became deliverable. If a retry was queued later than
+    /// that, this is `None` until that offset has been looked up by timestamp.
     log_end_when_ready: Option<Offset>,
 }
 
@@ -63,6 +68,10 @@ pub(super) struct ReadyQueue {
     /// Whether the last delivery was of a record that had waited for an earlier record with its key. If so, a
     /// never-delivered record may go before the next such record.
     should_deliver_new_record_next: bool,
+    /// Whether more retries are due than are queued.
+    has_retry_backlog: bool,
+    /// Whether a retry was delivered after the last new record.
+    has_retry_had_turn: bool,
 }
 
 /// The records to deliver next.
@@ -80,6 +89,18 @@ impl ReadyQueue {
 
     pub(super) fn has_retry(&self) -> bool {
         !self.retries.is_empty()
+    }
+
+    pub(super) fn has_room_for_retry(&self) -> bool {
+        self.retries.len() < QUEUED_RETRIES_MAX.get()
+    }
+
+    pub(super) fn has_retry_backlog(&self) -> bool {
+        self.has_retry_backlog
+    }
+
+    pub(super) fn set_retry_backlog(&mut self, has_backlog: bool) {
+        self.has_retry_backlog = has_backlog;
     }
 
     pub(super) fn push_retry(
@@ -114,11 +135,13 @@ impl ReadyQueue {
 
     /// Decides whether to deliver a queued record (a due retry, or one whose key was unblocked) or never-delivered
     /// records next. `next_new_offset` is the first never-delivered offset, or `None` if no such record may be acquired.
-    pub(super) fn choose_next_records(&self, next_new_offset: Option<Offset>) -> Option<NextRecords> {
+    pub(super) fn choose_next_records(&self, next_new_offset: Option<Offset>, log_end: Offset) -> Option<NextRecords> {
         let older_new = |entry: &DeliveryOrderEntry| {
             entry.log_end_when_ready.filter(|end| next_new_offset.is_some_and(|next| next < *end))
         };
-        let retry = self.retries.front().filter(|retry| older_new(retry).is_none());
+        let yields =
+            self.has_retry_backlog && self.has_retry_had_turn && next_new_offset.is_some_and(|next| next < log_end);
+        let retry = self.retries.front().filter(|retry| !yields && older_new(retry).is_none());
         let entry = match (retry, self.unblocked_by_key.front()) {
             (Some(retry), Some(successor)) if retry.sequence < successor.sequence => retry,
             (Some(retry), None) => retry,
@@ -134,16 +157,27 @@ impl ReadyQueue {
         first_offset_run_of_entry(&self.runs, entry).map(|(first, run)| NextRecords::DeliverableOffsetRun(first, run))
     }
 
-    /// Remembers whether the latest delivery was of a record that had waited for an earlier record with its key, or of
-    /// a never-delivered record. The two kinds take turns.
-    pub(super) fn on_delivery(&mut self, was_unblocked_record: bool) {
-        self.should_deliver_new_record_next = was_unblocked_record;
+    pub(super) fn on_new_records_delivered(&mut self) {
+        (self.should_deliver_new_record_next, self.has_retry_had_turn) = (false, false);
+    }
+
+    pub(super) fn on_successor_delivered(&mut self) {
+        self.should_deliver_new_record_next = true;
+    }
+
+    pub(super) fn on_retry_delivered(&mut self) {
+        self.has_retry_had_turn = true;
+    }
+
+    /// Returns when the first queued retry became due.
+    pub(super) fn first_retry_due_time(&self) -> Option<Timestamp> {
+        first_offset_run_of_entry(&self.runs, self.retries.front()?).map(|(_, run)| run.due_at)
     }
 
     /// Returns the due time of the first queued retry, if it is not known where the log ended at that time.
     pub(super) fn retry_due_time_with_unknown_log_end(&self) -> Option<Timestamp> {
-        let entry = self.retries.front().filter(|entry| entry.log_end_when_ready.is_none())?;
-        first_offset_run_of_entry(&self.runs, entry).map(|(_, run)| run.due_at)
+        self.retries.front().filter(|entry| entry.log_end_when_ready.is_none())?;
+        self.first_retry_due_time()
     }
 
     /// Stores where the log ended when the first queued retry became due. The caller looks this offset up for the time

@@ -13,11 +13,18 @@ pub(super) struct AvailableOffsetRun {
     pub(super) was_interrupted_by_crash: bool,
 }
 
+/// Like [`Micros`], but negative for a time before the broker was opened.
+pub(super) type DueTime = i64;
+
+pub(super) fn due_time(time: Micros) -> DueTime {
+    DueTime::try_from(time).unwrap_or(DueTime::MAX)
+}
+
 /// A range of consecutive records that become available at a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DelayedOffsetRun {
     pub(super) last: Offset,
-    pub(super) available_at: Micros,
+    pub(super) due: DueTime,
     pub(super) delivery_count: i16,
 }
 
@@ -68,6 +75,13 @@ impl AvailableOffsetRun {
     }
 }
 
+impl DelayedOffsetRun {
+    /// Returns the due time, or 0 if that was before the broker was opened.
+    pub(super) fn available_at(&self) -> Micros {
+        self.due.max(0).unsigned_abs()
+    }
+}
+
 impl ArchivingOffsetRun {
     /// Creates a run whose dead letters are not written yet.
     pub(super) fn new(last: Offset, delivery_count: i16) -> Self {
@@ -99,7 +113,7 @@ impl ConsecutiveOffsets for DelayedOffsetRun {
     }
 
     fn can_merge(&self, _: &Self) -> bool {
-        false // each run has its own entry in `due_times`
+        false // each run has its own due time
     }
 }
 

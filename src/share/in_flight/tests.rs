@@ -103,8 +103,8 @@ fn observe(state: &InFlightRecords) -> ModelRecords {
     for (offset, count) in state.key_ordering.iter() {
         add(offset, offset, ModelState::KeyBlocked, count);
     }
-    for (first, run) in state.delayed.iter() {
-        add(first, run.last, ModelState::Delayed(run.available_at), run.delivery_count);
+    for (first, run) in state.delayed.runs().iter() {
+        add(first, run.last, ModelState::Delayed(run.available_at()), run.delivery_count);
     }
     for (first, dead) in state.archiving.iter() {
         add(first, dead.last, ModelState::Archiving { goes: dead.is_archive_write_pending }, dead.delivery_count);
@@ -215,10 +215,8 @@ impl Simulation {
         assert_eq!(actual.archiving_count(), len(&|model_state| matches!(model_state, ModelState::Archiving { .. })));
         let held = actual.acquired.iter().filter(|(_, held)| held.pending_change == PendingChange::Nothing);
         assert!(held.map(|(first, held)| (held.lock_expiry, first)).collect::<BTreeSet<_>>() == actual.lock_expiries);
-        let has_time = |(first, waiting): (Offset, DelayedOffsetRun)| {
-            actual.due_times.iter().any(|Reverse(time)| *time == (waiting.available_at, first))
-        };
-        assert!(actual.delayed.iter().all(has_time), "a delayed run has no due time and would never be delivered");
+        let earliest = actual.delayed.runs().iter().map(|(first, run)| (run.due, first)).min();
+        assert_eq!(actual.delayed.earliest(), earliest, "a delayed run would be delivered late");
         let out = |model_state: &ModelState| match model_state {
             ModelState::Acquired { until, changing: PendingChange::Nothing, .. } | ModelState::Delayed(until) => {
                 Some(*until)
@@ -568,7 +566,7 @@ impl Simulation {
 
     fn take_snapshot(&mut self) {
         if self.pending.is_empty() && self.writing.is_none() {
-            let ranges = self.actual.snapshot_ranges(self.clock_reading());
+            let ranges = self.actual.snapshot_ranges(0..Offset::MAX, self.clock_reading());
             assert!(ranges.is_sorted_by(|one, next| one.last < next.first));
             self.stored = (self.actual.start(), BTreeMap::new());
             self.store_ranges(self.actual.start(), &ranges);

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::runs::{AcquiredOffsetRun, PendingChange};
-use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, ReadPlan, StateAfterDelivery, StateChange};
+use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
+use super::{ClockReading, DeliveryRange, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::types::{Offset, Timestamp};
 
@@ -159,17 +159,13 @@ impl InFlightRecords {
 
     /// Makes a deferred record available before its delay has ended. Returns whether it did.
     pub(in crate::share) fn end_deferral(&mut self, offset: Offset) -> bool {
-        let until = self.delayed.find(offset).filter(|_| self.is_deferred(offset));
-        until.is_some_and(|(_, run)| self.make_deferred_record_available(offset, run.available_at))
+        let until = self.delayed.runs().find(offset).filter(|_| self.is_deferred(offset));
+        until.is_some_and(|(_, run)| self.make_deferred_record_available(offset, run.available_at()))
     }
 
     /// Returns the state of the record at `offset`, in logarithmic time.
     pub(in crate::share) fn progress_of(&self, offset: Offset, now: ClockReading) -> RecordProgress {
         let reason = || self.annotations.failure_reason(offset);
-        let wall_time = |at: Micros| match at.checked_sub(now.monotonic) {
-            Some(ahead) => now.wall.saturating_add_unsigned(ahead / 1000),
-            None => now.wall.saturating_sub_unsigned((now.monotonic - at) / 1000),
-        };
         if let Some((_, run)) = self.acquired.find(offset) {
             let (delivery_id, attempt) = (run.delivery_id, run.delivery_count);
             return match run {
@@ -177,7 +173,11 @@ impl InFlightRecords {
                     RecordProgress::Archiving { attempts: attempt, reason: reason() }
                 }
                 AcquiredOffsetRun { member: 0, acquired_at: 0, .. } => RecordProgress::Waiting, // archived without a delivery
-                _ => RecordProgress::Acquired { delivery_id, attempt, since: wall_time(run.acquired_at) },
+                _ => RecordProgress::Acquired {
+                    delivery_id,
+                    attempt,
+                    since: now.wall_time_of(due_time(run.acquired_at)),
+                },
             };
         }
         if let Some((_, run)) = self.archiving.find(offset) {
@@ -189,7 +189,7 @@ impl InFlightRecords {
         let blocked = || self.key_ordering.blocked().find(offset).map(|(_, run)| run.value);
         let attempts = self.delivery_count_of_waiting_record(offset).or_else(blocked).unwrap_or(0);
         let queued = || self.due_retries_and_unblocked.runs().find(offset).map(|(_, run)| run.due_at);
-        let due_at = self.delayed.find(offset).map(|(_, run)| wall_time(run.available_at)).or_else(queued);
+        let due_at = self.delayed.runs().find(offset).map(|(_, run)| now.wall_time_of(run.due)).or_else(queued);
         match due_at.filter(|due_at| 0 < *due_at && !self.is_deferred(offset)) {
             None if attempts == 0 => RecordProgress::Waiting,
             due_at => RecordProgress::Retrying { attempts, due_at: due_at.unwrap_or(now.wall), reason: reason() },

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::{AckAction, BatchedStateWrite, SharePartition, SharePartitionState};
+use crate::cap::Cap;
 use crate::error::Result;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
@@ -11,6 +12,9 @@ use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::PendingWrite;
 use crate::types::Offset;
+
+/// The number of runs in one state that a pass over all records visits under one lock.
+const RUNS_PER_LOCK: Cap<usize> = Cap::new(1024, 1);
 
 /// Whether the handler of a delivery should continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +88,30 @@ impl SharePartition {
     }
 
     pub(crate) fn unfinished_ranges(&self, end: Offset) -> Vec<Range<Offset>> {
-        self.state.lock().in_flight.unfinished_ranges(end)
+        self.unfinished_ranges_up_to_count(end, usize::MAX)
+    }
+
+    /// Returns the unfinished offsets below `end`, and perhaps some that finish during the call. After about `count` ranges, all
+    /// later offsets count as unfinished.
+    pub(in crate::share) fn unfinished_ranges_up_to_count(&self, end: Offset, count: usize) -> Vec<Range<Offset>> {
+        let (mut ranges, mut start) = (Vec::<Range<Offset>>::new(), 0);
+        while start < end {
+            let (found, next) = if count <= ranges.len() {
+                (Vec::from_iter(Some(start..end)), end)
+            } else {
+                let in_flight = &self.state.lock().in_flight;
+                let next = end.min(in_flight.end_of_runs_from(start, RUNS_PER_LOCK.get()));
+                (in_flight.unfinished_ranges(start..next), next)
+            };
+            for range in found {
+                match ranges.last_mut() {
+                    Some(last) if last.end == range.start => last.end = range.end,
+                    _ => ranges.push(range),
+                }
+            }
+            start = next;
+        }
+        ranges
     }
 
     /// Returns the first offset from `from` on whose job may have ended. Beyond the end offset, only a withdrawn one has.
@@ -266,7 +293,7 @@ impl SharePartition {
         }
         if let Some(queue) = self.queue.as_ref().filter(|_| state.in_flight.start() < to) {
             let (ranges, handlers) =
-                (state.in_flight.unfinished_ranges(to), state.handlers_outliving_delivery.offsets());
+                (state.in_flight.unfinished_ranges(0..to), state.handlers_outliving_delivery.offsets());
             queue.controls.push_event(QueueEvent::Skipped { partition: queue.location(0), ranges, handlers });
         }
         state.must_wake_handlers |= state.in_flight.acquired_offset_runs().any(|(offset, _)| offset < to);

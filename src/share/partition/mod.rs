@@ -32,12 +32,12 @@ use super::group::ShareGroup;
 use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
 use super::queue::{QueueEvent, QueueLink};
 use super::settings::rules::GroupRules;
-use super::state::log::{SnapshotContent, StateWriter};
+use super::state::log::StateWriter;
 use super::state::record::Update;
 use super::wakeups::DeferredWakeups;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
-use crate::topic::{Partition, PendingWrite};
+use crate::topic::{Partition, PendingWrite, none_if_unknown};
 use crate::types::{Offset, TopicPartition};
 
 /// The state of one partition for one share group, with its record reader and its state log writer.
@@ -304,7 +304,7 @@ impl SharePartition {
             };
             if outcome.is_ok() && writer.needs_snapshot() {
                 // Ignore a failure to write the snapshot. It is attempted again after the next state update.
-                let _ = self.write_snapshot(&mut writer);
+                let _ = self.advance_snapshot(&mut writer);
             }
             let written =
                 |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.state_log.durability);
@@ -366,11 +366,26 @@ impl SharePartition {
         (state.in_flight.backlog(log_end) - if is_dropped { archiving } else { 0 }).max(0)
     }
 
-    /// Appends a snapshot of the whole state.
-    pub(super) fn write_snapshot(&self, writer: &mut StateWriter) -> Result<Offset> {
+    /// Appends a small snapshot, or the next part of a large one.
+    #[cold]
+    pub(super) fn advance_snapshot(&self, writer: &mut StateWriter) -> Result<()> {
         let now = self.group.context.read_clocks();
-        let content = SnapshotContent::capture(&self.state.lock().in_flight, now);
-        writer.append_snapshot(content, false, now.wall)
+        let step = writer.next_snapshot_step(&self.state.lock().in_flight, now);
+        writer.append_snapshot_step(step, now.wall)
+    }
+
+    /// Appends a new snapshot, unless the topic is deleted. Workers continue between its parts. The caller must hold no lock of
+    /// this share-partition.
+    pub(super) fn write_snapshot(&self) -> Result<()> {
+        let mut writer = self.writer.lock();
+        let epoch = writer.snapshot_epoch();
+        writer.abandon_snapshot();
+        while writer.snapshot_epoch() == epoch && none_if_unknown(self.lock_state_if_open().map(drop))?.is_some() {
+            self.advance_snapshot(&mut writer)?;
+            drop(writer);
+            writer = self.writer.lock();
+        }
+        Ok(())
     }
 
     /// Gives back the group's permit for delivering a suspected poison record, if this partition holds it and that
@@ -517,7 +532,7 @@ mod tests {
         let jobs = [(); 3].map(|()| queue.take(Duration::from_secs(10)).unwrap().unwrap());
         let [rejected, failed, _held] = jobs;
         let share = broker.engine().share_groups.find("mails").unwrap().share_partitions().remove(0);
-        let count = || share.state.lock().in_flight.annotations().all().len();
+        let count = || share.state.lock().in_flight.annotations().within(0..i64::MAX).len();
         rejected.reject("no such address").wait().unwrap();
         while !share.state.lock().in_flight.is_finished(0) {
             std::thread::yield_now(); // the timer archives the job once its outcome is stored

@@ -2,8 +2,9 @@
 //! so they are stored in a tagged field.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
-use crate::cap::Cap;
+use super::reasons::{Reason, ReasonTable};
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::sync::Arc;
 use crate::types::Offset;
@@ -11,9 +12,8 @@ use crate::types::Offset;
 /// The maximum length of a stored failure reason, in bytes.
 const MAX_FAILURE_REASON_BYTES: usize = 4096;
 
-/// Once a partition has this many failure reasons, further ones are truncated to [`TRUNCATED_FAILURE_REASON_BYTES`] bytes, to
-/// bound memory.
-const MAX_FULL_LENGTH_FAILURE_REASONS: Cap<usize> = Cap::new(1024, 2);
+/// Once the reasons of a partition take this much memory, further ones are shortened to [`TRUNCATED_FAILURE_REASON_BYTES`].
+const FULL_LENGTH_REASON_BYTES_MAX: usize = 256 << 20;
 const TRUNCATED_FAILURE_REASON_BYTES: usize = 200;
 
 /// Shortens `reason` to at most `len_max` bytes, which must be at least 8. It omits the middle, because the start says what has
@@ -39,6 +39,19 @@ pub(crate) struct Annotation {
     pub(crate) kind: AnnotationKind,
 }
 
+impl From<Reason> for Annotation {
+    fn from(Reason { first, last, text }: Reason) -> Self {
+        Annotation { first, last, kind: AnnotationKind::Reason(text) }
+    }
+}
+
+impl Annotation {
+    pub(super) fn to_reason(&self) -> Option<Reason> {
+        let AnnotationKind::Reason(text) = &self.kind else { return None };
+        Some(Reason { first: self.first, last: self.last, text: Arc::clone(text) })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AnnotationKind {
     /// The reason for the most recent failed delivery.
@@ -60,7 +73,8 @@ pub(crate) struct DeliveryLimitExemption {
 /// The failure reasons and delivery limit exemptions of the unfinished records in one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(in crate::share) struct AnnotationMap {
-    reasons: OffsetRunMap<ValueRun<Arc<str>>>,
+    reasons: ReasonTable,
+    has_logged_shortening: bool,
     exemptions: OffsetRunMap<ValueRun<DeliveryLimitExemption>>,
     /// The annotations that were added since the last write to the state log.
     unwritten: Vec<Annotation>,
@@ -70,10 +84,7 @@ impl AnnotationMap {
     /// Applies an annotation that was read from the state log.
     pub(in crate::share) fn apply(&mut self, Annotation { first, last, kind }: Annotation) {
         match kind {
-            AnnotationKind::Reason(value) => {
-                self.reasons.remove_range(first, last);
-                self.reasons.insert(first, ValueRun { last, value });
-            }
+            AnnotationKind::Reason(text) => self.reasons.set(&Reason { first, last, text }),
             AnnotationKind::DeliveryLimitExemption(value) => {
                 self.exemptions.remove_range(first, last);
                 self.exemptions.insert(first, ValueRun { last, value });
@@ -88,11 +99,16 @@ impl AnnotationMap {
 
     /// Records why a delivery failed. A long reason is shortened.
     pub(in crate::share) fn set_failure_reason(&mut self, first: Offset, last: Offset, reason: &str) {
-        let len_max = if self.reasons.run_count() < MAX_FULL_LENGTH_FAILURE_REASONS.get() {
-            MAX_FAILURE_REASON_BYTES
-        } else {
-            TRUNCATED_FAILURE_REASON_BYTES
-        };
+        let is_full = FULL_LENGTH_REASON_BYTES_MAX <= self.reasons.size().stored_bytes;
+        if std::mem::replace(&mut self.has_logged_shortening, is_full) < is_full {
+            crate::wait::contain_panic(|| {
+                tracing::warn!(
+                    "the failure reasons of a partition take {FULL_LENGTH_REASON_BYTES_MAX} bytes, so further ones are shortened to \
+                     {TRUNCATED_FAILURE_REASON_BYTES} bytes"
+                );
+            });
+        }
+        let len_max = if is_full { TRUNCATED_FAILURE_REASON_BYTES } else { MAX_FAILURE_REASON_BYTES };
         let reason = shorten_failure_reason(reason, len_max);
         self.add(Annotation { first, last, kind: AnnotationKind::Reason(reason.into()) });
     }
@@ -106,7 +122,7 @@ impl AnnotationMap {
     }
 
     pub(in crate::share) fn failure_reason(&self, offset: Offset) -> Option<String> {
-        self.reasons.find(offset).map(|(_, run)| run.value.to_string())
+        self.reasons.within(offset..offset.saturating_add(1)).next().map(|reason| reason.text.to_string())
     }
 
     /// Returns the largest delivery limit exemption among the records from `first` to `last`. Records that are
@@ -130,14 +146,25 @@ impl AnnotationMap {
         std::mem::take(&mut self.unwritten)
     }
 
-    /// Returns all annotations, for a snapshot.
-    pub(in crate::share) fn all(&self) -> Vec<Annotation> {
-        let reasons = self.reasons.iter().map(|(first, run)| (first, run.last, AnnotationKind::Reason(run.value)));
-        let exemptions = self
-            .exemptions
-            .iter()
-            .map(|(first, run)| (first, run.last, AnnotationKind::DeliveryLimitExemption(run.value)));
-        reasons.chain(exemptions).map(|(first, last, kind)| Annotation { first, last, kind }).collect()
+    /// Returns the annotations of the records within `offsets`, for a snapshot.
+    pub(in crate::share) fn within(&self, offsets: Range<Offset>) -> Vec<Annotation> {
+        let exemptions = self.exemptions.clipped_to(&offsets).map(|(first, run)| Annotation {
+            first,
+            last: run.last,
+            kind: AnnotationKind::DeliveryLimitExemption(run.value),
+        });
+        self.reasons.within(offsets.clone()).map(Annotation::from).chain(exemptions).collect()
+    }
+
+    /// Returns the end of a range from `start` that has about `count` annotations of a kind, or reasons of `text_bytes`.
+    pub(in crate::share) fn end_of_part_from(&self, start: Offset, count: usize, text_bytes: usize) -> Offset {
+        self.exemptions.end_of_runs_from(start, count).min(self.reasons.end_of_reasons_from(start, count, text_bytes))
+    }
+
+    /// Returns how often at most [`end_of_part_from`](Self::end_of_part_from) ends a range.
+    pub(in crate::share) fn part_count(&self, count: usize, text_bytes: usize) -> usize {
+        let reasons = self.reasons.size();
+        (self.exemptions.run_count() + reasons.reasons) / count + reasons.text_bytes / text_bytes
     }
 }
 

@@ -9,4 +9,5 @@
 
 pub(super) mod annotations;
 pub(super) mod log;
+mod reasons;
 pub(super) mod record;

@@ -4,14 +4,17 @@
 //! | | key, classic encoding | value: i16 version 0, then flexible |
 //! |---|---|---|
 //! | snapshot | i16 0, group string, topic id, partition i32 | snapshot epoch, state epoch, leader epoch i32; start offset i64, -1 if unknown; create and write timestamps i64; ranges; tag 0: number of finished records above the start offset, i32; tag 100: number of continuation updates, i32 |
-//! | update | i16 1, then as above | snapshot epoch, leader epoch i32; start offset i64, -1 if unchanged; ranges; tag 0; tag 101: annotations |
+//! | update | i16 1, then as above | snapshot epoch, leader epoch i32; start offset i64, -1 if unchanged; ranges; tag 0; tag 101: annotations; tag 102: failure reasons |
 //!
 //! A range consists of first offset and last offset i64, state i8, delivery count i16, and tag 100: the earliest time
-//! of the next delivery, i64, 0 for immediately. Kafka ignores tags 100 and 101.
+//! of the next delivery, i64, 0 for immediately. Kafka ignores tags 100 to 102.
 //!
 //! Tag 101 is an array. Each [annotation](Annotation) consists of first offset and last offset i64, and kind i8. Kind 0 is
 //! followed by the failure reason as a string. Kind 1 is followed by the number of exempted deliveries and the delivery
 //! count of the last one, both i16. The annotations of a snapshot are stored in its continuation updates.
+//!
+//! An update with more than 16 failure reasons has them in tag 102 instead, as a [block](ReasonBlock) in which they share their text.
+//! Releases up to e2b94075 ignore that tag.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -19,6 +22,8 @@ use std::fmt;
 use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationKind, DeliveryLimitExemption};
+use super::reasons::{ReasonBlock, RecentReasons};
+use crate::cap::Cap;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
@@ -252,8 +257,13 @@ impl Update {
         if self.annotations.is_empty() {
             return writer.end_of_struct(done.as_slice());
         }
-        let annotations = encode_annotations(&self.annotations)?;
-        writer.end_of_struct(&done.into_iter().chain([(ANNOTATIONS_TAG, annotations.as_slice())]).collect::<Vec<_>>())
+        let is_reason = |note: &&Annotation| matches!(note.kind, AnnotationKind::Reason(_));
+        let has_block = PLAIN_REASONS_MAX.get() < self.annotations.iter().filter(is_reason).count();
+        let plain = encode_annotations(self.annotations.iter().filter(|note| !(has_block && is_reason(note))))?;
+        let block = has_block.then(|| encode_reasons(&self.annotations)).transpose()?;
+        let tags =
+            [done, Some((ANNOTATIONS_TAG, plain.as_slice())), block.as_deref().map(|block| (REASONS_TAG, block))];
+        writer.end_of_struct(&tags.into_iter().flatten().collect::<Vec<_>>())
     }
 
     fn decode(value: &[u8]) -> Result<Self, MalformedState> {
@@ -266,20 +276,32 @@ impl Update {
             delivery_complete_count: None,
             annotations: Vec::new(),
         };
-        let mut annotations = None;
+        let (mut annotations, mut reasons) = (None, None);
         reader.end_of_struct(|tag, bytes| {
             match tag {
                 DELIVERY_COMPLETE_COUNT_TAG => {
                     update.delivery_complete_count = Reader::for_tagged_field(bytes).optional_i32()?
                 }
                 ANNOTATIONS_TAG => annotations = Some(bytes),
+                REASONS_TAG => reasons = Some(bytes),
                 _ => {}
             }
             Ok(())
         })?;
         reader.expect_end()?;
         update.annotations = annotations.map(decode_annotations).transpose()?.unwrap_or_default();
-        Ok(update)
+        if let Some(bytes) = reasons {
+            let reasons = ReasonBlock::decode(&mut Reader::for_tagged_field(bytes), REASON_TEXT_BYTES_MAX)?;
+            update.annotations.extend(reasons.into_iter().map(Annotation::from));
+        }
+        match update
+            .annotations
+            .iter()
+            .find(|note| note.first < 0 || note.last < note.first || note.last == Offset::MAX)
+        {
+            Some(note) => Err(MalformedState::BadRange(note.first)),
+            None => Ok(update),
+        }
     }
 }
 
@@ -332,10 +354,16 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
     Ok(ranges)
 }
 
-fn encode_annotations(annotations: &[Annotation]) -> Result<Vec<u8>, TooLong> {
+fn encode_reasons(annotations: &[Annotation]) -> Result<Vec<u8>, TooLong> {
+    let (mut block, mut recent, mut bytes) = (ReasonBlock::default(), RecentReasons::default(), Vec::new());
+    annotations.iter().filter_map(Annotation::to_reason).for_each(|reason| block.push(&reason, &mut recent));
+    block.encode(&mut Writer::new(&mut bytes, Encoding::Flexible)).map(|()| bytes)
+}
+
+fn encode_annotations<'a>(annotations: impl Iterator<Item = &'a Annotation> + Clone) -> Result<Vec<u8>, TooLong> {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
-    writer.array_count(annotations.len())?;
+    writer.array_count(annotations.clone().count())?;
     for note in annotations {
         writer.i64(note.first);
         writer.i64(note.last);
@@ -366,9 +394,6 @@ fn decode_annotations(bytes: &[u8]) -> Result<Vec<Annotation>, MalformedState> {
             }),
             kind => return Err(MalformedState::UnknownState(kind)),
         };
-        if first < 0 || last < first || last == Offset::MAX {
-            return Err(MalformedState::BadRange(first));
-        }
         annotations.push(Annotation { first, last, kind: fact });
     }
     Ok(annotations)
@@ -381,6 +406,13 @@ const DELIVERY_COMPLETE_COUNT_TAG: u32 = 0;
 /// The tag number of the tagged fields that this crate adds to Kafka's format. Kafka ignores them.
 const NON_KAFKA_FIELDS_TAG: u32 = 100;
 const ANNOTATIONS_TAG: u32 = 101;
+const REASONS_TAG: u32 = 102;
+
+/// An update with more failure reasons than this has them in [`REASONS_TAG`].
+const PLAIN_REASONS_MAX: Cap<usize> = Cap::new(16, 0);
+
+/// No writer puts more text into one record. The limit keeps a corrupt one from using all memory.
+const REASON_TEXT_BYTES_MAX: usize = 16 << 20;
 /// The code that marks a stored annotation as a failure reason.
 const FAILURE_REASON_ANNOTATION_KIND: i8 = 0;
 const CRASH_EXEMPTION_ANNOTATION_KIND: i8 = 1;

@@ -4,15 +4,21 @@
 //! written once the updates are larger than both the snapshot and 64 KiB, so snapshots at most double the bytes
 //! written.
 //!
-//! A large snapshot continues in updates, and a reader keeps the previous state until it has read all of them. Records
-//! before the oldest live snapshot are deleted.
+//! A large snapshot continues in updates, which are written [one at a time](parts). A reader keeps the previous state until it has
+//! read all of them. Records before the oldest live snapshot are deleted.
+
+mod parts;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use uuid::Uuid;
 
+use self::parts::PartialSnapshot;
 use super::annotations::{Annotation, AnnotationMap};
-use super::record::{SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update};
+use super::record::{
+    RecordState, SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update,
+};
 use crate::cap::Cap;
 use crate::collections::HashMap;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
@@ -77,9 +83,6 @@ struct CorruptStatePartition {
 pub(in crate::share) struct StoredState {
     pub(in crate::share) start: Option<Offset>,
     ranges: OffsetRunMap<StateRange>,
-    /// A buffer of sorted offset ranges that all come after those in `ranges`. A snapshot can have millions of ranges,
-    /// so they are collected here and then inserted into `ranges` in bulk.
-    tail: Vec<StateRange>,
     annotations: AnnotationMap,
     /// The longest redelivery delay that any range had when it was written, in milliseconds. After a restart, remaining
     /// delays are capped at this value, because the wall clock may have been changed meanwhile.
@@ -90,6 +93,8 @@ pub(in crate::share) struct StoredState {
     /// A newer snapshot that spans several records and has not been read completely, with the number of records that
     /// are still missing.
     incomplete_snapshot: Option<(Box<StoredState>, i32)>,
+    /// Whether the records so far include a complete snapshot.
+    has_snapshot: bool,
 }
 
 /// What a `StateWriter` must know about a share-partition's earlier state records in order to append more: their epochs
@@ -133,8 +138,7 @@ impl ConsecutiveOffsets for StateRange {
 
 impl StoredState {
     pub(in crate::share) fn ranges(&self) -> Vec<StateRange> {
-        let merged = self.ranges.iter().map(|(first, range)| StateRange { first, ..range });
-        merged.chain(self.tail.iter().copied()).collect()
+        self.ranges.iter().map(|(first, range)| StateRange { first, ..range }).collect()
     }
 
     /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
@@ -153,12 +157,12 @@ impl StoredState {
         }
         let max_delay_ms = u64::try_from(self.max_delay_ms).unwrap_or(0).saturating_mul(1000);
         let mut in_flight = InFlightRecords::load(start.min(end), &ranges, now, max_delay_ms);
-        in_flight.load_annotations(self.annotations.all());
+        in_flight.load_annotations(self.annotations.clone());
         in_flight
     }
 
     pub(in crate::share) fn has_no_start_offset_or_ranges(&self) -> bool {
-        self.start.is_none() && self.ranges.offset_count() == 0 && self.tail.is_empty()
+        self.start.is_none() && self.ranges.offset_count() == 0
     }
 
     fn apply_update(&mut self, update: Update, written_at: Timestamp) {
@@ -173,42 +177,17 @@ impl StoredState {
     fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written_at: Timestamp) {
         let waits = ranges.iter().filter_map(|range| Some(range.deliver_not_before?.saturating_sub(written_at)));
         self.max_delay_ms = waits.fold(self.max_delay_ms, Timestamp::max);
-        let end = self.tail.last().map(|range| range.last).or_else(|| self.ranges.last_offset());
-        let follows_existing = ranges.first().is_none_or(|first| end.is_none_or(|end| end < first.first));
-        if follows_existing && ranges.is_sorted_by(|range, next| range.last < next.first) {
-            self.tail.extend_from_slice(ranges);
-        } else {
-            self.merge_buffered_ranges();
-            for range in ranges {
-                self.set_range(*range);
+        for range in ranges {
+            self.ranges.remove_range(range.first, range.last);
+            self.ranges.insert(range.first, *range);
+            if matches!(range.state, RecordState::Acknowledged | RecordState::Archived) {
+                self.annotations.remove_range(range.first, range.last);
             }
         }
         if let Some(start) = start {
             self.start = Some(start);
-            if self.tail.first().is_some_and(|range| range.first < start) {
-                self.merge_buffered_ranges();
-            }
-            if 0 < start {
-                self.ranges.remove_range(0, start - 1);
-            }
+            self.ranges.remove_range(0, start - 1);
         }
-    }
-
-    /// Moves the buffered ranges from `tail` into `ranges`.
-    fn merge_buffered_ranges(&mut self) {
-        let tail = std::mem::take(&mut self.tail);
-        if self.ranges.offset_count() == 0 {
-            self.ranges = OffsetRunMap::from_sorted(tail.into_iter().map(|range| (range.first, range)));
-        } else {
-            for range in tail {
-                self.set_range(range);
-            }
-        }
-    }
-
-    fn set_range(&mut self, range: StateRange) {
-        self.ranges.remove_range(range.first, range.last);
-        self.ranges.insert(range.first, range);
     }
 }
 
@@ -457,7 +436,7 @@ impl StateLog {
                     start: stored.start,
                     ranges,
                     done_count: 0,
-                    annotations: stored.annotations.all(),
+                    annotations: stored.annotations.within(0..Offset::MAX),
                 };
                 writer.append_snapshot(content, false, now)?;
                 stored.progress = writer.progress;
@@ -528,11 +507,15 @@ impl SnapshotContent {
 
     /// Captures the current state of `in_flight`.
     pub(in crate::share) fn capture(in_flight: &InFlightRecords, now: ClockReading) -> Self {
+        SnapshotContent::capture_part(in_flight, 0..Offset::MAX, now)
+    }
+
+    fn capture_part(in_flight: &InFlightRecords, offsets: Range<Offset>, now: ClockReading) -> Self {
         SnapshotContent {
             start: Some(in_flight.start()),
-            ranges: in_flight.snapshot_ranges(now),
+            ranges: in_flight.snapshot_ranges(offsets.clone(), now),
             done_count: in_flight.finished_count(),
-            annotations: in_flight.annotations().all(),
+            annotations: in_flight.annotations().within(offsets),
         }
     }
 }
@@ -545,11 +528,19 @@ pub(in crate::share) struct StateWriter {
     pub(in crate::share) progress: SnapshotEpochsAndSizes,
     batch: BatchBuilder,
     buffers: (Vec<u8>, Vec<u8>),
+    partial_snapshot: Option<Box<PartialSnapshot>>,
 }
 
 impl StateWriter {
     pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, progress: SnapshotEpochsAndSizes) -> Self {
-        StateWriter { key, log, progress, batch: BatchBuilder::new(), buffers: Default::default() }
+        StateWriter {
+            key,
+            log,
+            progress,
+            batch: BatchBuilder::new(),
+            buffers: Default::default(),
+            partial_snapshot: None,
+        }
     }
 
     /// Appends an update, and returns the end offset of the log after it.
@@ -569,12 +560,16 @@ impl StateWriter {
         self.encode_record(UPDATE_RECORD_TYPE, now, |value| update.encode(value))?;
         let end = self.append(now)?;
         self.progress.update_bytes += self.buffers.1.len();
+        if let Some(partial) = &mut self.partial_snapshot {
+            partial.add_change(update);
+        }
         Ok(end)
     }
 
-    /// Returns whether the updates have grown large enough for a new snapshot.
+    /// Returns whether the updates have grown large enough for a new snapshot, or one is in progress.
     pub(in crate::share) fn needs_snapshot(&self) -> bool {
         self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS.get()) <= self.progress.update_bytes
+            || self.partial_snapshot.is_some()
     }
 
     /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,
@@ -592,6 +587,25 @@ impl StateWriter {
             .map(|ranges| Update { ranges, ..Update::default() })
             .chain(annotation_updates(&annotations))
             .collect();
+        let head = SnapshotContent { start, ranges, done_count, annotations: Vec::new() };
+        let (mut progress, mut end) = self.append_snapshot_head(head, parts.len(), is_reset, now)?;
+        for part in parts {
+            end = self.append_continuation(part, &mut progress, now)?;
+        }
+        self.progress = progress;
+        Ok(end)
+    }
+
+    /// Appends the first record of a snapshot, and abandons any other. Returns the progress for when it is complete, and the end
+    /// offset of the log.
+    fn append_snapshot_head(
+        &mut self,
+        SnapshotContent { start, ranges, done_count, .. }: SnapshotContent,
+        continuation_count: usize,
+        is_reset: bool,
+        now: Timestamp,
+    ) -> Result<(SnapshotEpochsAndSizes, Offset)> {
+        self.partial_snapshot = None;
         let snapshot_epoch = self.progress.snapshot_epoch.wrapping_add(1);
         let state_epoch = self.progress.state_epoch.wrapping_add(i32::from(is_reset));
         let created = if self.progress.created == 0 { now } else { self.progress.created };
@@ -604,23 +618,28 @@ impl StateWriter {
             written_at: now,
             ranges,
             delivery_complete_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
-            continuation_update_count: i32::try_from(parts.len()).unwrap_or(i32::MAX),
+            continuation_update_count: i32::try_from(continuation_count).unwrap_or(i32::MAX),
         };
         self.encode_record(SNAPSHOT_RECORD_TYPE, now, |value| snapshot.encode(value))?;
-        let mut end = self.append(now)?;
-        let mut snapshot_len = self.buffers.1.len();
-        for part in parts {
-            let part = Update { snapshot_epoch, ..part };
-            self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
-            end = self.append(now)?;
-            snapshot_len += self.buffers.1.len();
-        }
-        self.progress = SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 };
-        Ok(end)
+        let (end, snapshot_len) = (self.append(now)?, self.buffers.1.len());
+        Ok((SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 }, end))
+    }
+
+    fn append_continuation(
+        &mut self,
+        part: Update,
+        progress: &mut SnapshotEpochsAndSizes,
+        now: Timestamp,
+    ) -> Result<Offset> {
+        let part = Update { snapshot_epoch: progress.snapshot_epoch, ..part };
+        self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
+        progress.snapshot_len += self.buffers.1.len();
+        self.append(now)
     }
 
     /// Appends a tombstone that deletes the state, and returns the end offset of the log after it.
     pub(in crate::share) fn write_tombstone(&mut self, now: Timestamp) -> Result<Offset> {
+        self.partial_snapshot = None;
         self.batch.clear();
         self.buffers.0.clear();
         self.key.encode(SNAPSHOT_RECORD_TYPE, &mut self.buffers.0).map_err(too_long_error)?;
@@ -691,6 +710,15 @@ pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateK
         _ => {}
     }
     let ReplayedStates { mut states, mut corruption, .. } = replayed;
+    if corruption.is_some() {
+        states.retain(|_, state| state.has_snapshot);
+    }
+    for state in states.values_mut().filter(|state| !state.has_snapshot) {
+        // There is no previous state to fall back on.
+        if let Some((incomplete, _)) = state.incomplete_snapshot.take() {
+            *state = *incomplete;
+        }
+    }
     if let Err(error) = partition.log()?.check_log_end_intact() {
         states.clear();
         corruption.get_or_insert(error);
@@ -742,7 +770,7 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
         StateRecord::Skipped => {}
         StateRecord::Snapshot(key, None) => _ = states.remove(&key),
         StateRecord::Snapshot(key, Some(snapshot)) => {
-            let mut stored = StoredState::default();
+            let mut stored = StoredState { has_snapshot: true, ..StoredState::default() };
             stored.apply(&snapshot.ranges, snapshot.start, written_at);
             stored.changed_at = (snapshot.created_at != written_at || states.contains_key(&key)).then_some(written_at);
             stored.progress = SnapshotEpochsAndSizes {
@@ -752,12 +780,8 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
                 snapshot_len: len,
                 update_bytes: 0,
             };
-            match states.get_mut(&key) {
-                Some(previous) if 0 < snapshot.continuation_update_count => {
-                    previous.incomplete_snapshot = Some((Box::new(stored), snapshot.continuation_update_count));
-                }
-                // Use the snapshot right away if it is complete. Also use an incomplete one if there is no previous
-                // state to fall back on.
+            match snapshot.continuation_update_count {
+                parts @ 1.. => states.entry(key).or_default().incomplete_snapshot = Some((Box::new(stored), parts)),
                 _ => _ = states.insert(key, stored),
             }
         }
@@ -783,5 +807,4 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
 }
 
 #[cfg(test)]
-#[path = "log_tests.rs"]
 mod tests;

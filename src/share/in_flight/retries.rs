@@ -1,0 +1,48 @@
+//! The end of a delay: when it is due, or earlier on request.
+
+use super::runs::{AvailableOffsetRun, due_time};
+use super::{ClockReading, InFlightRecords, Micros};
+use crate::types::Offset;
+
+impl InFlightRecords {
+    /// Queues the retries that are due, as far as the queue has room. Returns whether idle members must be woken.
+    pub(in crate::share) fn queue_due_retries(&mut self, now: ClockReading) -> bool {
+        let queue = &self.due_retries_and_unblocked;
+        let (is_late, had_retry) = (queue.has_retry_backlog(), queue.has_retry());
+        // Of a retry that has waited for room, only its time tells which new records are older.
+        let log_end = Some(self.log_end).filter(|log_end| !is_late || *log_end <= self.end);
+        self.queue_due_retries_behind(log_end, now) && !(is_late && had_retry)
+    }
+
+    /// Queues the due retries behind the new records below `log_end`, and returns whether there were any.
+    pub(super) fn queue_due_retries_behind(&mut self, log_end: Option<Offset>, now: ClockReading) -> bool {
+        let (queue, mut has_queued) = (&mut self.due_retries_and_unblocked, false);
+        loop {
+            let next = self.delayed.earliest().filter(|(due, _)| *due <= due_time(now.monotonic));
+            queue.set_retry_backlog(next.is_some());
+            let Some((due, first)) = next.filter(|_| queue.has_room_for_retry()) else { return has_queued };
+            let Some(run) = self.delayed.remove(first) else { return has_queued };
+            queue.push_retry(first, run.last, run.delivery_count, now.wall_time_of(due), log_end);
+            has_queued = true;
+        }
+    }
+
+    /// Returns when the first retry that is not queued is due.
+    pub(in crate::share) fn next_retry_time(&self) -> Option<Micros> {
+        self.delayed.earliest().map(|(due, _)| due.max(0).unsigned_abs())
+    }
+
+    /// Returns whether a retry is due and waits for a worker.
+    pub(in crate::share) fn has_due_retry(&self) -> bool {
+        self.due_retries_and_unblocked.has_retry()
+    }
+
+    /// Makes the record at `offset` available early, if `defer_delivery` has delayed it until `until`. Returns whether
+    /// it did.
+    pub(in crate::share) fn make_deferred_record_available(&mut self, offset: Offset, until: Micros) -> bool {
+        let is_deferred = self.delayed.runs().find(offset).is_some_and(|(_, run)| run.due == due_time(until));
+        let Some(run) = is_deferred.then(|| self.delayed.remove(offset)).flatten() else { return false };
+        self.available.insert(offset, AvailableOffsetRun::new(run.last, run.delivery_count));
+        true
+    }
+}
