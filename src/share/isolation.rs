@@ -6,6 +6,9 @@
 //!
 //! The other groups pause for a limited time, because the record may just be a long job. That time doubles with each
 //! further exemption, so a record that crashes the process late is still found.
+//!
+//! The same time limits the whole *search*, which starts with the first delivery of a suspect. Afterwards the remaining suspects run
+//! like other records. A crash during such a delivery is exempt too, so the next search has fewer suspects and more time.
 
 use super::group::ShareGroup;
 use super::groups::ShareGroups;
@@ -32,6 +35,20 @@ pub(super) struct PoisonRecordIsolation {
     is_active: AtomicBool,
     /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
     must_wake_all_groups: AtomicBool,
+    /// No other lock is taken while this one is held.
+    search: Mutex<Option<Search>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    started_at: Micros,
+    /// Whether a worker has crashed since, so that the next delivery of a suspect starts a new search.
+    is_superseded: bool,
+}
+
+/// Returns the time limit for a record with `crash_count` exemptions.
+fn time_limit(crash_count: i16) -> Micros {
+    INITIAL_OTHER_GROUPS_PAUSE_MICROS << (crash_count - CRASHES_BEFORE_ISOLATED_DELIVERY).clamp(0, 20)
 }
 
 #[derive(Debug)]
@@ -44,6 +61,27 @@ struct OtherGroupsPause {
 }
 
 impl PoisonRecordIsolation {
+    /// Returns when a suspect with `crash_count` exemptions is no longer kept apart, or `None` before the search has started.
+    pub(super) fn search_end(&self, crash_count: i16) -> Option<Micros> {
+        let search = self.search.lock().filter(|search| !search.is_superseded)?;
+        Some(search.started_at.saturating_add(time_limit(crash_count)))
+    }
+
+    pub(super) fn on_suspect_delivered(&self, now: Micros) {
+        let mut search = self.search.lock();
+        if search.is_none_or(|search| search.is_superseded) {
+            *search = Some(Search { started_at: now, is_superseded: false });
+        }
+    }
+
+    /// Allows a new search. Returns whether suspects may have been running together, because the last one had ended.
+    pub(super) fn on_worker_crashed(&self, now: Micros, crash_count: i16) -> bool {
+        self.search.lock().as_mut().is_some_and(|search| {
+            search.is_superseded = true;
+            search.started_at.saturating_add(time_limit(crash_count)) <= now
+        })
+    }
+
     /// Returns whether `group` must not acquire records now.
     pub(super) fn is_group_paused(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
         if !self.is_active.load(Ordering::Acquire) {
@@ -61,8 +99,7 @@ impl PoisonRecordIsolation {
     ///
     /// The caller must not hold a state lock.
     pub(super) fn pause_other_groups(&self, group: &ShareGroup, crash_count: i16, now: Micros) -> (bool, Micros) {
-        let doublings = (crash_count - CRASHES_BEFORE_ISOLATED_DELIVERY).clamp(0, 20);
-        let until = now.saturating_add(INITIAL_OTHER_GROUPS_PAUSE_MICROS << doublings);
+        let until = self.search_end(crash_count).unwrap_or(now.saturating_add(time_limit(crash_count)));
         let start = |pause: &mut Option<OtherGroupsPause>, is_poison_record_delivered| {
             *pause =
                 Some(OtherGroupsPause { pausing_group: Arc::clone(&group.name), until, is_poison_record_delivered });
@@ -130,7 +167,7 @@ fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
 
 impl ShareGroups {
     /// Stops counting the deliveries that the last crash interrupted towards the delivery limit, if several groups had
-    /// records in flight. In that case it is unknown which record caused the crash. Called once, when the broker opens.
+    /// records in flight, or a suspect ran beside others. In that case it is unknown which record caused the crash. Called once, when the broker opens.
     pub(super) fn exempt_deliveries_after_multi_group_crash(&self) {
         let mut affected = self.all();
         affected.retain(|group| {
@@ -139,7 +176,14 @@ impl ShareGroups {
                 .iter()
                 .any(|share| share.state.lock().in_flight.has_unexempted_crash_interruptions())
         });
-        if affected.len() < 2 {
+        let has_unisolated_suspect = |group: &Arc<ShareGroup>| {
+            let shares = group.share_partitions();
+            let interrupted: i64 =
+                shares.iter().map(|share| share.state.lock().in_flight.crash_interrupted_count()).sum();
+            1 < interrupted
+                && shares.iter().any(|share| share.state.lock().in_flight.has_interrupted_unisolated_suspect())
+        };
+        if affected.len() < 2 && !affected.iter().any(has_unisolated_suspect) {
             return;
         }
         for share in affected.iter().flat_map(|group| group.share_partitions()) {

@@ -5,7 +5,6 @@
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{DeliveryRange, InFlightRecords, LockRequest, Micros, StateAfterDelivery};
-use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
@@ -105,16 +104,6 @@ impl InFlightRecords {
         self.acquired
             .find(range.first)
             .is_some_and(|(_, run)| run.delivery_id == range.delivery_id && run.is_poison_suspect)
-    }
-
-    /// Decides whether the only suspect in a crash is its culprit.
-    pub(in crate::share) fn settle_blame(&self, range: DeliveryRange, blame: Blame) -> Blame {
-        let exemptions = || self.annotations.largest_exemption_within(range.first, range.last).exempted_delivery_count;
-        if blame == Blame::OnlySuspect && CRASHES_BEFORE_ISOLATED_DELIVERY <= exemptions() {
-            Blame::Culprit
-        } else {
-            blame
-        }
     }
 
     pub(in crate::share) fn has_held_records(&self) -> bool {

@@ -116,6 +116,20 @@ impl InFlightRecords {
         })
     }
 
+    /// Returns whether the last crash has interrupted a suspect that was delivered after the end of the search.
+    pub(in crate::share) fn has_interrupted_unisolated_suspect(&self) -> bool {
+        self.unexempted_crash_interrupted_runs().any(|(first, free)| {
+            let mut marks = (first..=free.last).map(|offset| self.annotations.largest_exemption_within(offset, offset));
+            marks.any(|mark| mark.last_exempted_delivery == -free.delivery_count)
+        })
+    }
+
+    /// Returns the number of exemptions of the suspect that is next in turn.
+    pub(in crate::share) fn crash_count_of_next_suspect(&self) -> Option<i16> {
+        let first = self.suspected_poison_records.first_offset()?;
+        Some(self.annotations.largest_exemption_within(first, first).exempted_delivery_count)
+    }
+
     pub(in crate::share) fn has_unexempted_crash_interruptions(&self) -> bool {
         self.unexempted_crash_interrupted_runs().next().is_some()
     }
@@ -312,6 +326,9 @@ impl InFlightRecords {
             ReadPlanSource::New => self.due_retries_and_unblocked.on_new_records_delivered(),
             ReadPlanSource::Successor => self.due_retries_and_unblocked.on_successor_delivered(),
             ReadPlanSource::Retry => self.due_retries_and_unblocked.on_retry_delivered(),
+            ReadPlanSource::PoisonSuspects if !plan.is_poison_suspect => {
+                self.annotations.mark_unisolated(first, last, plan.delivery_count.saturating_add(1));
+            }
             ReadPlanSource::Available | ReadPlanSource::PoisonSuspects => {}
         }
         self.last_delivery_id += 1;

@@ -6,6 +6,7 @@ use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
 use crate::share::TIMEOUT_REASON;
 use crate::share::in_flight::{Blame, DeliveryRange, Micros, StateAfterDelivery, StateChange};
+use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -133,7 +134,7 @@ impl SharePartition {
         state.counters.processing_time =
             state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
         let action = match action {
-            AckAction::WorkerCrashed(blame) => AckAction::WorkerCrashed(state.in_flight.settle_blame(range, blame)),
+            AckAction::WorkerCrashed(blame) => AckAction::WorkerCrashed(self.settle_blame(state, range, blame, now)),
             AckAction::ReleaseUncounted if state.in_flight.has_handler_timed_out(range.first, now) => {
                 AckAction::Fail(TIMEOUT_REASON.to_owned())
             }
@@ -192,6 +193,16 @@ impl SharePartition {
             state.in_flight.annotations_mut().set_failure_reason(range.first, range.last, &reason);
         }
         state.unwritten_changes.extend(change);
+    }
+
+    /// Decides whether the only suspect in a crash is its culprit, and allows a new search.
+    #[cold]
+    fn settle_blame(&self, state: &SharePartitionState, range: DeliveryRange, blame: Blame, now: Micros) -> Blame {
+        let crash_count =
+            state.in_flight.annotations().largest_exemption_within(range.first, range.last).exempted_delivery_count;
+        let had_search_ended = self.group.context.poison_record_isolation.on_worker_crashed(now, crash_count);
+        let is_proven = CRASHES_BEFORE_ISOLATED_DELIVERY <= crash_count && !had_search_ended;
+        if blame == Blame::OnlySuspect && is_proven { Blame::Culprit } else { blame }
     }
 
     /// Renews the acquisition locks of `range`, so that they expire `lock_duration` from now. Returns that time, in

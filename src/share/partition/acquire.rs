@@ -262,7 +262,13 @@ impl SharePartition {
             if let Some((limit, limiter)) = &mut rate {
                 limiter.consume(*limit, records.len());
             }
-            state.holds_poison_delivery_permit |= plan.is_poison_suspect;
+            if plan.is_poison_suspect {
+                state.holds_poison_delivery_permit = true;
+                self.group.context.poison_record_isolation.on_suspect_delivered(now);
+                if let Some(crash_count) = state.in_flight.crash_count_of_next_suspect() {
+                    self.has_search_ended(&mut state, crash_count); // for the members that were idle before it started
+                }
+            }
             state.last_activity = now;
             state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
             let (was_interrupted, is_lent) = (plan.was_interrupted, request.is_lent);
@@ -306,10 +312,13 @@ impl SharePartition {
             state = self.lock_state_if_open()?;
             state.in_flight.set_log_end_at_retry_due_time(log_end);
         }
-        let may_deliver_suspect = !self.group.has_suspected_poison_record_in_flight();
+        let crash_count = state.in_flight.crash_count_of_next_suspect();
+        let has_search_ended = crash_count.is_some_and(|count| self.has_search_ended(&mut state, count));
+        let may_deliver_suspect = has_search_ended || !self.group.has_suspected_poison_record_in_flight();
         let Some(mut plan) = state.in_flight.plan_next_read(rules, may_deliver_suspect, may_have_new_records) else {
             return Ok(None);
         };
+        plan.is_poison_suspect &= !has_search_ended;
         if let Some(change) = state.in_flight.exclude_withdrawn(&mut plan) {
             state.unwritten_changes.push(change);
             return Ok(Some(NextStep::Archive(Arc::clone(&state.next_write))));
@@ -318,12 +327,27 @@ impl SharePartition {
             None => {}
             Some(Ok(permits)) => plan.max_records = plan.max_records.min(i64::try_from(permits).unwrap_or(i64::MAX)),
             Some(Err(next_permit_at)) => {
-                state.rate_limited_until = Some(next_permit_at);
-                self.schedule_timer(&state);
+                self.wake_members_at(&mut state, next_permit_at);
                 return Ok(None);
             }
         }
         Ok(Some(NextStep::Read(plan)))
+    }
+
+    /// Returns whether a suspect with `crash_count` exemptions runs like other records. If not, members try again when it does.
+    #[cold]
+    fn has_search_ended(&self, state: &mut SharePartitionState, crash_count: i16) -> bool {
+        let Some(end) = self.group.context.poison_record_isolation.search_end(crash_count) else { return false };
+        let has_ended = end <= self.now();
+        if !has_ended {
+            self.wake_members_at(state, end);
+        }
+        has_ended
+    }
+
+    fn wake_members_at(&self, state: &mut SharePartitionState, time: Micros) {
+        state.must_wake_members_at = Some(state.must_wake_members_at.map_or(time, |earlier| earlier.min(time)));
+        self.schedule_timer(state);
     }
 
     /// Shortens `records` so that a record with job headers is acquired on its own. If the first record is one, returns

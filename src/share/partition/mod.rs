@@ -100,8 +100,8 @@ pub(super) struct SharePartitionState {
     must_wake_members: bool,
     /// Whether the timer must also wake the handlers, because the records of some have been deleted.
     must_wake_handlers: bool,
-    /// When the timer must wake the members because the rate limit allows another delivery.
-    rate_limited_until: Option<Micros>,
+    /// When the timer must wake the members because the rate limit allows another delivery, or a search ends.
+    must_wake_members_at: Option<Micros>,
     /// The earliest time at which the timer runs again after a failed write.
     write_retry_at: Micros,
     /// When this share-partition was last active. If the process turns out to have been suspended, acquisition locks

@@ -42,7 +42,7 @@ impl SharePartition {
             .into_iter()
             .chain(dead)
             .chain(state.other_groups_paused_until)
-            .chain(state.rate_limited_until)
+            .chain(state.must_wake_members_at)
             .chain(state.must_wake_members.then_some(0))
             .min()
             .map(|due| due.max(state.write_retry_at))
@@ -64,12 +64,12 @@ impl TimerTask for SharePartition {
             if has_pause_ended {
                 self.group.context.poison_record_isolation.request_wake_of_all_groups();
             }
-            let has_permit = state.rate_limited_until.take_if(|until| *until <= now).is_some();
+            let may_deliver_more = state.must_wake_members_at.take_if(|until| *until <= now).is_some();
             has_lost_deliveries = std::mem::take(&mut state.must_wake_handlers);
             self.queue_due_retries(&mut state)
                 | std::mem::take(&mut state.must_wake_members)
                 | has_pause_ended
-                | has_permit
+                | may_deliver_more
         };
         if let Some(queue) = &self.queue {
             queue.controls.dispatch_events();

@@ -66,7 +66,8 @@ pub(crate) struct DeliveryLimitExemption {
     /// The number of exempted deliveries.
     pub(crate) exempted_delivery_count: i16,
     /// The record's delivery count at the most recent exempted delivery. It keeps a second broker restart from
-    /// exempting that delivery again.
+    /// exempting that delivery again. If it is negative, it is instead the negated count of a delivery in which the record was
+    /// a suspect that was not kept apart.
     pub(crate) last_exempted_delivery: i16,
 }
 
@@ -118,6 +119,13 @@ impl AnnotationMap {
         let exempted_delivery_count =
             self.largest_exemption_within(first, last).exempted_delivery_count.saturating_add(1);
         let exemption = DeliveryLimitExemption { exempted_delivery_count, last_exempted_delivery: delivery };
+        self.add(Annotation { first, last, kind: AnnotationKind::DeliveryLimitExemption(exemption) });
+    }
+
+    /// Notes that a suspect runs beside other suspects in delivery number `delivery`.
+    pub(in crate::share) fn mark_unisolated(&mut self, first: Offset, last: Offset, delivery: i16) {
+        let exemption =
+            DeliveryLimitExemption { last_exempted_delivery: -delivery, ..self.largest_exemption_within(first, last) };
         self.add(Annotation { first, last, kind: AnnotationKind::DeliveryLimitExemption(exemption) });
     }
 
