@@ -1,5 +1,6 @@
 //! Kafka's share consumer.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use super::deliveries::{Deliveries, Source};
@@ -121,7 +122,7 @@ impl ShareConsumer {
         }
         loop {
             let _watch = self.member.watch_for_available_records(&self.waiter)?;
-            if let Some(records) = self.try_acquire()? {
+            if let Some(records) = self.try_acquire(false)? {
                 return Ok(records);
             }
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
@@ -151,13 +152,14 @@ impl ShareConsumer {
         let _ticket = deadline.map(|deadline| self.engine.deadlines.add(deadline, &waiter));
         loop {
             let _watch = self.member.watch_for_available_records(&waiter)?;
-            if let Some(records) = offload.defer_blocking_steps(|| self.try_acquire()).0? {
+            if let Some(records) = offload.defer_blocking_steps(|| self.try_acquire(true)).0? {
                 return Ok(records);
             }
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
                 return Ok(ConsumerRecords::default());
             }
             waiter.woken().await;
+            yield_periodically().await;
             self.member.prepare_acquisition(&offload).await;
         }
     }
@@ -185,7 +187,7 @@ impl ShareConsumer {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
             None => {
                 let previous = std::mem::take(&mut self.last_polled_deliveries);
-                (self.try_acquire(), previous)
+                (self.try_acquire(!may_sync), previous)
             }
         };
         let written = write_pending_acks(sent);
@@ -209,7 +211,7 @@ impl ShareConsumer {
         }
     }
 
-    fn try_acquire(&mut self) -> Result<Option<ConsumerRecords>> {
+    fn try_acquire(&mut self, is_in_task: bool) -> Result<Option<ConsumerRecords>> {
         self.engine.check_open()?;
         if self.waiter.take_interruption() {
             return Err(Error::new(ErrorKind::Wakeup));
@@ -227,8 +229,17 @@ impl ShareConsumer {
                 is_for_in_process_handler: false,
                 is_lent: false,
             };
-            let acquired = match self.member.acquire(request) {
-                Ok(acquired) => acquired,
+            let acquired = if is_in_task {
+                self.member.acquire_briefly(request)
+            } else {
+                self.member.acquire(request).map(Poll::Ready)
+            };
+            let acquired = match acquired {
+                Ok(Poll::Ready(acquired)) => acquired,
+                Ok(Poll::Pending) => {
+                    self.waiter.wake(); // the poll continues after a yield
+                    None
+                }
                 Err(error) if self.last_polled_deliveries.is_empty() => return Err(error),
                 Err(_) => None, // the next poll reports an error that persists
             };

@@ -15,7 +15,14 @@ thread_local! {
 /// task that takes records in a loop would otherwise starve other tasks.
 pub(super) async fn yield_periodically() {
     CALLS_SINCE_LAST_YIELD.set((CALLS_SINCE_LAST_YIELD.get() + 1) % CALLS_PER_YIELD);
-    let mut must_yield = CALLS_SINCE_LAST_YIELD.get() == 0;
+    if CALLS_SINCE_LAST_YIELD.get() == 0 {
+        yield_now().await;
+    }
+}
+
+/// Lets the async runtime run its other tasks.
+pub(super) async fn yield_now() {
+    let mut must_yield = true;
     poll_fn(|context| {
         if !std::mem::take(&mut must_yield) {
             return Poll::Ready(());

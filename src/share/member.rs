@@ -1,6 +1,7 @@
 //! A member of a share group: its subscription, and the choice of the partition to acquire from next.
 
 use std::collections::BTreeSet;
+use std::task::Poll;
 
 use super::group::{MemberKind, ShareGroup};
 use super::partition::{AcquireRequest, AcquiredRecords, SharePartition, StagedAcquisition};
@@ -168,6 +169,24 @@ impl ShareMember {
         self.apply_missing_settings()?;
         let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
         self.try_partitions_in_turn(&*self.subscription()?, acquire)
+    }
+
+    /// Works like [`acquire`](Self::acquire) for a short time. The result is pending if many records had to be passed over. The caller
+    /// must then yield and call again, because nothing wakes it.
+    pub(crate) fn acquire_briefly(&self, request: AcquireRequest) -> Result<Poll<Option<AcquiredRecords>>> {
+        const STEPS_MAX: usize = 4;
+        self.apply_missing_settings()?;
+        let acquire = |share: &Arc<SharePartition>| {
+            for _ in 0..STEPS_MAX {
+                let Some(staged) = share.stage_acquisition(request)? else { return Ok(None) };
+                if let Some(acquired) = staged.write(&mut DeferredWakeups::default())? {
+                    return Ok(Some(Poll::Ready(acquired)));
+                }
+            }
+            Ok(Some(Poll::Pending))
+        };
+        let found = self.try_partitions_in_turn(&*self.subscription()?, acquire)?;
+        Ok(found.map_or(Poll::Ready(None), |found| found.map(|acquired| Some(*acquired))))
     }
 
     /// Implements [`SharePartition::reclaim`] for the job at `location` of this member's queue.

@@ -1,6 +1,7 @@
 //! The state that the workers of one pool share, and their acquisitions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::task::Poll;
 use std::time::Duration;
 
 use super::delivery::LocalDelivery;
@@ -14,9 +15,9 @@ use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
 use crate::queue::ipc::calls::Claim;
 use crate::queue::source::Pool;
-use crate::queue::yielding::yield_periodically;
+use crate::queue::yielding::{yield_now, yield_periodically};
 use crate::record::Record;
-use crate::share::{AcquireRequest, ShareMember, StagedAcquisition};
+use crate::share::{AcquireRequest, AcquiredRecords, ShareMember, StagedAcquisition};
 use crate::sync::Arc;
 use crate::wait::{Deadlines, Waiter, Waiters};
 
@@ -128,10 +129,41 @@ impl WorkerPool {
         self: &Arc<Self>,
         is_for_in_process_handler: bool,
     ) -> Result<Option<LocalDelivery>> {
+        self.acquire_with(is_for_in_process_handler, |request| self.share_member.acquire(request))
+    }
+
+    /// Acquires one record on an executor, and yields while many records must be passed over.
+    async fn acquire_in_task(self: &Arc<Self>, is_for_in_process_handler: bool) -> Result<Option<LocalDelivery>> {
+        loop {
+            let mut is_pending = false;
+            let acquire = |request| {
+                let Poll::Ready(acquired) = self.share_member.acquire_briefly(request)? else {
+                    is_pending = true;
+                    return Ok(None);
+                };
+                Ok(acquired)
+            };
+            let (taken, _) =
+                self.engine.offload.defer_blocking_steps(|| self.acquire_with(is_for_in_process_handler, acquire));
+            if !is_pending {
+                return taken;
+            }
+            drop(taken);
+            yield_now().await;
+            self.prepare_acquisition().await?;
+        }
+    }
+
+    #[inline]
+    fn acquire_with(
+        self: &Arc<Self>,
+        is_for_in_process_handler: bool,
+        acquire: impl FnOnce(AcquireRequest) -> Result<Option<AcquiredRecords>>,
+    ) -> Result<Option<LocalDelivery>> {
         self.engine.check_open()?;
         self.gate.enter();
         let request = self.acquire_request(is_for_in_process_handler);
-        let acquire = || if self.gate.is_closing() { Ok(None) } else { self.share_member.acquire(request) };
+        let acquire = || if self.gate.is_closing() { Ok(None) } else { acquire(request) };
         match catch_unwind(AssertUnwindSafe(acquire)) {
             Ok(Ok(Some(acquired))) => {
                 let mut job = LocalDelivery::new(self, acquired);
@@ -177,8 +209,7 @@ impl WorkerPool {
     pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<LocalDelivery>> {
         yield_periodically().await;
         self.prepare_acquisition().await?;
-        let acquire = || self.engine.offload.defer_blocking_steps(|| self.acquire(false)).0;
-        if let Some(delivery) = acquire()? {
+        if let Some(delivery) = self.acquire_in_task(false).await? {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
@@ -186,7 +217,7 @@ impl WorkerPool {
             // An async task registers its own waiter instead of joining the queue of idle worker threads. Its future
             // may stop being polled at any time, so other workers must not depend on it to wake them.
             let _watch = self.share_member.watch_for_available_records(&waiter)?;
-            let taken = acquire()?;
+            let taken = self.acquire_in_task(false).await?;
             if taken.is_some() || self.gate.is_closing() {
                 return Ok(taken);
             }
@@ -240,7 +271,7 @@ impl WorkerPool {
     async fn acquire_for_async_handler(self: &Arc<Self>) -> Result<Option<LocalDelivery>> {
         self.engine.check_open()?;
         if !self.share_member.acquisition_may_block() {
-            return self.acquire(true);
+            return self.acquire_in_task(true).await;
         }
         let this = Arc::clone(self);
         let acquire = move || {

@@ -35,17 +35,19 @@ pub(crate) struct AcquiredRecords {
 #[derive(Debug)]
 pub(crate) struct StagedAcquisition {
     share_partition: Arc<SharePartition>,
-    /// `None` if the next record was corrupt or withdrawn, and is being archived instead. The records are boxed because
+    /// `None` if records were archived or skipped instead, so that the caller must try again. The records are boxed because
     /// they are large, and are passed through several layers for each job.
     acquired: Option<Box<AcquiredRecords>>,
-    round: Arc<BatchedStateWrite>,
+    round: Option<Arc<BatchedStateWrite>>,
 }
 
 impl StagedAcquisition {
     /// Appends the change to the state log, unless another thread already has. Returns the acquired records, or `None`
-    /// if a record was archived instead.
+    /// if the caller must try again.
     pub(crate) fn write(self, wakeups: &mut DeferredWakeups) -> Result<Option<Box<AcquiredRecords>>> {
-        self.share_partition.write_state_changes_deferring(&self.round, wakeups)?;
+        if let Some(round) = &self.round {
+            self.share_partition.write_state_changes_deferring(round, wakeups)?;
+        }
         Ok(self.acquired)
     }
 }
@@ -80,6 +82,9 @@ const HANDLER_CONFLICT_DELAY_MICROS: Micros = 1_000_000;
 
 /// How long to postpone a record that must wait for another job of its queue, before it is considered again.
 const JOB_CONFLICT_DELAY_MICROS: Micros = 200_000;
+
+/// The number of records that an acquisition passes over, for example because of their keys, before it releases the reader.
+const SKIPS_PER_STEP: Cap<usize> = Cap::new(64, 1);
 
 /// What an acquisition does next.
 enum NextStep {
@@ -155,14 +160,18 @@ impl SharePartition {
         let staged = |acquired, round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired, round });
         let mut reader = self.reader.lock();
         reader.set_isolation_level(rules.isolation_level);
-        let mut may_have_new_records = true;
+        let (mut may_have_new_records, mut attempts) = (true, 0);
         loop {
+            attempts += 1;
+            if 2 < attempts && SKIPS_PER_STEP.get() < attempts {
+                return Ok(staged(None, None));
+            }
             if reader.is_closed() {
                 return Ok(None);
             }
             let plan = match self.plan_next_read(rules, may_have_new_records)? {
                 None => return Ok(None),
-                Some(NextStep::Archive(round)) => return Ok(staged(None, round)),
+                Some(NextStep::Archive(round)) => return Ok(staged(None, Some(round))),
                 Some(NextStep::Read(plan)) => plan,
             };
             if plan.is_unbatched && !request.is_first_record_of_poll {
@@ -183,14 +192,16 @@ impl SharePartition {
             let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES.get()));
             let mut records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
-                Err(error) => return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, round)),
+                Err(error) => {
+                    return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, Some(round)));
+                }
                 Ok(records) => records,
             };
             if records.is_empty() && records.next_offset() <= plan.first {
                 if !plan.reads_new_records() {
                     return Ok(None);
                 }
-                may_have_new_records = false; // retries must not wait for records that an open transaction hides
+                (may_have_new_records, attempts) = (false, 0); // retries must not wait for records that an open transaction hides
                 continue;
             }
             let admission = self.inspect_first_job(&mut records);
@@ -281,7 +292,7 @@ impl SharePartition {
                 lock_expiry: until,
                 must_be_delivered_alone: plan.is_unbatched,
             });
-            return Ok(staged(Some(acquired), Arc::clone(&state.next_write)));
+            return Ok(staged(Some(acquired), Some(Arc::clone(&state.next_write))));
         }
     }
 
