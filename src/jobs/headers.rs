@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `__job.id` | the id, if the job came from the schedule or was redriven |
 //! | `__job.key` | `<queue>:unique:<sequence>:<window in ms>:<key>` or `<queue>:replace:<sequence>:0:<key>` |
+//! | `__job.attempts` | the limit of attempts, if the job has its own |
 //! | `__job.recurring` | `<due time>:<number of occurrences that follow in the same push>:<name of the entry>` |
 //!
 //! Only this layer writes these headers to a queue. An application that forwards a consumed job copies them, so producers, the

@@ -9,9 +9,9 @@ use super::queue::{Backend, ClusterBackend, Queue};
 use crate::client_types::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::jobs::{KeyMode, NewJob, PushAck, Pushed};
-use crate::share::Priority;
+use crate::share::{ATTEMPTS_HEADER, Priority};
 use crate::sync::{Arc, Ordering};
 use crate::types::{IntoTimestamp, Timestamp};
 use crate::wait::Reply;
@@ -46,6 +46,7 @@ pub struct JobBuilder<'a> {
     priority: Priority,
     due_at: Option<Timestamp>,
     job_key: Option<(Vec<u8>, KeyMode)>,
+    max_attempts: Option<i32>,
 }
 
 impl Queue {
@@ -57,7 +58,7 @@ impl Queue {
 
 impl<'a> JobBuilder<'a> {
     pub(crate) fn new(queue: &'a Queue, record: Result<OwnedRecord>) -> Self {
-        JobBuilder { queue, record, priority: Priority::Normal, due_at: None, job_key: None }
+        JobBuilder { queue, record, priority: Priority::Normal, due_at: None, job_key: None, max_attempts: None }
     }
 
     /// Sets the record's key, which [`one_at_a_time_by_key`](super::QueueConfig::one_at_a_time_by_key) and
@@ -89,6 +90,13 @@ impl<'a> JobBuilder<'a> {
     /// Sets the priority. The default is [`Normal`](Priority::Normal).
     pub fn priority(mut self, priority: Priority) -> Self {
         self.priority = priority;
+        self
+    }
+
+    /// Gives this job `count` attempts, instead of the queue's [`max_attempts`](super::QueueConfig::max_attempts). The range is 1 to
+    /// 32767. The job keeps that limit through a redrive.
+    pub fn max_attempts(mut self, count: i32) -> Self {
+        self.max_attempts = Some(count);
         self
     }
 
@@ -147,7 +155,7 @@ impl<'a> JobBuilder<'a> {
     ///
     /// The acknowledgement reports all errors. After these, no job was stored:
     ///
-    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or oversized key, a reserved header, or a negative time.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or oversized key, a reserved header, a negative time, or attempts out of range.
     /// - [`IllegalState`](ErrorKind::IllegalState) for a new key if the queue holds `queue.unique.max.keys` keys.
     /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for a priority if the queue's name has more than 233 characters.
     /// - [`Serialization`](ErrorKind::Serialization) or [`RecordTooLarge`](ErrorKind::RecordTooLarge).
@@ -156,8 +164,8 @@ impl<'a> JobBuilder<'a> {
     ///
     /// After [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io), the job may be stored.
     pub fn push(self) -> PushAck {
-        let JobBuilder { queue, record, priority, due_at, job_key: key } = self;
-        let record = match record {
+        let JobBuilder { queue, record, priority, due_at, job_key: key, max_attempts } = self;
+        let record = match record.and_then(|record| with_max_attempts(record, max_attempts)) {
             Ok(record) => record,
             Err(error) => return PushAck::new(Err(error)),
         };
@@ -189,10 +197,23 @@ impl<'a> JobBuilder<'a> {
             }
             Backend::Cluster(_) if priority != Priority::Normal => PushAck::new(Err(unsupported("priorities"))),
             Backend::Cluster(_) if key.is_some() => PushAck::new(Err(unsupported("unique and replaceable jobs"))),
+            Backend::Cluster(_) if max_attempts.is_some() => {
+                PushAck::new(Err(unsupported("the attempts of a single job")))
+            }
             Backend::Cluster(cluster) => push_to_cluster(queue, cluster, &record, due_at)
                 .map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply),
         }
     }
+}
+
+#[inline]
+fn with_max_attempts(mut record: OwnedRecord, count: Option<i32>) -> Result<OwnedRecord> {
+    let Some(count) = count else { return Ok(record) };
+    if !(1..=i16::MAX.into()).contains(&count) {
+        return Err(Error::illegal_argument(format!("cannot give a job {count} attempts: pass 1 to {}", i16::MAX)));
+    }
+    record.headers.insert(0, (ATTEMPTS_HEADER.to_owned(), Some(count.to_string().into_bytes())));
+    Ok(record)
 }
 
 fn new_job<'a>(

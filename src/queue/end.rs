@@ -22,6 +22,9 @@ pub enum End {
     Postpone(Duration),
     /// The job can never succeed, for the given reason. It moves to the dead-letter topic without further attempts.
     Reject(String),
+    /// The job failed like with [`Fail`](End::Fail), but waits for this time instead of the queue's backoff. Use it for a server's
+    /// `Retry-After`. The time is not limited by `share.retry.backoff.max.ms`.
+    RetryAfter(Duration, String),
 }
 
 impl End {

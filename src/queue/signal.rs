@@ -28,7 +28,9 @@ pub enum StopCause {
 pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
     match end {
         End::Postpone(_) if has_timed_out(lease) => End::Fail(TIMEOUT_REASON.to_owned()),
-        End::Fail(reason) | End::Reject(reason) if lease.pool().gate().is_closing() && !has_timed_out(lease) => {
+        End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)
+            if lease.pool().gate().is_closing() && !has_timed_out(lease) =>
+        {
             lease.log_failure(&reason);
             End::Postpone(Duration::ZERO)
         }

@@ -57,8 +57,8 @@ pub(crate) use partition::{
 };
 pub use queue::Priority;
 pub(crate) use queue::{
-    Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent, QueueObserver,
-    RecordEnd, has_job_headers,
+    ATTEMPTS_HEADER, Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent,
+    QueueObserver, RecordEnd, has_job_headers, parse_attempts,
 };
 pub(crate) use read_only::{
     StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group, is_stored_share_group,

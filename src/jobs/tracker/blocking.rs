@@ -13,7 +13,8 @@ const KEY_HEADER_BYTES_MAX: usize = 4096;
 
 impl Tracker {
     /// Returns whether [`push`](Tracker::push) would have to create something, or to free space.
-    pub(crate) fn push_may_sync(&self, NewJob { record, priority, due_at, key, .. }: &NewJob<'_>) -> bool {
+    pub(crate) fn push_may_sync(&self, job: &NewJob<'_>) -> bool {
+        let NewJob { record, priority, due_at, .. } = job;
         let (topics, usage) = (&self.context.topics, self.context.topics.disk_usage());
         let size = || BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
         let has_level = || matches!((topics.get(&priority.topic_of(self.name())), self.topic()), (Ok(level), Ok(queue)) if level.config() == queue.config());
@@ -21,7 +22,7 @@ impl Tracker {
             || usage.limit_bytes().is_some() && !usage.has_space((size() + KEY_HEADER_BYTES_MAX) as u64)
             || *priority != Priority::Normal && !has_level()
             || due_at.is_some_and(|due_at| self.context.schedule.lacks_slot(due_at))
-            || (key.is_some() || due_at.is_some()) && self.lacks_index()
+            || job.needs_index() && self.lacks_index()
     }
 
     /// Starts to build the index on a timer thread, if a lookup of `id` needs it. The returned queue must outlive the wait.

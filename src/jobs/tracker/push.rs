@@ -9,7 +9,7 @@ use crate::jobs::push_ack::{PendingPush, Pushed};
 use crate::jobs::state::Claim;
 use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{ScheduleAck, check_record_fits_topic, encode_for_topic};
-use crate::share::{JobLocation, Priority, RecordProgress};
+use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, RecordProgress, parse_attempts};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
@@ -28,18 +28,32 @@ pub(crate) struct NewJob<'a> {
     pub(crate) stamp: Option<BatchStamp>,
 }
 
+impl NewJob<'_> {
+    /// Returns whether the first header is a valid limit of attempts. That is the only job header that a push can bring.
+    fn has_own_attempts(&self) -> bool {
+        let first = self.record.get_headers().next();
+        first.is_some_and(|(name, value)| name == ATTEMPTS_HEADER && value.and_then(parse_attempts).is_some())
+    }
+
+    /// Returns whether the job needs the index. Only in a queue with an index do workers look at job headers.
+    pub(super) fn needs_index(&self) -> bool {
+        self.key.is_some() || self.due_at.is_some() || self.has_own_attempts()
+    }
+}
+
 impl Tracker {
     /// Stores a job, unless it is a duplicate. Nothing is changed if the job is invalid.
     pub(crate) fn push(self: &Arc<Self>, job: NewJob<'_>) -> Result<PendingPush> {
+        let (needs_index, has_own_attempts) = (job.needs_index(), job.has_own_attempts());
         let NewJob { record, priority, due_at, key, stamp } = job;
         let (queue, now) = (self.topic()?, self.context.clock.now());
-        check_application_headers(record.get_headers())?;
+        check_application_headers(record.get_headers().skip(has_own_attempts.into()))?;
         key.map_or(Ok(()), |(key, _)| check_key_len(key))?;
         if let Some(due_at @ ..0) = due_at {
             return Err(Error::illegal_argument(format!("cannot schedule a job for the negative timestamp {due_at}")));
         }
         check_record_fits_topic(queue.config(), &record, now)?;
-        if key.is_some() || due_at.is_some() {
+        if needs_index {
             self.ensure_index_if(true)?;
         }
         let topic = self.topic_for(priority)?;

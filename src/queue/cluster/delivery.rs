@@ -65,7 +65,7 @@ impl ClusterLease {
     /// Ends the delivery. Without an `end`, the job is returned and uses no attempt.
     fn end(&self, end: Option<End>) -> Reply<()> {
         let outcome = end.map(|end| effective_end(self, end));
-        if let Some(End::Fail(reason) | End::Reject(reason)) = &outcome {
+        if let Some(End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)) = &outcome {
             self.log_failure(reason);
         }
         self.pool.end(self.number, outcome).unwrap_or_else(|| Reply::ready(Err(self.lost())))

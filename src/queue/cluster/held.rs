@@ -199,7 +199,10 @@ impl HeldJobs {
                 let (first, longest) = self.settings.backoff;
                 copy(number, after(retry_backoff(first, longest, number, position.1.unsigned_abs())))
             }
-            Some(End::Fail(reason) | End::Reject(reason)) => self.dead_letter(job, number, &reason),
+            Some(End::RetryAfter(delay, _)) if number < self.settings.max_attempts => copy(number, after(delay)),
+            Some(End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)) => {
+                self.dead_letter(job, number, &reason)
+            }
         };
         let crashes = Some(attempt.crashes);
         self.ended.insert(position, EndedJob { successor, reply, ended_at: SystemClock.instant(), crashes });

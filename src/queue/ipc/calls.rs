@@ -83,4 +83,4 @@ wire_struct! {
     LeaseTerms { delivery, id, priority, delivery_count, time_left, cancel_grace, max_result_bytes }
 }
 
-wire_enum! { End { 0 Accept, 1 Fail(reason), 2 Postpone(delay), 3 Reject(reason) } }
+wire_enum! { End { 0 Accept, 1 Fail(reason), 2 Postpone(delay), 3 Reject(reason), 4 RetryAfter(delay, reason) } }

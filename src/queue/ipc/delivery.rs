@@ -109,7 +109,7 @@ impl IpcDelivery {
             return Reply::ready(Err(error));
         }
         let mut end = end.map(|end| effective_end(self, end));
-        if let Some(End::Fail(reason) | End::Reject(reason)) = &mut end {
+        if let Some(End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)) = &mut end {
             self.log_failure(reason);
             *reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned();
         }

@@ -157,10 +157,11 @@ impl LocalDelivery {
             (_, Err(error)) => AckAction::Fail(format!("the job succeeded, but its outcome cannot be stored: {error}")),
             (End::Accept, _) => AckAction::Accept,
             (End::Fail(reason), _) => AckAction::Fail(reason),
+            (End::RetryAfter(delay, reason), _) => AckAction::RetryAfter(delay, reason),
             (End::Postpone(delay), _) => AckAction::Postpone(delay),
             (End::Reject(reason), _) => AckAction::Reject(reason),
         };
-        if let AckAction::Fail(reason) | AckAction::Reject(reason) = &action {
+        if let AckAction::Fail(reason) | AckAction::Reject(reason) | AckAction::RetryAfter(_, reason) = &action {
             self.log_failure(reason);
         }
         action

@@ -75,8 +75,10 @@ impl InFlightRecords {
             let list = if is_suspect { &mut self.suspected_poison_records } else { &mut self.available };
             list.insert(first, free);
         }
+        self.split_available_by_delivery_limit();
         let is_exhausted = |(first, free): &(Offset, AvailableOffsetRun)| {
-            rules.delivery_limit <= self.counted_delivery_attempts(*first, free.last, free.delivery_count)
+            self.delivery_limit_of(*first, rules)
+                <= self.counted_delivery_attempts(*first, free.last, free.delivery_count)
         };
         let exhausted: Vec<_> =
             self.available.iter().chain(self.suspected_poison_records.iter()).filter(is_exhausted).collect();
@@ -92,6 +94,28 @@ impl InFlightRecords {
             self.archive(first, free.last, free.delivery_count, rules.state_after_rejection())
         });
         changes.collect()
+    }
+
+    /// Returns the ranges of records whose delivery limit can be applied without another acquisition.
+    pub(in crate::share) fn ranges_that_may_be_exhausted(&self) -> Vec<(Offset, Offset)> {
+        let available = self.available.iter().chain(self.suspected_poison_records.iter());
+        let available = available.filter(|(_, run)| 0 < run.delivery_count).map(|(first, run)| (first, run.last));
+        available.chain(self.acquired.iter().map(|(first, run)| (first, run.last))).collect()
+    }
+
+    /// Archives the records from `first` to `last` of a plan if they have no attempts left, because the limit was lowered while they
+    /// were waiting.
+    pub(in crate::share) fn archive_if_exhausted(
+        &mut self,
+        plan: &ReadPlan,
+        (first, last): (Offset, Offset),
+        rules: &GroupRules,
+    ) -> Option<StateChange> {
+        if self.counted_delivery_attempts(first, last, plan.delivery_count) < self.delivery_limit_of(first, rules) {
+            return None;
+        }
+        self.remove_planned_offsets(plan, last + 1);
+        Some(self.archive(first, last, plan.delivery_count, rules.state_after_rejection()))
     }
 
     /// Returns how many of `delivery_count` deliveries of a range of records count towards the delivery limit.

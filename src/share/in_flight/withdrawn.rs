@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
 use super::{ClockReading, DeliveryRange, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
 use crate::share::run_map::{OffsetRunMap, ValueRun};
+use crate::share::settings::rules::GroupRules;
 use crate::types::{Offset, Timestamp};
 
 /// Marks on single unfinished records.
@@ -19,6 +20,8 @@ pub(super) struct RecordMarks {
     deferred: BTreeSet<Offset>,
     /// The records that the crash of a worker's process has interrupted.
     interrupted: BTreeSet<Offset>,
+    /// The delivery limits that jobs have of their own. They are read from the records before they matter.
+    delivery_limits: OffsetRunMap<ValueRun<i16>>,
 }
 
 impl RecordMarks {
@@ -34,6 +37,7 @@ impl RecordMarks {
     /// Drops the marks of the records from `first` to `last`.
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
         self.withdrawn.remove_range(first, last);
+        self.delivery_limits.remove_range(first, last);
         for marked in [&mut self.deferred, &mut self.interrupted] {
             while let Some(&offset) = marked.range(first..).next().filter(|offset| **offset <= last) {
                 marked.remove(&offset);
@@ -42,7 +46,9 @@ impl RecordMarks {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.withdrawn.run_count() == 0 && self.deferred.is_empty() && self.interrupted.is_empty()
+        self.withdrawn.run_count() + self.delivery_limits.run_count() == 0
+            && self.deferred.is_empty()
+            && self.interrupted.is_empty()
     }
 }
 
@@ -70,6 +76,25 @@ pub(crate) enum RecordProgress {
 }
 
 impl InFlightRecords {
+    pub(in crate::share) fn set_delivery_limit(&mut self, offset: Offset, limit: i16) {
+        if !self.is_finished(offset) {
+            self.marks.delivery_limits.remove_range(offset, offset);
+            self.marks.delivery_limits.insert(offset, ValueRun { last: offset, value: limit });
+        }
+    }
+
+    pub(in crate::share) fn delivery_limit_of(&self, offset: Offset, rules: &GroupRules) -> i16 {
+        self.marks.delivery_limits.find(offset).map_or(rules.delivery_limit, |(_, run)| run.value)
+    }
+
+    /// Splits the available runs, so that the records of each have one delivery limit.
+    pub(super) fn split_available_by_delivery_limit(&mut self) {
+        for offset in self.marks.delivery_limits.iter().flat_map(|(first, run)| [first, run.last + 1]) {
+            self.available.split_at(offset);
+            self.suspected_poison_records.split_at(offset);
+        }
+    }
+
     /// Withdraws an unfinished record. If it can be archived now, returns the change to write.
     pub(in crate::share) fn withdraw(&mut self, offset: Offset, signals_handler: bool) -> Option<StateChange> {
         self.mark_withdrawn(offset, signals_handler);

@@ -20,6 +20,8 @@ pub(crate) enum AckAction {
     Release,
     /// Redeliver after the retry backoff, or archive the record if it has reached the delivery limit.
     Fail(String),
+    /// Like `Fail`, with this delay instead of the backoff.
+    RetryAfter(Duration, String),
     /// Redeliver after this delay. The delivery does not count towards the delivery limit.
     Postpone(Duration),
     /// Redeliver immediately, without moving the record behind other waiting records. The delivery does not count
@@ -140,10 +142,16 @@ impl SharePartition {
             }
             action => action,
         };
-        let may_be_retried =
-            matches!(action, AckAction::Release | AckAction::Fail(_) | AckAction::WorkerCrashed(Blame::Culprit));
+        let may_be_retried = matches!(
+            action,
+            AckAction::Release
+                | AckAction::Fail(_)
+                | AckAction::RetryAfter(..)
+                | AckAction::WorkerCrashed(Blame::Culprit)
+        );
         let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
-        let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
+        let is_exhausted = may_be_retried
+            && rules.is_some_and(|rules| state.in_flight.delivery_limit_of(range.first, rules) <= attempts);
         let mut reason = None;
         let change = match action {
             AckAction::Accept => {
@@ -165,6 +173,12 @@ impl SharePartition {
                     let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
                     if is_exhausted { rejected_state } else { self.delayed_retry_state(wait, true, now) }
                 })
+            }
+            AckAction::RetryAfter(delay, message) => {
+                state.counters.released += len;
+                reason = Some(message);
+                let next = if is_exhausted { rejected_state } else { self.delayed_retry_state(delay, true, now) };
+                state.in_flight.end_delivery(range, |_| next)
             }
             AckAction::Postpone(delay) => {
                 state.counters.released += len;
@@ -268,7 +282,8 @@ impl SharePartition {
                     // another process keeps it too, so that the next broker knows of the handler.
                     if held.is_lent
                         || rules.as_ref().is_some_and(|rules| {
-                            rules.delivery_limit <= state.in_flight.counted_delivery_attempts_of(range)
+                            state.in_flight.delivery_limit_of(range.first, rules)
+                                <= state.in_flight.counted_delivery_attempts_of(range)
                         })
                     {
                         let elapsed = now.saturating_sub(held.acquired_at).max(1);

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::reader::consecutive_offset_runs;
+use super::reader::{BufferedRecordReader, consecutive_offset_runs};
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
+use crate::record::Record;
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
 use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
-use crate::share::queue::{Admission, JobLocation, KeySlots, SlotDecision, has_job_headers};
+use crate::share::queue::{Admission, JobLocation, KeySlots, SlotDecision, delivery_limit_of, has_job_headers};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -256,6 +257,16 @@ impl SharePartition {
             }
             let (offset_runs, next) = (consecutive_offset_runs(&records, plan.first), records.next_offset());
             self.skip_records_missing_from_log(&mut state, &plan, &offset_runs, next);
+            if 0 < plan.delivery_count
+                && let Some(change) =
+                    offset_runs.first().and_then(|run| state.in_flight.archive_if_exhausted(&plan, *run, rules))
+            {
+                if has_claimed {
+                    self.group.release_poison_delivery_permit();
+                }
+                state.unwritten_changes.push(change);
+                return Ok(staged(None, Some(Arc::clone(&state.next_write))));
+            }
             let is_deferred = offset_runs.first().is_some_and(|&(offset, _)| {
                 (admission == Admission::Defer || is_key_busy)
                     && self.defer_for_other_job(&mut state, &plan, offset, key, now)
@@ -373,9 +384,31 @@ impl SharePartition {
         }
         match (records.iter().next().filter(|_| index == 0), queue.controls.observer()) {
             (Some(record), Some(observer)) => {
+                self.note_delivery_limit(&record);
                 observer.admit(&queue.controls, self, queue.location(record.offset()), &record)
             }
             _ => Admission::Deliver,
+        }
+    }
+
+    fn note_delivery_limit(&self, record: &Record<'_>) {
+        if let Some(limit) = delivery_limit_of(record) {
+            self.state.lock().in_flight.set_delivery_limit(record.offset(), limit);
+        }
+    }
+
+    /// Reads the own delivery limits of the jobs that a crash may have left without attempts. The queue's limit applies to a job
+    /// that cannot be read.
+    pub(in crate::share) fn load_delivery_limits(&self) {
+        if !self.queue.as_ref().is_some_and(|queue| queue.controls.inspects_jobs()) {
+            return;
+        }
+        let ranges = self.state.lock().in_flight.ranges_that_may_be_exhausted();
+        let (mut reader, options) = (BufferedRecordReader::default(), FetchOptions::new().max_bytes(1));
+        for offset in ranges.into_iter().flat_map(|(first, last)| first..=last) {
+            let records =
+                reader.read(&self.partition, &InFlightRecords::read_only_plan(offset, offset), 1, false, &options);
+            records.iter().flatten().for_each(|record| self.note_delivery_limit(&record));
         }
     }
 

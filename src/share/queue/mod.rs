@@ -32,6 +32,20 @@ pub(crate) fn has_job_headers(record: &Record<'_>) -> bool {
     record.headers().next().is_some_and(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()))
 }
 
+/// The header with a job's own limit of attempts, as a decimal number.
+pub(crate) const ATTEMPTS_HEADER: &str = "__job.attempts";
+
+/// Parses the value of [`ATTEMPTS_HEADER`].
+pub(crate) fn parse_attempts(value: &[u8]) -> Option<i16> {
+    str::from_utf8(value).ok()?.parse().ok().filter(|count| 0 < *count)
+}
+
+pub(super) fn delivery_limit_of(record: &Record<'_>) -> Option<i16> {
+    let mut leading =
+        record.headers().take_while(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()));
+    parse_attempts(leading.find(|header| header.key_bytes() == ATTEMPTS_HEADER.as_bytes())?.value()?)
+}
+
 /// The position of a record in the topics of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct JobLocation {
