@@ -9,7 +9,7 @@ use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs, record_int
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
-use super::tracker::Tracker;
+use super::tracker::{Tracker, ignore_permanent_error};
 use super::view::boot_of;
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
@@ -293,31 +293,33 @@ impl Jobs {
     }
 
     /// Stores that a queue loses jobs if the topic `name` has one of its priorities, so that a crash during the deletion cannot
-    /// hide that. An error does not stop the deletion, which may free the disk.
-    pub(crate) fn before_topic_deletion(&self, name: &str) {
+    /// hide that. If the store cannot take it, the record of losses does.
+    pub(crate) fn before_topic_deletion(&self, name: &str) -> Result<()> {
         if Priority::split_topic(name).1 != Priority::Normal
             && self.context.topics.get(name).is_ok()
             && let Ok(Some(tracker)) = self.tracker_of_topic(name)
         {
-            let _ = tracker.on_priority_lost();
+            tracker.on_priority_lost()?;
         }
+        Ok(())
     }
 
     /// Updates the trackers after an attempt to delete the topic `name`. The caller must not hold a lock.
-    pub(crate) fn on_topic_deleted(&self, name: &str, has_existed: bool) {
-        let (queue, _) = Priority::split_topic(name);
+    pub(crate) fn on_topic_deleted(&self, name: &str, has_existed: bool) -> Result<()> {
+        let ((queue, _), mut result) = (Priority::split_topic(name), Ok(()));
         for tracker in self.all_trackers().iter().filter(|tracker| **tracker.name() == *queue) {
             if tracker.is_deleted() {
                 self.trackers.write().remove(&tracker.topic_id());
                 tracker.delete_state();
             } else if queue != name && has_existed {
                 // The rebuild frees the keys of the lost jobs before the deletion returns.
-                let _ = tracker
+                result = tracker
                     .on_priority_lost()
                     .and(tracker.truncate_to_log_ends())
                     .and(tracker.on_delivery_state_reset());
             }
         }
+        ignore_permanent_error(result) // a store that has failed takes no further jobs
     }
 
     #[cfg(feature = "cron")]

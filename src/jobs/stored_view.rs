@@ -244,7 +244,8 @@ impl StoredQueueView {
             read_job_record(&stored.log, location.offset, |record| JobId::of_record(self.topic_id, location, record));
         let is_unproven = || {
             stored.state.progress_of(location.offset, self.read_at) == RecordProgress::Finished
-                && lacks_push_time(&self.restores, &self.name, &self.queue.state, id)
+                && (self.queue.state.is_from_future(id)
+                    || lacks_push_time(&self.restores, &self.name, &self.queue.state, id))
         };
         Ok(found?.map_or_else(is_unproven, |found| found != id)
             || self.skips_aborted_jobs

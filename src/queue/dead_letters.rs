@@ -41,7 +41,8 @@ pub struct Redriven {
     pub sent: usize,
     /// The number of dead letters that hold no copy of their record, and whose original record no longer exists.
     pub missing: usize,
-    /// The number of dead letters that were kept, because another job now holds their [unique](super::JobBuilder::unique) key.
+    /// The number of dead letters that were kept, because another job now holds their [unique](super::JobBuilder::unique) key, or because a
+    /// newer [version](super::JobBuilder::replace) has succeeded.
     pub conflicts: usize,
 }
 
@@ -202,8 +203,8 @@ impl Broker {
     /// A job that returns to its queue keeps its id, its priority and its unique key. If another job holds that key now, the
     /// dead letter is kept and counted in [`conflicts`](Redriven::conflicts). A job that is in its queue already is not added again.
     /// If a job is on record as cancelled, replaced or done, its dead letter is discarded without being counted. Among the dead
-    /// versions of a `replace` key, a newer one replaces an older one. A version that has finished holds no key, so it does not keep
-    /// an older dead one from running: [discard](Broker::discard) the letters whose payload is out of date.
+    /// versions of a `replace` key, a newer one replaces an older one. Once a version has succeeded, the older ones count as
+    /// conflicts, and stay until you [discard](Broker::discard) them. Letters that a release up to e2b94075 has written lack that protection.
     ///
     /// The original topic accepts the record even if its `max.message.bytes` has been lowered since. Other groups that
     /// read the topic also see the record again. Pass a different topic to avoid that.

@@ -60,9 +60,10 @@ impl Engine {
     /// Deletes the topic `name`. If `id` is given and the topic has a different id, the call fails and deletes nothing.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_topic_is_mutable(name)?;
-        self.jobs.before_topic_deletion(name);
+        self.jobs.before_topic_deletion(name)?;
         let outcome = self.topics.delete(name, id, |topic| self.delete_topic_state(topic));
-        self.jobs.on_topic_deleted(name, !outcome.as_ref().is_err_and(is_missing));
+        let updated = self.jobs.on_topic_deleted(name, !outcome.as_ref().is_err_and(is_missing));
+        let outcome = outcome.and(updated);
         self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
         match outcome {
             // A call that failed or was killed may have deleted only the queue's own topic. This one finishes its work.

@@ -101,12 +101,15 @@ impl QueueState {
         let needs_outcome =
             self.latest_outcome(job.id).map_or(result.is_some() || needs_proof, |kind| kind != OutcomeKind::Done);
         let outcome = needs_outcome.then(|| self.outcome(job.id, OutcomeKind::Done, 0, result));
-        self.start_window(job).into_iter().chain(outcome).collect()
+        let version = job.key.and_then(|key| self.version_succeeds(key));
+        self.start_window(job).into_iter().chain(outcome).chain(version).collect()
     }
 
     /// Returns whether an earlier attempt has appended the success of a job. That may not be durable, because its sync may have failed.
     pub(in crate::jobs) fn has_earlier_success(&self, job: Job) -> bool {
-        !self.is_decided(job.id) || job.key.is_some_and(|key| self.window_holder(key.hash) == Some(job.id))
+        let is_stored =
+            |key: JobKey| self.window_holder(key.hash) == Some(job.id) || self.done_sequence(key.hash) == key.sequence;
+        !self.is_decided(job.id) || job.key.is_some_and(is_stored)
     }
 
     /// Returns the death of a job, unless it is stored, or the job has ended in another way and therefore gets no dead letter.
@@ -116,9 +119,11 @@ impl QueueState {
         id: JobId,
         attempts: i16,
         reason: &'a str,
-    ) -> Option<Change<'a>> {
+    ) -> Vec<Change<'a>> {
         let is_needed = self.latest_outcome(id).is_none_or(|kind| !kind.is_final() && !self.dying.contains(&location));
-        is_needed.then(|| self.outcome(id, OutcomeKind::Dead, attempts, Some(reason.as_bytes())))
+        let death = self.outcome(id, OutcomeKind::Dead, attempts, Some(reason.as_bytes()));
+        let version = self.watched.get(&location).and_then(|job| self.version_dies(*job));
+        std::iter::once(death).chain(version).filter(|_| is_needed).collect()
     }
 
     pub(in crate::jobs) fn on_death_stored(&mut self, location: JobLocation) {

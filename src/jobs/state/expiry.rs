@@ -80,6 +80,10 @@ impl QueueState {
         self.change_record().scheduled_since = self.record.scheduled_since.max(self.wall_time().saturating_add(1));
     }
 
+    pub(in crate::jobs) fn has_unsent_jobs(&self) -> bool {
+        self.moved_after(None).any(|(_, at)| at.is_none())
+    }
+
     /// Forgets the jobs in the schedule, of which some are lost. Their due times are too late for [`forget_before`](Self::forget_before).
     pub(in crate::jobs) fn forget_unsent_jobs(&mut self) {
         let unsent: Vec<_> = self.moved_after(None).filter(|(_, at)| at.is_none()).map(|(id, _)| id).collect();
@@ -205,13 +209,16 @@ impl QueueState {
         self.release_keys(|state, id| id.scheduled_id().is_some() && !state.is_indexed(id));
     }
 
+    /// Returns whether the index has a job, or its record is watched.
+    pub(super) fn is_tracked(&self, id: JobId) -> bool {
+        self.is_indexed(id) || id.first_location().is_some_and(|at| self.watched.contains_key(&at))
+    }
+
     fn is_obsolete(&self, id: JobId, outcome: Entry) -> bool {
-        let is_unfinished =
-            || self.is_indexed(id) || id.first_location().is_some_and(|at| self.watched.contains_key(&at));
         self.has_expired(outcome)
             && (outcome.kind == OutcomeKind::Done || self.is_forgotten(id))
             && self.is_decided(id)
-            && !is_unfinished()
+            && !self.is_tracked(id)
     }
 
     /// Returns whether nothing can revive a job that a sweep has returned. The end of its record must be durable.

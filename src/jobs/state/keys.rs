@@ -130,14 +130,12 @@ impl QueueState {
 
     /// Returns the death of a holder that still waits for its dead letter. It must be stored before another job gets the key, or
     /// recovery could take the holder for replaced.
-    pub(in crate::jobs) fn death_of_holder<'a>(
-        &self,
-        hash: KeyHash,
-        progress: &'a RecordProgress,
-    ) -> Option<Change<'a>> {
-        let RecordProgress::Archiving { attempts, reason } = progress else { return None };
-        let id = self.holder(hash)?;
-        self.die(self.location_of(id)?, id, *attempts, reason.as_deref().unwrap_or_default())
+    pub(in crate::jobs) fn death_of_holder<'a>(&self, hash: KeyHash, progress: &'a RecordProgress) -> Vec<Change<'a>> {
+        let holder = self.holder(hash).and_then(|id| Some((id, self.location_of(id)?)));
+        let (RecordProgress::Archiving { attempts, reason }, Some((id, location))) = (progress, holder) else {
+            return Vec::new();
+        };
+        self.die(location, id, *attempts, reason.as_deref().unwrap_or_default())
     }
 
     /// Decides about the redrive of the dead job `id`, which replaces only an older version that was dead too.
@@ -149,6 +147,9 @@ impl QueueState {
         progress: &RecordProgress,
         held_with: Option<JobKey>,
     ) -> Result<Claim> {
+        if let Some(by) = self.outdated_by(key) {
+            return Ok(Claim::Held { by, is_window: false });
+        }
         let is_newer = key.mode == KeyMode::Replace && held_with.is_some_and(|other| other.sequence < key.sequence);
         let was_dead = |id| self.latest_outcome(id).is_some() || self.is_forgotten(id);
         match [self.window_holder(key.hash), self.live_holder(key.hash, progress)].map(|it| it.filter(|it| *it != id)) {
@@ -164,7 +165,8 @@ impl QueueState {
 
     /// Returns a sequence number that no job has exceeded. The time covers those in dead letters.
     pub(in crate::jobs) fn last_key_sequence(&self) -> i64 {
-        self.keys.last_sequence.max(self.record.clock.now().saturating_mul(1000).min(i64::MAX / 2))
+        let done = self.dead_versions.values().map(|(version, _)| version.done_sequence.min(i64::MAX / 2));
+        done.fold(self.keys.last_sequence, i64::max).max(self.record.clock.now().saturating_mul(1000).min(i64::MAX / 2))
     }
 
     /// Gives a key to the job that was stored with it. Returns the window to delete, if the key had one.

@@ -34,6 +34,7 @@
 //! | A lost job is not mistaken for the one that gets its offset. | [`push_times`] |
 //! | An ending is final, and a redrive sends each job once. | [`endings`] |
 //! | A push is dropped only for a job that will run or has its window, and the newest version wins. | [`keys`] |
+//! | A redrive does not undo a newer version. | [`versions`] |
 //! | One handler runs per job and per key. | [`delivery`] |
 //! | A wrong clock neither ends nor extends windows and results. | [`clock`] |
 //! | Memory follows the unfinished jobs. | [`expiry`], [`outcomes`] |
@@ -51,6 +52,7 @@ mod positions;
 mod push_times;
 mod status;
 mod turns;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +63,7 @@ pub(super) use self::keys::{Claim, Replacement};
 pub(super) use self::positions::PositionSet;
 pub(super) use self::push_times::{PUSH_TIMES_PER_BLOCK, store_push_times};
 pub(super) use self::status::Answer;
+pub(super) use self::versions::DeadVersions;
 use self::{index::JobIndex, keys::KeyTable, outcomes::OutcomeTable, push_times::PushTimes, turns::KeyTurns};
 use super::headers::Job;
 use super::id::{JobId, QueueTag};
@@ -81,6 +84,7 @@ pub(super) struct QueueState {
     /// `None` until a job has a key, or the id of a job that has moved is needed.
     index: Option<JobIndex>,
     keys: KeyTable,
+    dead_versions: DeadVersions,
     turns: KeyTurns,
     /// The records that have kept their turns through a reset, although others may have to run before their next attempts.
     turns_from_before_reset: BTreeSet<JobLocation>,
@@ -125,6 +129,7 @@ impl QueueState {
             durable_end: Offset::MAX,
             index: None,
             keys: KeyTable::new(),
+            dead_versions: DeadVersions::new(),
             turns: KeyTurns::default(),
             turns_from_before_reset: BTreeSet::new(),
             watched: BTreeMap::new(),
@@ -159,6 +164,11 @@ impl QueueState {
                 self.start_expiry();
             }
             (StoredKey::PushTimes(first), _) => self.push_times.set(first, None),
+            (StoredKey::DeadVersion(hash), Some(StoredValue::DeadVersion(version))) => {
+                self.dead_versions.insert(hash, (version, offset));
+                self.start_expiry();
+            }
+            (StoredKey::DeadVersion(hash), _) => _ = self.dead_versions.remove(&hash),
             (StoredKey::Recurring(_), _) => {}
         }
     }
@@ -219,6 +229,7 @@ impl QueueState {
 
     fn stored_keys(&self) -> impl Iterator<Item = StoredKey<'static>> + '_ {
         let outcomes = self.outcomes.iter().map(|(id, _)| StoredKey::Outcome(id));
-        outcomes.chain(self.keys.stored_keys()).chain(self.push_times.stored_keys())
+        let versions = self.dead_versions.keys().copied().map(StoredKey::DeadVersion);
+        outcomes.chain(self.keys.stored_keys()).chain(self.push_times.stored_keys()).chain(versions)
     }
 }

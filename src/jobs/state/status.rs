@@ -99,6 +99,11 @@ impl QueueState {
         Ok(!self.is_forgotten(id) && id.scheduled_id().is_none_or(is_followed))
     }
 
+    /// Returns whether the time in an id is later than any that the queue has seen. Only the job's record can vouch for such an id.
+    pub(in crate::jobs) fn is_from_future(&self, id: JobId) -> bool {
+        self.wall_time().max(self.record.clock.now()) < id.timestamp()
+    }
+
     /// Returns whether a job that succeeds now would be unknown before the retention has passed.
     pub(in crate::jobs) fn needs_proof_of_success(&self, id: JobId, may_be_lost: bool) -> bool {
         let has_known_id = id.scheduled_id().is_none() || self.index.is_some();

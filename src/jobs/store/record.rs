@@ -10,6 +10,7 @@
 //! | 2, window | 12 bytes of key hash | job id, `int64` end of the window |
 //! | 3, recurring job | the name, to the end of the key | see `recurring::entry` |
 //! | 4, push times | `int16` source, `int64` first offset | to the end, for each job: its offset and its timestamp as `varlong` differences from the last, or from the first offset and 0 |
+//! | 5, dead version | 12 bytes of key hash | job id, `int64` sequence number of the newest version that has succeeded since, or 0 |
 //!
 //! A job id is an `int64` timestamp, an `int16` source and an `int64` offset. A purged job is stored as cancelled, with -1 attempts.
 //!
@@ -33,6 +34,7 @@ pub(in crate::jobs) enum StoredKey<'a> {
     Window(KeyHash),
     Recurring(&'a str),
     PushTimes((Source, Offset)),
+    DeadVersion(KeyHash),
 }
 
 /// A record of the store. A value of `None` deletes its key.
@@ -46,6 +48,16 @@ pub(in crate::jobs) enum StoredValue<'a> {
     /// An encoded entry. Only the feature `cron` decodes it.
     Recurring(&'a [u8]),
     PushTimes(&'a [u8]),
+    DeadVersion(DeadVersion),
+}
+
+/// A `replace` key that has a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::jobs) struct DeadVersion {
+    /// The version that has died last.
+    pub(in crate::jobs) id: JobId,
+    /// The highest sequence number of a version that has succeeded since the first one died, or 0.
+    pub(in crate::jobs) done_sequence: i64,
 }
 
 /// A job that is done, and holds its key until `end` by the queue's clock.
@@ -184,12 +196,15 @@ impl<'a> StoredKey<'a> {
             StoredKey::Window(_) => 2,
             StoredKey::Recurring(_) => 3,
             StoredKey::PushTimes(_) => 4,
+            StoredKey::DeadVersion(_) => 5,
         });
         writer.uuid(queue);
         match self {
             StoredKey::Queue => {}
             StoredKey::Outcome(id) => write_id(&mut writer, id),
-            StoredKey::Window(hash) => hash.words().into_iter().for_each(|word| writer.i32(word.cast_signed())),
+            StoredKey::Window(hash) | StoredKey::DeadVersion(hash) => {
+                hash.words().into_iter().for_each(|word| writer.i32(word.cast_signed()))
+            }
             StoredKey::Recurring(name) => bytes.extend_from_slice(name.as_bytes()),
             StoredKey::PushTimes((source, first)) => {
                 writer.i16(source.cast_signed());
@@ -206,15 +221,13 @@ impl<'a> StoredKey<'a> {
         let key = match key_type {
             0 => StoredKey::Queue,
             1 => StoredKey::Outcome(read_id(&mut reader, queue)?),
-            2 => {
-                let words = [reader.i32()?, reader.i32()?, reader.i32()?];
-                StoredKey::Window(KeyHash::from_words(words.map(i32::cast_unsigned)))
-            }
+            2 => StoredKey::Window(read_hash(&mut reader)?),
             3 => {
                 let name = str::from_utf8(unread(bytes, &reader)).map_err(|_| Malformed::NotUtf8)?;
                 return Ok(Some((queue, StoredKey::Recurring(name))));
             }
             4 => StoredKey::PushTimes((reader.i16()?.cast_unsigned(), reader.i64()?)),
+            5 => StoredKey::DeadVersion(read_hash(&mut reader)?),
             _ => return Ok(None),
         };
         reader.expect_end().map(|()| Some((queue, key)))
@@ -239,6 +252,10 @@ impl<'a> StoredValue<'a> {
             StoredValue::Window(window) => {
                 write_id(&mut writer, window.id);
                 writer.i64(window.end);
+            }
+            StoredValue::DeadVersion(version) => {
+                write_id(&mut writer, version.id);
+                writer.i64(version.done_sequence);
             }
             StoredValue::Recurring(rest) | StoredValue::PushTimes(rest) => bytes.extend_from_slice(rest),
         }
@@ -268,10 +285,17 @@ impl<'a> StoredValue<'a> {
             StoredKey::Window(_) => {
                 StoredValue::Window(Window { id: read_id(&mut reader, queue)?, end: reader.i64()? })
             }
+            StoredKey::DeadVersion(_) => {
+                StoredValue::DeadVersion(DeadVersion { id: read_id(&mut reader, queue)?, done_sequence: reader.i64()? })
+            }
             StoredKey::Recurring(_) => StoredValue::Recurring(unread(bytes, &reader)),
             StoredKey::PushTimes(_) => StoredValue::PushTimes(unread(bytes, &reader)),
         })
     }
+}
+
+fn read_hash(reader: &mut Reader<'_>) -> Result<KeyHash, Malformed> {
+    Ok(KeyHash::from_words([reader.i32()?, reader.i32()?, reader.i32()?].map(i32::cast_unsigned)))
 }
 
 fn unread<'a>(bytes: &'a [u8], reader: &Reader<'_>) -> &'a [u8] {

@@ -12,7 +12,7 @@ use crate::wait::{Offload, Offloaded};
 const KEY_HEADER_BYTES_MAX: usize = 4096;
 
 impl Tracker {
-    /// Returns whether [`push`](Tracker::push) would have to create something, or to free space.
+    /// Returns whether [`push`](Tracker::push) would have to create something, to free space, or to store the death of a key's holder.
     pub(crate) fn push_may_sync(&self, job: &NewJob<'_>) -> bool {
         let NewJob { record, priority, due_at, .. } = job;
         let (topics, usage) = (&self.context.topics, self.context.topics.disk_usage());
@@ -22,6 +22,7 @@ impl Tracker {
             || usage.limit_bytes().is_some() && !usage.has_space((size() + KEY_HEADER_BYTES_MAX) as u64)
             || *priority != Priority::Normal && !has_level()
             || due_at.is_some_and(|due_at| self.context.schedule.lacks_slot(due_at))
+            || job.key.is_some() && self.context.shares.has_pending_dead_letters(self.name())
             || job.needs_index() && self.lacks_index()
     }
 

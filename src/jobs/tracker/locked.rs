@@ -140,6 +140,13 @@ impl Locked<'_> {
         Ok(())
     }
 
+    /// Syncs the store, for a change that must be durable before the machine makes another decision.
+    pub(super) fn sync_store(&mut self) -> Result<()> {
+        let (store, end) = self.tracker.context.store.end()?;
+        self.wakeups.wake_partition(&store);
+        store.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)
+    }
+
     /// Appends tombstones for keys that the machine has already dropped.
     pub(super) fn delete_stored(&mut self, keys: &[StoredKey<'_>]) -> Result<()> {
         let context = &self.tracker.context;

@@ -259,6 +259,9 @@ impl Locked<'_> {
             None if is_gap(&partition, offset) => self.progress_of(id).map(|_| RecordProgress::Finished)?,
             None => self.progress_of(id)?,
         };
+        if progress == RecordProgress::Finished && self.is_from_future(id) {
+            return Ok(None);
+        }
         let is_unproven = || lacks_push_time(&self.tracker.context.topics.restores, self.tracker.name(), self, id);
         // The id of a record that is not visible yet has not been returned to any caller.
         let is_hidden = partition.durable_end_offset() <= offset && partition.high_watermark()? <= offset;

@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use super::{Tracker, ignore_permanent_error};
 use crate::error::Result;
+use crate::jobs::headers::JobKey;
 use crate::jobs::id::{JobId, position_of};
 use crate::jobs::scheduled::ScheduledJobs;
-use crate::jobs::state::{Copies, PositionSet};
+use crate::jobs::state::{Copies, DeadVersions, PositionSet};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, scan_records};
+use crate::record::Record;
 use crate::share::{DEAD_LETTER_JOB_ID_HEADER, JobLocation, redrive_tracking_group_id};
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -121,18 +123,21 @@ impl Tracker {
             let forgotten = locked.expire_push_times();
             locked.delete_stored(&forgotten)?;
         }
-        let (mut expired, now) = (locked.sweep(), self.context.clock.instant());
+        let (mut expired, versions, now) = (locked.sweep(), locked.idle_dead_versions(), self.context.clock.instant());
         let backlog = locked.backlog();
         if backlog.needs_rebuild || !backlog.withdrawals.is_empty() {
             expired.retain(|(_, kind)| !kind.is_cancellation()); // the search finds only the records that are withdrawn
         }
         let is_paused = backlog.is_searching || backlog.next_search.is_some_and(|at| now < at);
-        let Some(this) = self.this.upgrade().filter(|_| !is_paused && !expired.is_empty()) else { return Ok(()) };
+        let Some(this) = self.this.upgrade().filter(|_| !is_paused && 0 < expired.len() + versions.len()) else {
+            return Ok(());
+        };
         backlog.is_searching = true;
         drop(locked);
         // The search can read much, and must not delay recurring jobs and replacements. The next sweep repeats it after an error.
         self.context.searches.run(move || {
-            let deleted = this.delete_outcomes(&expired, &partitions);
+            let deleted =
+                this.delete_outcomes(&expired, &partitions).and_then(|()| this.delete_dead_versions(versions));
             this.lock().backlog().is_searching = false;
             deleted.and_then(|()| this.context.store.free_deleted_records())
         });
@@ -144,6 +149,9 @@ impl Tracker {
         expired: &[(JobId, OutcomeKind)],
         partitions: &[(JobLocation, Arc<Partition>)],
     ) -> Result<()> {
+        if expired.is_empty() {
+            return Ok(());
+        }
         self.topic()?;
         let mut copies = expired.iter().map(|(id, _)| (*id, Copies::default())).collect();
         let has_only_results = expired.iter().all(|(_, kind)| *kind == OutcomeKind::Done);
@@ -159,6 +167,43 @@ impl Tracker {
             self.context.store.count_deleted(bytes);
         }
         Ok(())
+    }
+
+    /// Deletes those `versions` whose keys have no dead letter.
+    fn delete_dead_versions(&self, mut versions: DeadVersions) -> Result<()> {
+        if versions.is_empty() {
+            return Ok(());
+        }
+        let hashes: BTreeMap<_, _> = versions.iter().map(|(hash, (version, _))| (version.id, *hash)).collect();
+        self.scan_dead_letters(&mut |id, letter| {
+            // A letter need not have a copy of the headers.
+            let hash = JobKey::find(self.topic_id(), letter.headers()).map(|key| key.hash).or(hashes.get(&id).copied());
+            hash.and_then(|hash| versions.remove(&hash));
+        })?;
+        self.context.shares.sync_delivery_state(self.name())?; // or a crash could write a letter again
+        for versions in Vec::from_iter(versions).chunks(CHANGES_PER_BATCH.get()) {
+            let mut locked = self.lock();
+            let idle = versions.iter().filter(|(hash, entry)| locked.is_idle_version(*hash, entry));
+            let tombstones: Vec<_> = idle.map(|(hash, _)| (StoredKey::DeadVersion(*hash), None)).collect();
+            locked.commit(tombstones)?;
+        }
+        Ok(())
+    }
+
+    /// Visits the dead letters of jobs that are not durably handled. Returns the number of records that it has read.
+    fn scan_dead_letters(&self, visit: &mut dyn FnMut(JobId, &Record<'_>)) -> Result<u32> {
+        let (shares, mut count) = (&self.context.shares, 0_u32);
+        for (letters, _) in self.dead_letters()? {
+            let next_unhandled = shares.next_unhandled_offset_finder(&letters)?;
+            count = count.saturating_add(scan_records(&letters, next_unhandled, |letter| {
+                let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
+                if let Some(id) = ids.last().and_then(|header| JobId::parse(header.value()?)) {
+                    visit(id, letter);
+                }
+            })?);
+            shares.sync_delivery_state(&redrive_tracking_group_id(letters.name().topic()))?;
+        }
+        Ok(count)
     }
 
     fn finished_positions(&self, partitions: &[(JobLocation, Arc<Partition>)]) -> Result<PositionSet> {
@@ -180,7 +225,6 @@ impl Tracker {
         partitions: &[(JobLocation, Arc<Partition>)],
         jobs: &mut BTreeMap<JobId, Copies>,
     ) -> Result<u32> {
-        let shares = &self.context.shares;
         let mut count = if partitions.is_empty() { 0 } else { self.find_scheduled_copies(jobs)? };
         for (first, partition) in partitions {
             let share = self.share_of(partition)?;
@@ -191,17 +235,9 @@ impl Tracker {
                 jobs.entry(id).and_modify(|copies| copies.has_record = true);
             })?);
         }
-        for (letters, _) in self.dead_letters()? {
-            let next_unhandled = shares.next_unhandled_offset_finder(&letters)?;
-            count = count.saturating_add(scan_records(&letters, next_unhandled, |letter| {
-                let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
-                if let Some(copies) = ids.last().and_then(|header| jobs.get_mut(&JobId::parse(header.value()?)?)) {
-                    copies.has_dead_letter = true;
-                }
-            })?);
-            shares.sync_delivery_state(&redrive_tracking_group_id(letters.name().topic()))?;
-        }
-        Ok(count)
+        let letters =
+            self.scan_dead_letters(&mut |id, _| _ = jobs.entry(id).and_modify(|copies| copies.has_dead_letter = true))?;
+        Ok(count.saturating_add(letters))
     }
 
     /// Looks for `jobs` in the schedule. Returns the number of entries that it has read.

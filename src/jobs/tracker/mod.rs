@@ -1,7 +1,7 @@
 //! The driver of a queue's [state machine](super::state) in a broker. It reads, appends, syncs and wakes, and decides nothing.
 //!
-//! The machine is behind one mutex, under which its changes are appended, so that the store has them in order. Only the scan for the index
-//! syncs under it. Lock order: a share-partition's `reader` and the recurring jobs come before that mutex, and all other locks of share
+//! The machine is behind one mutex, under which its changes are appended, so that the store has them in order. Only rare steps, such as the scan
+//! for the index, sync under it. Lock order: a share-partition's `reader` and the recurring jobs come before that mutex, and all other locks of share
 //! groups and the schedule after it. No task is woken while it is held.
 
 mod blocking;

@@ -173,7 +173,13 @@ impl Tracker {
     pub(in crate::jobs) fn on_priority_lost(&self) -> Result<()> {
         let indexed = self.ensure_index_if(false);
         self.lock().forget_unsent_jobs();
-        self.on_jobs_lost().and(indexed)
+        // The record of losses has no room for the scheduled jobs, whose times are in the future.
+        let has_scheduled_jobs = indexed.is_err() || self.lock().has_unsent_jobs();
+        match self.on_jobs_lost().and(indexed) {
+            Err(error) if has_scheduled_jobs => Err(error),
+            Err(_) => self.context.record_deletion(self.name(), None),
+            Ok(()) => Ok(()),
+        }
     }
 
     /// Durably ends a scheduled job that the queue's topic rejects.

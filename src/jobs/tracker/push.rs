@@ -264,13 +264,15 @@ fn check_key_len(key: &[u8]) -> Result<()> {
 }
 
 impl Locked<'_> {
-    /// Returns the progress of a key's holder for a claim, and appends its death if it has just died.
+    /// Returns the progress of a key's holder for a claim, and durably stores its death if it has just died.
     pub(super) fn prepare_claim(&mut self, hash: KeyHash) -> Result<RecordProgress> {
         let progress = self.holder(hash).map_or(Ok(RecordProgress::Finished), |id| self.progress_of(id));
         self.settle();
         let progress = progress?;
-        if let Some(death) = self.death_of_holder(hash, &progress) {
-            self.commit([death])?;
+        if matches!(progress, RecordProgress::Archiving { .. }) {
+            let death = self.death_of_holder(hash, &progress);
+            self.commit(death)?;
+            self.sync_store()?;
         }
         Ok(progress)
     }

@@ -18,7 +18,7 @@ pub(crate) enum RedriveDecision {
     Queued { partition: Arc<Partition>, end: Offset },
     /// The job has ended in another way, so the dead letter is obsolete once this write is complete.
     Obsolete(PendingWrite),
-    /// Another job holds its key.
+    /// Another job holds its key, or a newer version has succeeded.
     Conflict,
 }
 

@@ -74,6 +74,11 @@ impl ShareGroups {
         self.find(group).iter().flat_map(|group| group.share_partitions()).try_for_each(|share| share.sync_state())
     }
 
+    pub(crate) fn has_pending_dead_letters(&self, group: &str) -> bool {
+        let shares = self.find(group).map(|group| group.share_partitions()).unwrap_or_default();
+        shares.iter().any(|share| 0 < share.state.lock().in_flight.archiving_count())
+    }
+
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
         self.context.coordinator.is_share_group(name)
     }
