@@ -228,6 +228,7 @@ impl Broker {
             schedule,
             jobs,
             deferred_appends: DeferredAppends::new(&linger_timer, &clock),
+            queue_pools: Default::default(),
             offload: Offload::new(&linger_timer, &clock),
             clock,
             timer,

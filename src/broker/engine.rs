@@ -32,6 +32,8 @@ pub(crate) struct Engine {
     /// Runs the blocking calls of async tasks on `linger_timer`.
     pub(crate) offload: Arc<Offload>,
     pub(crate) deferred_appends: DeferredAppends,
+    /// The worker pools of the queue handles.
+    pub(crate) queue_pools: crate::wait::OpenHandles,
     pub(crate) clock: Arc<dyn Clock>,
     /// The timer for short tasks that never block on disk I/O.
     pub(crate) timer: Arc<Timer>,

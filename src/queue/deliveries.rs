@@ -1,6 +1,6 @@
 //! Delivery of single records to a pool of workers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::cluster::ClusterPool;
 use super::delivery::{Acquired, Delivery};
@@ -210,11 +210,19 @@ impl Deliveries {
     ///
     /// A disk error, in which case the records are redelivered when their locks expire.
     pub fn close(&self, grace: Duration) -> Result<u64> {
-        let Some((pool, waiter)) = self.begin_close() else { return Ok(0) };
-        let deadline = pool.clock().instant().checked_add(grace);
-        while pool.gate().has_active_deliveries() && waiter.wait_until(deadline) {}
-        pool.gate().finish_close(&waiter);
-        pool.release_all()
+        Deliveries::close_all(std::slice::from_ref(self), grace)
+    }
+
+    /// Closes pools that have one clock, with one grace period for all.
+    pub(super) fn close_all(pools: &[Deliveries], grace: Duration) -> Result<u64> {
+        let (closing, mut released) = (Deliveries::begin_closing_all(pools, grace), Ok(0));
+        for (deliveries, waiter, deadline) in closing {
+            let pool = deliveries.pool();
+            while pool.gate().has_active_deliveries() && waiter.wait_until(deadline) {}
+            pool.gate().finish_close(&waiter);
+            released = add_counts(released, pool.release_all());
+        }
+        released
     }
 
     /// Closes the pool like [`close`](Deliveries::close), but waits without blocking the task. Dropping the future
@@ -224,18 +232,42 @@ impl Deliveries {
     ///
     /// The same as [`close`](Deliveries::close).
     pub async fn close_async(&self, grace: Duration) -> Result<u64> {
-        let Some((pool, waiter)) = self.begin_close() else { return Ok(0) };
-        let deadline = pool.clock().instant().checked_add(grace);
-        let _ticket = deadline.map(|deadline| pool.deadlines().add(deadline, &waiter));
-        while pool.gate().has_active_deliveries() && deadline.is_none_or(|deadline| pool.clock().instant() < deadline) {
-            waiter.woken().await;
+        Deliveries::close_all_async(std::slice::from_ref(self), grace).await
+    }
+
+    pub(super) async fn close_all_async(pools: &[Deliveries], grace: Duration) -> Result<u64> {
+        let (closing, mut released) = (Deliveries::begin_closing_all(pools, grace), Ok(0));
+        for (deliveries, waiter, deadline) in closing {
+            let pool = deliveries.pool();
+            let _ticket = deadline.map(|deadline| pool.deadlines().add(deadline, &waiter));
+            while pool.gate().has_active_deliveries()
+                && deadline.is_none_or(|deadline| pool.clock().instant() < deadline)
+            {
+                waiter.woken().await;
+            }
+            pool.gate().finish_close(&waiter);
+            let count = match &deliveries.0 {
+                Source::Local(pool) => pool.release_all_in_task(),
+                Source::Ipc(pool) => CompletionFuture::new(pool.start_release()).await,
+                Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
+            };
+            released = add_counts(released, count);
         }
-        pool.gate().finish_close(&waiter);
-        match &self.0 {
-            Source::Local(pool) => pool.release_all_in_task(),
-            Source::Ipc(pool) => CompletionFuture::new(pool.start_release()).await,
-            Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
-        }
+        released
+    }
+
+    /// Returns whether a record was ever asked for.
+    pub(super) fn is_used(&self) -> bool {
+        self.pool().gate().is_used()
+    }
+
+    /// Stops new deliveries of all `pools`. Returns them with their waiters and the end of the grace period.
+    fn begin_closing_all(pools: &[Deliveries], grace: Duration) -> Vec<(&Deliveries, Arc<Waiter>, Option<Instant>)> {
+        let begin = |deliveries| {
+            let (pool, waiter) = Deliveries::begin_close(deliveries)?;
+            Some((deliveries, waiter, pool.clock().instant().checked_add(grace)))
+        };
+        pools.iter().filter_map(begin).collect()
     }
 
     /// Stops new deliveries. Returns a waiter that is woken when the last delivery has ended, or `None` if the
@@ -250,6 +282,10 @@ impl Deliveries {
         pool.watchers().wake_all();
         Some((pool, waiter))
     }
+}
+
+fn add_counts(first: Result<u64>, second: Result<u64>) -> Result<u64> {
+    Ok(first? + second?)
 }
 
 /// Calls a handler in the span of its job, and converts its return value or its panic to the job's outcome.

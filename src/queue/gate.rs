@@ -7,6 +7,8 @@ use crate::wait::Waiter;
 pub(super) struct PoolGate {
     /// Whether the pool is closing and delivers no more records. It is set once, before the idle workers are woken.
     is_closing: AtomicBool,
+    /// Whether a record was ever asked for.
+    is_used: AtomicBool,
     /// The number of live deliveries plus acquisitions in progress.
     active_deliveries: AtomicUsize,
     /// The `close` calls that wait for `active_deliveries` to reach zero.
@@ -18,6 +20,7 @@ impl PoolGate {
     /// `close` either waits for the acquisition or prevents it.
     #[inline]
     pub(super) fn enter(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
         self.active_deliveries.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
     }
@@ -45,6 +48,10 @@ impl PoolGate {
         self.is_closing.store(true, Ordering::Release);
         fence(Ordering::SeqCst); // either this thread sees a worker's increment, or the worker sees `is_closing`
         waiter
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_active_deliveries(&self) -> bool {

@@ -305,11 +305,13 @@ impl Broker {
         // A retry within the process cannot store a batch twice, and the log would keep each handle's producer id for a day.
         let config = producer_config(topic.get_max_message_bytes()).enable_idempotence(false);
         let producer = self.producer_for_queue(name, config)?;
+        let (name, pool) = (name.into(), WorkerPool::new(Arc::clone(self.engine()), member, None));
+        self.engine().queue_pools.add(&name, &pool);
         Ok(Queue {
-            name: name.into(),
+            name,
             producer: Arc::new(producer),
             deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, None))),
+            deliveries: Deliveries(Source::Local(pool)),
             backend: Backend::Local(Arc::clone(self.engine())),
         })
     }
@@ -374,10 +376,12 @@ impl Queue {
         let config = producer_config(max_message_bytes);
         let max_block = config.get_max_block().max(client.reconnect_timeout()); // a push waits for the owner like any call
         let producer = Producer::for_client(client, config.max_block(max_block), Some(Arc::clone(&name)))?;
+        let pool = IpcPool::new(client, &name);
+        client.queue_pools.add(&name, &pool);
         Ok(Queue {
             producer: Arc::new(producer),
             deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Ipc(IpcPool::new(client, &name))),
+            deliveries: Deliveries(Source::Ipc(pool)),
             backend: Backend::Ipc(Arc::clone(client)),
             name,
         })
@@ -669,13 +673,30 @@ impl Queue {
     /// The result is the number of jobs that were returned to the queue. You can still push jobs afterwards. To work on jobs
     /// again, reopen the queue.
     ///
+    /// A handle that has asked for jobs closes its own workers, and those of its clones. Any other handle closes the workers of all
+    /// handles of this queue from the same broker or connection, so a shutdown function can open the queue by its name.
+    ///
     /// Do not call this from a handler, which would wait for itself. Call it from another thread.
     ///
     /// # Errors
     ///
     /// The same as [`Deliveries::close`].
     pub fn close(&self, grace: Duration) -> Result<u64> {
-        self.deliveries.close(grace)
+        Deliveries::close_all(&self.pools_to_close(), grace)
+    }
+
+    fn pools_to_close(&self) -> Vec<Deliveries> {
+        let others = match &self.backend {
+            _ if self.deliveries.is_used() => Vec::new(),
+            Backend::Local(engine) if engine.check_not_forked().is_ok() => {
+                engine.queue_pools.named(&self.name).into_iter().map(Source::Local).collect()
+            }
+            Backend::Ipc(client) if client.check_not_forked().is_ok() => {
+                client.queue_pools.named(&self.name).into_iter().map(Source::Ipc).collect()
+            }
+            _ => Vec::new(),
+        };
+        others.into_iter().map(Deliveries).filter(Deliveries::is_used).chain([self.deliveries.clone()]).collect()
     }
 
     /// Closes the queue like [`close`](Queue::close), but waits without blocking the task.
@@ -684,7 +705,7 @@ impl Queue {
     ///
     /// The same as [`Deliveries::close`].
     pub async fn close_async(&self, grace: Duration) -> Result<u64> {
-        self.deliveries.close_async(grace).await
+        Deliveries::close_all_async(&self.pools_to_close(), grace).await
     }
 
     /// Returns the number of unfinished jobs. That takes constant time, except [on a cluster](crate::manual::cluster#queues).

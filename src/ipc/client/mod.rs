@@ -53,6 +53,8 @@ pub(crate) struct Client {
     /// Set when the timer's thread has been started, which only async calls need.
     deadlines: OnceLock<Arc<Deadlines>>,
     fork_guard: ForkGuard,
+    /// The worker pools of the queue handles.
+    pub(crate) queue_pools: crate::wait::OpenHandles,
 }
 
 /// The state that a client shares with its thread.
@@ -113,6 +115,7 @@ impl Client {
             stamps: Arc::default(),
             timer: Arc::default(),
             deadlines: OnceLock::new(),
+            queue_pools: Default::default(),
             fork_guard: ForkGuard::current(),
         }))
     }
