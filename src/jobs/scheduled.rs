@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::headers::JobKey;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, HashSet};
 use crate::error::Result;
 use crate::schedule::{ScanReport, Schedule, ScheduledId};
 use crate::share::Priority;
@@ -26,7 +26,8 @@ impl ScheduledJobs {
     /// Finds the jobs of the queues with these names and topic ids.
     pub(super) fn read(schedule: &Schedule, queues: Vec<(Arc<str>, Uuid)>) -> Result<Self> {
         let mut by_queue: HashMap<_, _> = queues.into_iter().map(|(name, id)| (name, (id, Vec::new()))).collect();
-        let report = schedule.scan(|entry| {
+        let names: HashSet<_> = by_queue.keys().cloned().collect();
+        let report = schedule.scan(&|topic| names.contains(Priority::split_topic(topic).0), |entry| {
             if let Some((queue, jobs)) = by_queue.get_mut(Priority::split_topic(entry.topic).0) {
                 jobs.push(ScheduledJob {
                     id: entry.id,

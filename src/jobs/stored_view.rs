@@ -16,8 +16,8 @@ use super::view::{QueueView, aborted_records, boot_of, read_clocks, read_job_rec
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
-    JobLimits, JobLocation, Priority, RecordProgress, ShareGroupDescription, StoredShareGroups, UnfinishedOffsets,
-    UnfinishedRecords, has_job_headers, read_queue_settings, redrive_tracking_group_id,
+    JobLimits, JobLocation, Priority, RecordProgress, ShareGroupDescription, StoredQueueSettings, StoredShareGroups,
+    UnfinishedOffsets, UnfinishedRecords, has_job_headers, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
 use crate::topic::{
@@ -74,13 +74,17 @@ fn read_store(layout: &DirectoryLayout) -> Result<(Option<Arc<Partition>>, Loade
 /// Reads all queues of a directory, with one pass over each internal topic. One queue's error does not hide the others.
 pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<String, Result<StoredQueueView>>> {
     let groups = StoredShareGroups::read(layout)?;
+    let all_settings = StoredQueueSettings::read(layout);
     let mut store = read_store(layout);
     let (mut schedule, unread_slots) = read_unsent_entries(layout);
     let has_schedule = !matches!(none_if_unknown(layout.describe(SCHEDULE_TOPIC)), Ok(None));
     let restores = Arc::new(RestoreHistory::read(layout));
     let lost = Arc::new(LostJobs::read(layout, store.as_ref().ok().and_then(|(log, _)| log.as_ref()))?);
+    let topic_names = layout.possible_topic_names()?;
+    let describe =
+        |name: &str| if topic_names.contains(name) { none_if_unknown(layout.describe(name)) } else { Ok(None) };
     let open_topic = |group: &str, name: &str| -> Result<Vec<Result<StoredPartition>>> {
-        let Some(topic) = none_if_unknown(layout.describe(name))? else {
+        let Some(topic) = describe(name)? else {
             return groups.check_topic_not_missing(group, name).map(|()| Vec::new());
         };
         let open = |number| {
@@ -94,7 +98,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     let mut read_queue = |name: &str, topic: &TopicDescription| {
         let topic_id = Uuid::from_bytes(topic.id());
         let (store, loaded) = store.as_mut().map_err(|error| error.clone())?;
-        let settings = read_queue_settings(layout, name);
+        let settings = all_settings.as_ref().map_err(Error::clone).and_then(|all| all.of(name));
         let limits = settings.clone().map(|settings| JobLimits::new(&settings.unwrap_or_default()));
         let dead_letters = settings.and_then(|settings| {
             let letters =
@@ -143,7 +147,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     };
     let mut queues = BTreeMap::new();
     for name in groups.names() {
-        match none_if_unknown(layout.describe(&name)).transpose() {
+        match describe(&name).transpose() {
             Some(Ok(topic)) if !topic.config().get_retention_share_hold() => {}
             Some(topic) => _ = queues.insert(name.clone(), topic.and_then(|topic| read_queue(&name, &topic))),
             None => queues.extend(groups.check_topic_not_missing(&name, &name).err().map(|error| (name, Err(error)))),

@@ -110,8 +110,8 @@ impl ReadOnlyBroker {
     pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
         let partitions =
             |name: &str| none_if_unknown(self.topic(name).map(|topic| (name.to_owned(), topic.partitions())));
-        let stored =
-            crate::share::read_queue_settings(self.layout(), group)?.and_then(|config| config.get_dead_letter_topic());
+        let stored = crate::share::StoredQueueSettings::read(self.layout())?.of(group)?;
+        let stored = stored.and_then(|config| config.get_dead_letter_topic());
         let mut found = stored.map(|name| partitions(&name)).transpose()?.flatten();
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;

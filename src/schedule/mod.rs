@@ -51,6 +51,7 @@ mod read_only;
 mod schedule;
 mod sending;
 mod slot;
+mod targets;
 mod unread;
 mod waiting;
 mod wheel;

@@ -1,10 +1,11 @@
 //! The calls through which the jobs layer follows scheduled records, and reads those that are still stored.
 
-use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry};
+use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry, target_topic_of};
 use super::id::ScheduledId;
 use super::overdue::for_each_record;
 use super::schedule::{Schedule, single_batch_fetch_options};
 use super::slot::hour_of;
+use super::targets::SlotTargets;
 use super::unread::UnreadSlots;
 use crate::collections::HashSet;
 use crate::error::{ErrorKind, Result};
@@ -114,10 +115,14 @@ impl Schedule {
         self.read_unmoved(id, |entry| entry.topic.to_owned())
     }
 
-    /// Syncs the schedule and visits each stored record whose topic exists.
+    /// Syncs the schedule and visits each stored record whose topic exists and is wanted. It may visit those of other topics.
     ///
     /// A record that moves meanwhile is visited at least once. The call wakes no task, and holds no lock during a visit.
-    pub(crate) fn scan(&self, mut visit: impl FnMut(StoredEntry<'_>)) -> Result<ScanReport> {
+    pub(crate) fn scan(
+        &self,
+        is_wanted: &dyn Fn(&str) -> bool,
+        mut visit: impl FnMut(StoredEntry<'_>),
+    ) -> Result<ScanReport> {
         let mut report = ScanReport::default();
         let topic = match self.topic() {
             Ok(Some(topic)) => topic,
@@ -132,7 +137,7 @@ impl Schedule {
             match log.loaded() {
                 Ok(log) => {
                     report.unread.add_truncation(number, log.first_truncation()?);
-                    slots.push((slot, 0));
+                    slots.push((slot, self.known_targets.lock().first_offset_for(number, is_wanted)));
                 }
                 Err(error) => report.unread.add(number, due_slots.contains(&number), now, error),
             }
@@ -150,7 +155,9 @@ impl Schedule {
                     _ => {} // the unsynced records of a failed slot were not acknowledged
                 }
                 let (end, progress) = (end.min(slot.high_watermark()?), left.progress_of(number, wheel));
+                let mut targets = SlotTargets::default();
                 let read = for_each_record(slot, *offset..end, |entry| {
+                    targets.add(target_topic_of(entry));
                     report.cancelled.extend(cancelled_id(entry));
                     let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                     let is_deleted =
@@ -161,6 +168,10 @@ impl Schedule {
                         visit(stored);
                     }
                 })?;
+                if !read.has_skipped {
+                    let log_start = slot.log_start()?;
+                    self.known_targets.lock().add(number, log_start, *offset..read.next_offset, targets);
+                }
                 *offset = read.next_offset;
                 report.unread.add_truncation(number, read.has_skipped.then_some(0));
             }

@@ -18,6 +18,7 @@ use super::overdue::OverdueIndex;
 use super::progress::{ProgressCommit, WheelProgress};
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
+use super::targets::KnownTargets;
 use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
@@ -51,6 +52,8 @@ pub(crate) struct Schedule {
     pub(super) overdue: Mutex<OverdueIndex>,
     /// No other lock is taken while this one is held.
     pub(super) left_slots: Mutex<LeftSlots>,
+    /// No other lock is taken while this one is held.
+    pub(super) known_targets: Mutex<KnownTargets>,
     /// Why the progress and the deletions could not be loaded.
     progress_error: Option<Error>,
     /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
@@ -180,6 +183,7 @@ impl Schedule {
         let schedule = Arc::new(Schedule {
             topic_deletions: RwLock::new(stored.deletions),
             left_slots: Mutex::new(stored.left_slots),
+            known_targets: Mutex::default(),
             progress_error,
             unwritten_clamps: WakeDeferringMutex::default(),
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),

@@ -367,6 +367,23 @@ impl ShareGroups {
         }
     }
 
+    /// Returns the groups that may have another dead-letter topic than the default, each with that topic.
+    pub(crate) fn chosen_dead_letter_topics(&self) -> Vec<(String, String)> {
+        let is_default = |group: &str, topic: &str| topic.strip_prefix("dlq.") == Some(group);
+        let has_own = |group: &&Arc<ShareGroup>| {
+            group
+                .borrow_rules()
+                .as_ref()
+                .and_then(|rules| rules.dead_letter_topic.as_ref())
+                .is_some_and(|it| !is_default(&group.name, it))
+        };
+        let mut names =
+            self.context.settings.read(&self.context).map(|it| it.groups_with_dead_letter_topic()).unwrap_or_default();
+        names.extend(self.all().iter().filter(has_own).map(|group| group.name.to_string()));
+        names.retain(|name| self.is_share_group(name));
+        names.into_iter().filter_map(|name| self.dead_letter_topic(&name).ok()?.map(|topic| (name, topic))).collect()
+    }
+
     /// Deletes an empty group's state for a topic. The deletion is durable on return.
     ///
     /// There is one exception. If the state was already lost to corruption, a power failure after this call can cause

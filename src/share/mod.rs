@@ -64,7 +64,7 @@ pub(crate) use read_only::{
     StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group, is_stored_share_group,
 };
 pub(crate) use retention::RetainedRecords;
-pub(crate) use settings::queue::read_queue_settings;
+pub(crate) use settings::queue::StoredQueueSettings;
 pub(crate) use settings::rules::{JobLimits, retry_backoff};
 pub(crate) use state::annotations::shorten_failure_reason;
 pub(crate) use wakeups::DeferredWakeups;

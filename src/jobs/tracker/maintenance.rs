@@ -252,7 +252,7 @@ impl Tracker {
             return Ok(0);
         }
         // While a job's partition fails, the wheel defers its entry to later slots.
-        let report = schedule.scan(|entry| {
+        let report = schedule.scan(&|topic| self.owns_topic(topic), |entry| {
             count = count.saturating_add(1);
             jobs.entry(JobId::scheduled(self.tag(), entry.id)).and_modify(|copies| copies.has_record = true);
         })?;

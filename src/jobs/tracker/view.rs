@@ -28,7 +28,7 @@ impl Tracker {
         let mut is_target = false;
         self.context
             .schedule
-            .scan(|entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?
+            .scan(&|topic| self.owns_topic(topic), |entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?
             .unread
             .check_none()?;
         Ok(is_target)
@@ -107,7 +107,7 @@ impl QueueView for Tracker {
             }
         }
         if !moved.is_empty() {
-            let scan = schedule.scan(|entry| {
+            let scan = schedule.scan(&|topic| self.owns_topic(topic), |entry| {
                 if moved.remove(&entry.id) {
                     visit(entry);
                 }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::paging::ChosenTopics;
+use super::paging::{ChosenTopics, LazyChosenTopics};
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use super::{paging, unknown_queue_error};
 use crate::broker::Engine;
 use crate::error::{ErrorKind, Result};
-use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
 use crate::share::Priority;
@@ -58,14 +57,11 @@ fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
 }
 
 /// A group whose settings cannot be read reports that in its own summary.
-fn chosen_topics(engine: &Engine) -> ChosenTopics {
-    let groups = engine.coordinator.list_loaded().into_iter().filter(|it| it.protocol_type == SHARE_PROTOCOL_TYPE);
-    ChosenTopics::among(
-        groups.filter_map(|it| engine.share_groups.dead_letter_topic(&it.group).ok()?.map(|topic| (it.group, topic))),
-    )
+fn chosen_topics(engine: &Engine) -> LazyChosenTopics<'_> {
+    LazyChosenTopics::new(Box::new(|| ChosenTopics::among(engine.share_groups.chosen_dead_letter_topics().into_iter())))
 }
 
-fn summarize(engine: &Engine, view: &Tracker, chosen: &ChosenTopics) -> Result<QueueSummary> {
+fn summarize(engine: &Engine, view: &Tracker, chosen: &LazyChosenTopics<'_>) -> Result<QueueSummary> {
     let partitions = engine.share_groups.describe(view.name())?.partitions;
     let error = partitions.iter().find_map(|partition| partition.dead_letter_error.as_ref());
     Ok(QueueSummary {

@@ -7,7 +7,7 @@ mod types;
 use std::collections::BTreeMap;
 
 use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
-use self::paging::ChosenTopics;
+use self::paging::{ChosenTopics, LazyChosenTopics};
 pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 #[cfg(feature = "cron")]
 use super::calls::ListRecurring;
@@ -103,11 +103,13 @@ impl JobBrowser {
         }
     }
 
-    fn chosen_topics(&self) -> ChosenTopics {
-        let Origin::Stored(queues) = &self.0 else { return ChosenTopics::default() };
-        ChosenTopics::among(
-            queues.iter().filter_map(|(name, view)| Some((name, view.as_ref().ok()?.dead_letter_topic().ok()?))),
-        )
+    fn chosen_topics(&self) -> LazyChosenTopics<'_> {
+        LazyChosenTopics::new(Box::new(|| {
+            let Origin::Stored(queues) = &self.0 else { return ChosenTopics::default() };
+            ChosenTopics::among(
+                queues.iter().filter_map(|(name, view)| Some((name, view.as_ref().ok()?.dead_letter_topic().ok()?))),
+            )
+        }))
     }
 
     /// Like [`ask`](Self::ask), for a call of [`Queue`](super::Queue), which would also accept a plain topic.

@@ -104,6 +104,9 @@ impl<'a> Content<'a> {
 #[derive(Debug, Default)]
 pub(super) struct ChosenTopics(BTreeSet<String>);
 
+/// Finding those topics reads the settings of all queues, which only a queue with dead letters needs.
+pub(super) type LazyChosenTopics<'a> = std::cell::LazyCell<ChosenTopics, Box<dyn FnOnce() -> ChosenTopics + 'a>>;
+
 impl ChosenTopics {
     pub(super) fn among<G: AsRef<str>>(groups: impl Iterator<Item = (G, String)>) -> Self {
         let chosen = groups.filter(|(group, topic)| topic.strip_prefix("dlq.") != Some(group.as_ref()));
@@ -112,7 +115,7 @@ impl ChosenTopics {
 }
 
 /// Counts the jobs of a queue, except the scheduled ones.
-pub(super) fn summarize(view: &dyn QueueView, chosen: &ChosenTopics) -> Result<QueueSummary> {
+pub(super) fn summarize(view: &dyn QueueView, chosen: &LazyChosenTopics<'_>) -> Result<QueueSummary> {
     let mut summary =
         QueueSummary { name: view.queue().to_owned(), is_paused: view.is_paused(), ..QueueSummary::default() };
     for (_, partition) in view.partitions()? {
@@ -126,9 +129,9 @@ pub(super) fn summarize(view: &dyn QueueView, chosen: &ChosenTopics) -> Result<Q
         }
     }
     summary.oldest = summary.oldest.filter(|_| 0 < summary.waiting + summary.running + summary.retrying);
-    let is_shared = chosen.0.contains(&view.dead_letter_topic()?);
+    let topic = view.dead_letter_topic()?;
     for (partition, unhandled) in view.dead_letters()? {
-        if is_shared {
+        if unhandled.first().is_some() && chosen.0.contains(&topic) {
             scan_records(&partition, unhandled.into_finder(), |letter| {
                 summary.dead += u64::from(is_letter_of(view, letter))
             })?;

@@ -105,13 +105,24 @@ impl ShareGroups {
     }
 }
 
-/// Returns the stored settings of a queue, for a directory that another process may have open.
-pub(crate) fn read_queue_settings(layout: &DirectoryLayout, name: &str) -> Result<Option<ShareConsumerConfig>> {
-    let partition = layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0));
-    let Some(partition) = none_if_unknown(partition)? else { return Ok(None) };
-    let mut cache = SettingsCache::default();
-    cache.read_to_end(&partition)?;
-    decode(name, &cache.for_group(name)?)
+/// The stored settings of all queues, for a directory that another process may have open.
+#[derive(Debug)]
+pub(crate) struct StoredQueueSettings(SettingsCache);
+
+impl StoredQueueSettings {
+    /// Reads the whole settings topic.
+    pub(crate) fn read(layout: &DirectoryLayout) -> Result<Self> {
+        let mut cache = SettingsCache::default();
+        if let Some(partition) = none_if_unknown(layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)))? {
+            cache.read_to_end(&partition)?;
+        }
+        Ok(StoredQueueSettings(cache))
+    }
+
+    /// Returns the settings of a queue, or `None` if none are stored.
+    pub(crate) fn of(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
+        decode(name, &self.0.for_group(name)?)
+    }
 }
 
 fn encode(config: &ShareConsumerConfig) -> SettingsMap {

@@ -31,6 +31,8 @@ pub(in crate::share) struct StoredSettings {
 pub(in crate::share) struct SettingsCache {
     next_offset: Offset,
     by_group: BTreeMap<String, String>,
+    /// The groups whose settings name a dead-letter topic.
+    with_dead_letter_topic: BTreeSet<String>,
     /// The groups whose settings a later, corrupt batch may have replaced.
     doubtful: BTreeSet<String>,
     /// The error for the first corrupt batch in the settings topic. Any group without readable settings may have had
@@ -88,6 +90,10 @@ impl Replay for SettingsCache {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
         self.doubtful.remove(&name);
+        self.with_dead_letter_topic.remove(&name);
+        if String::from_utf8_lossy(record.value().unwrap_or_default()).contains("errors.deadletterqueue.topic.name=") {
+            self.with_dead_letter_topic.insert(name.clone());
+        }
         match record.value() {
             Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
             None => self.by_group.remove(&name),
@@ -130,6 +136,10 @@ impl SettingsCache {
     pub(in crate::share) fn for_group(&self, name: &str) -> Result<SettingsMap> {
         let is_known = self.by_group.contains_key(name) && !self.doubtful.contains(name);
         self.corruption.clone().filter(|_| !is_known).map_or_else(|| Ok(self.last_readable(name)), Err)
+    }
+
+    pub(in crate::share) fn groups_with_dead_letter_topic(&self) -> Vec<String> {
+        self.with_dead_letter_topic.iter().cloned().collect()
     }
 
     pub(in crate::share) fn last_readable(&self, name: &str) -> SettingsMap {

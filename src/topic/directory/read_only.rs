@@ -40,6 +40,13 @@ impl DirectoryLayout {
         Ok(found.filter_map(|(name, found)| Some((found.ok()??.file.id, name.into()))).collect())
     }
 
+    /// Returns the names that any topic file or partition directory has. Looking up another name lists the directory each time.
+    pub(crate) fn possible_topic_names(&self) -> Result<crate::collections::HashSet<String>> {
+        let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+        let of_files = entries.iter().filter_map(|entry| topic_name_from_file_name(&entry.name));
+        Ok(of_files.chain(partition_directories(&entries).into_keys()).map(str::to_owned).collect())
+    }
+
     /// Describes a topic from the current content of its topic file.
     pub(crate) fn describe(&self, name: &str) -> Result<TopicDescription> {
         Ok(self.find_topic(name)?.describe(name))

@@ -1,10 +1,12 @@
 //! The settings that are stored with a queue.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use thalweg::queue::{Priority, Queue, QueueConfig, ShareConsumerConfig};
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::simulation::{Attempt, Background, Cut, Fault, Observer, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Broker, BrokerConfig, CleanupPolicy, Durability, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig,
 };
@@ -275,4 +277,33 @@ fn concurrent_changes_of_different_topic_settings_both_hold() {
         let config = broker.topic("q").unwrap().config().clone();
         assert_eq!((config.get_durability(), config.get_max_message_bytes()), (Durability::Fsync, 2 << 20));
     });
+}
+
+#[test]
+fn listing_the_queues_opens_their_settings_once() {
+    #[derive(Default)]
+    struct SettingsOpens(AtomicUsize);
+
+    impl Observer for SettingsOpens {
+        fn before(&self, attempt: Attempt<'_>) {
+            let is_settings = attempt.path.to_string_lossy().contains("__thalweg_group_configs");
+            self.0.fetch_add(usize::from(is_settings && attempt.kind == OperationKind::Open), Ordering::Relaxed);
+        }
+
+        fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
+    }
+
+    let opens_to_list = |count: usize| {
+        let (world, opens) = (SimulatedDir::new(), Arc::new(SettingsOpens::default()));
+        let broker = world.open();
+        (0..count).for_each(|number| drop(broker.queue(&format!("q{number}")).unwrap()));
+        broker.close().unwrap();
+        let reader = world.disk.open_read_only(world.dir.path(), &BrokerConfig::new()).unwrap();
+        world.disk.set_observer(Some(Arc::<SettingsOpens>::clone(&opens)));
+        assert_eq!(reader.browse_jobs().unwrap().queues().unwrap().len(), count);
+        opens.0.load(Ordering::Relaxed)
+    };
+    let few = opens_to_list(2);
+    assert!(0 < few);
+    assert_eq!(opens_to_list(12), few);
 }
