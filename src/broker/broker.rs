@@ -187,7 +187,7 @@ impl Broker {
         topics.shrink_disk_reserve();
         shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
         threads
-            .start_cleaner(PeriodicTasks::new(&topics, &coordinator, &shares, &config, started_at))
+            .start_cleaner(PeriodicTasks::new(&topics, &coordinator, &shares, &schedule, &config, started_at))
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
         let delete_topic_state = |topic: &str| {

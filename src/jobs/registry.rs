@@ -14,6 +14,7 @@ use super::view::boot_of;
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::SpaceReclaimUrgency;
 use crate::record::BatchStamp;
 use crate::record::Record;
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
@@ -282,7 +283,10 @@ impl Jobs {
     pub(crate) fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
         // A cancelled job needs an outcome, or it would count as done once the schedule has deleted it.
         match self.context.schedule.target_of(id)? {
-            Some(topic) => drop(self.tracker_of_topic(&topic)?),
+            Some(topic) if self.tracker_of_topic(&topic)?.is_some_and(|tracker| tracker.has_left_schedule(id)) => {
+                return Ok(false);
+            }
+            Some(_) => {}
             None => self.check_loaded()?,
         }
         let is_cancelled = self.context.schedule.cancel(id)?;
@@ -372,6 +376,10 @@ impl QueueObserver for Jobs {
         self.tracker_of_controls(queue).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
     }
 
+    fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
+        self.context.schedule.reclaim(urgency)
+    }
+
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord> {
         self.check_loaded()?;
         self.tracker_of_controls(queue).map_or(Ok(DeathRecord::default()), |tracker| tracker.record_death(&job))
@@ -406,6 +414,10 @@ impl ScheduleObserver for Jobs {
         if let Ok(Some(tracker)) = self.tracker_of_topic(partition.name().topic()) {
             tracker.on_scheduled_sent(partition, base_offset, ids);
         }
+    }
+
+    fn is_cancelled(&self, topic: &str, id: ScheduledId) -> bool {
+        matches!(self.tracker_of_topic(topic), Ok(Some(tracker)) if tracker.is_scheduled_job_cancelled(id))
     }
 
     fn release_sent_records(&self) {

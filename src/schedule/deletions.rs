@@ -1,5 +1,5 @@
 //! Invalidation of scheduled entries whose topic was deleted, so that a new topic with the same name does not receive
-//! them.
+//! them. A large purge drops the entries of a queue in the same way.
 //!
 //! A scheduled record stores the name of its target topic, but not the topic id. So when a topic is deleted, the
 //! current end offsets of the non-empty `__schedule` partitions are saved. A scheduled record for that topic below
@@ -53,9 +53,19 @@ impl TopicDeletions {
     /// Records that `topic` was deleted when the schedule topic's partitions had the end offsets `ends`. Returns the
     /// offset commit that persists this.
     pub(super) fn record_deletion(&mut self, topic: &str, ends: EndOffsetByWheelSlot) -> ProgressCommit {
-        let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
+        let commit = commit_for(topic, &ends);
         self.0.insert(topic.to_owned(), ends);
-        (offset_commit_key_for_deletion(topic), 0, text.join(" "))
+        commit
+    }
+
+    /// Returns the offset commit for the last deletion of `topic`, with its end offsets.
+    pub(super) fn commit_of(&self, topic: &str) -> Option<(ProgressCommit, EndOffsetByWheelSlot)> {
+        self.0.get(topic).map(|ends| (commit_for(topic, ends), ends.clone()))
+    }
+
+    /// Returns the slots that may have dropped entries.
+    pub(super) fn slots(&self) -> impl Iterator<Item = i32> {
+        self.0.values().flat_map(|ends| ends.keys().copied())
     }
 
     /// Lowers the end offsets that were saved for deleted topics, where they lie beyond the current end of their
@@ -88,6 +98,11 @@ impl TopicDeletions {
             .map(|(topic, _)| offset_commit_key_for_deletion(&topic))
             .collect()
     }
+}
+
+fn commit_for(topic: &str, ends: &EndOffsetByWheelSlot) -> ProgressCommit {
+    let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
+    (offset_commit_key_for_deletion(topic), 0, text.join(" "))
 }
 
 fn offset_commit_key_for_deletion(topic: &str) -> TopicPartition {

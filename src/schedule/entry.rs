@@ -28,8 +28,11 @@ const ID_HEADER: &str = "__schedule.id";
 /// The generation of a record that was scheduled in a restored directory.
 const GENERATION_HEADER: &str = "__schedule.generation";
 
-/// The only header of a cancellation entry. It holds the id of the cancelled record.
+/// The first header of a cancellation entry. It holds the id of the cancelled record.
 const CANCELLED_HEADER: &str = "__schedule.cancelled";
+
+/// Follows [`CANCELLED_HEADER`] if the record is not to be sent because its topic already has it.
+const SENT_HEADER: &str = "__schedule.sent";
 
 pub(super) type HeaderList<'a> = Vec<(&'a str, Option<Cow<'a, [u8]>>)>;
 
@@ -67,8 +70,15 @@ const INTERVAL_DURABILITY_VALUE: &[u8] = b"interval";
 const FSYNC_DURABILITY_VALUE: &[u8] = b"fsync";
 
 /// Returns the headers of an entry that cancels the record `id`.
-pub(super) fn cancellation_headers(id: ScheduledId) -> HeaderList<'static> {
-    vec![(CANCELLED_HEADER, Some(Cow::Owned(id.to_string().into_bytes())))]
+pub(super) fn cancellation_headers(id: ScheduledId, is_sent_early: bool) -> HeaderList<'static> {
+    let mut headers = vec![(CANCELLED_HEADER, Some(Cow::Owned(id.to_string().into_bytes())))];
+    headers.extend(is_sent_early.then_some((SENT_HEADER, None)));
+    headers
+}
+
+/// Returns the id of the record that `entry` cancels, if that was sent early.
+pub(super) fn sent_early_id(entry: &Record<'_>) -> Option<ScheduledId> {
+    cancelled_id(entry).filter(|_| headers(entry).any(|(name, _)| name == SENT_HEADER))
 }
 
 /// Returns the headers for copying a scheduled record from schedule partition `slot` to a new offset. The first copy

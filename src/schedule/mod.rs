@@ -13,6 +13,7 @@
 //! | `__schedule.generation` | in a restored directory, a number that keeps its ids apart from those that the restore has lost |
 //! | `__schedule.id` | the due time, original partition and original offset, once the entry has moved |
 //! | `__schedule.cancelled` | instead of all other headers: the id of a cancelled record |
+//! | `__schedule.sent` | after that header, if the record was instead sent early |
 //!
 //! The progress within the current hour is committed as an offset of the group `__schedule`. See [`progress`].
 //!
@@ -24,7 +25,7 @@
 //! - Nothing is sent from a slot that is not loaded, because a cancellation may be missing. Nothing is sent or scheduled while the
 //!   progress is unavailable.
 //! - A record that is committed as sent is durable in its topic, regardless of that topic's durability mode. An entry
-//!   is deleted only after it was sent or is durable elsewhere.
+//!   is deleted only after it was sent, is durable elsewhere, or [will never be sent](reclaim).
 //! - No entry is sent to a topic that was created after the entry. See [`deletions`].
 //! - No entry is sent before its due time by the wall clock.
 //!
@@ -47,6 +48,7 @@ mod observer;
 mod overdue;
 mod progress;
 mod read_only;
+mod reclaim;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod schedule;
 mod sending;

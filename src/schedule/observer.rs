@@ -1,6 +1,6 @@
 //! The calls through which the jobs layer follows scheduled records, and reads those that are still stored.
 
-use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry, target_topic_of};
+use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry, sent_early_id, target_topic_of};
 use super::id::ScheduledId;
 use super::overdue::for_each_record;
 use super::schedule::{Schedule, single_batch_fetch_options};
@@ -21,6 +21,9 @@ pub(crate) trait ScheduleObserver: Send + Sync {
 
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
     fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]);
+
+    /// Returns whether a record for `topic` is durably cancelled, so that its entry can be removed. It must not wake a task.
+    fn is_cancelled(&self, topic: &str, id: ScheduledId) -> bool;
 
     /// Lets the records that were sent or skipped so far be deleted, because the progress covers them or their space is needed.
     fn release_sent_records(&self);
@@ -47,6 +50,7 @@ pub(crate) enum SendDecision {
 #[must_use]
 pub(crate) struct ScanReport {
     pub(crate) cancelled: HashSet<ScheduledId>,
+    pub(crate) sent_early: HashSet<ScheduledId>,
     pub(crate) unread: UnreadSlots,
 }
 
@@ -158,7 +162,10 @@ impl Schedule {
                 let mut targets = SlotTargets::default();
                 let read = for_each_record(slot, *offset..end, |entry| {
                     targets.add(target_topic_of(entry));
-                    report.cancelled.extend(cancelled_id(entry));
+                    match sent_early_id(entry) {
+                        Some(id) => _ = report.sent_early.insert(id),
+                        None => report.cancelled.extend(cancelled_id(entry)),
+                    }
                     let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                     let is_deleted =
                         |topic| matches!(none_if_unknown(self.target_topic(topic, number, entry.offset())), Ok(None));

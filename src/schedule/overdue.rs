@@ -313,10 +313,15 @@ impl Schedule {
 /// Reads the records of a partition from `offset`. If they are corrupt or deleted, returns an empty result whose next
 /// offset is past them. Corruption is logged.
 pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
+    read_noting_corruption(slot, offset, &mut false)
+}
+
+fn read_noting_corruption(slot: &Partition, offset: Offset, has_skipped: &mut bool) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {
             ErrorKind::CorruptRecord { offset, .. } => {
                 tracing::warn!("skipping a corrupt record while counting or indexing records: {error}");
+                *has_skipped = true;
                 Ok(Records::empty(slot.name().clone(), offset + 1))
             }
             ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
@@ -340,8 +345,8 @@ pub(crate) fn for_each_record(
 ) -> Result<RangeRead> {
     let mut has_skipped = false;
     while !offsets.is_empty() {
-        let records = read_skipping_corruption(partition, offsets.start)?;
-        has_skipped |= records.is_empty() && partition.log_start()? <= offsets.start;
+        let records = read_noting_corruption(partition, offsets.start, &mut has_skipped)?;
+        has_skipped |= records.next_offset() <= offsets.start && partition.log_start()? <= offsets.start;
         for record in &records {
             visit(&record);
         }

@@ -16,6 +16,7 @@ use super::left_slots::LeftSlots;
 use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
 use super::progress::{ProgressCommit, WheelProgress};
+use super::reclaim::SlotsToReclaim;
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
 use super::targets::KnownTargets;
@@ -54,6 +55,10 @@ pub(crate) struct Schedule {
     pub(super) left_slots: Mutex<LeftSlots>,
     /// No other lock is taken while this one is held.
     pub(super) known_targets: Mutex<KnownTargets>,
+    /// No other lock is taken while this one is held.
+    pub(super) slots_to_reclaim: Mutex<SlotsToReclaim>,
+    /// Held while a deletion is stored, so that an older one cannot be stored last.
+    storing_deletion: WakeDeferringMutex<()>,
     /// Why the progress and the deletions could not be loaded.
     progress_error: Option<Error>,
     /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
@@ -181,6 +186,8 @@ impl Schedule {
         };
         let wheel = TimingWheel::new(stored.wheel, initial_wheel_hour(hour_of(now)));
         let schedule = Arc::new(Schedule {
+            slots_to_reclaim: Mutex::new(stored.deletions.slots().map(|slot| (slot, None)).collect()),
+            storing_deletion: WakeDeferringMutex::default(),
             topic_deletions: RwLock::new(stored.deletions),
             left_slots: Mutex::new(stored.left_slots),
             known_targets: Mutex::default(),
@@ -301,17 +308,28 @@ impl Schedule {
         if !self.may_have_stored(id)? {
             return Ok(false);
         }
+        self.append_cancellation(id, false)?.map_or(Ok(false), |write| write.wait().map(|()| true))
+    }
+
+    /// Keeps the wheel from sending a record, unless it may have started to. `is_sent_early` says that the record is durable in its
+    /// topic. Returns the write, if there is one.
+    pub(crate) fn append_cancellation(&self, id: ScheduledId, is_sent_early: bool) -> Result<Option<PendingWrite>> {
         let empty = ProducerRecord { value: None, ..ProducerRecord::new(SCHEDULE_TOPIC, "") };
-        let mut entry = NewEntry::new(&empty, &cancellation_headers(id), id.at(), EntryKind::Cancel(id), None)?;
-        while !self.position.read().may_have_started_sending(id) {
+        let mut entry =
+            NewEntry::new(&empty, &cancellation_headers(id, is_sent_early), id.at(), EntryKind::Cancel(id), None)?;
+        while !self.may_have_started_sending(id) {
             let slot = self.choose_slot(id.at())?;
             let appended = self.try_append(&mut entry, &slot);
             slot.partition.wake_waiters();
             if let Some((_, write)) = appended? {
-                return write.wait().map(|()| true);
+                return Ok(Some(write));
             }
         }
-        Ok(false)
+        Ok(None)
+    }
+
+    pub(crate) fn may_have_started_sending(&self, id: ScheduledId) -> bool {
+        self.position.read().may_have_started_sending(id)
     }
 
     /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
@@ -373,17 +391,28 @@ impl Schedule {
         // Look up the topic before checking `topic_deletions`. A deletion is recorded there before the name can be
         // reused, so if the lookup finds a recreated topic, the check sees the deletion.
         let topic = self.topics.find(name);
-        if self.topic_deletions.read().is_entry_for_deleted_topic(name, slot, offset) {
+        if self.is_dropped(name, slot, offset) {
             Err(topic_deleted_error(name))
         } else {
             topic?.ok_or_else(|| Error::storage(format!("topic {name} is missing, although it was not deleted")))
         }
     }
 
+    pub(super) fn is_dropped(&self, topic: &str, slot: i32, offset: Offset) -> bool {
+        self.topic_deletions.read().is_entry_for_deleted_topic(topic, slot, offset)
+    }
+
     /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
     pub(crate) fn drop_records_of_deleted_topic(&self, name: &str) -> Result<()> {
+        self.drop_records(name);
+        self.store_dropped_records(name)
+    }
+
+    /// Keeps the wheel from sending the records that are scheduled for a topic so far, except those that it has already read for
+    /// sending. It wakes no task. The next open sends them, unless the caller [stores](Self::store_dropped_records) that.
+    pub(crate) fn drop_records(&self, name: &str) {
         // A schedule that cannot be opened must not prevent the deletion of topics.
-        let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return Ok(()) };
+        let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return };
         let range_of = |slot| loaded_offsets(slots.as_ref().ok()?, slot);
         let end_if_used = |slot| {
             // Recovery can find a failed write beyond the end.
@@ -395,12 +424,24 @@ impl Schedule {
             let offsets = range_of(slot).filter(|_| !has_failed()).unwrap_or(0..Offset::MAX);
             (!offsets.is_empty()).then_some((slot, offsets.end))
         };
-        let (commit, ends, obsolete) = {
+        let mut topic_deletions = self.topic_deletions.write();
+        let ends: EndOffsetByWheelSlot = (0..SCHEDULE_PARTITIONS).filter_map(end_if_used).collect();
+        if !ends.is_empty() {
+            topic_deletions.record_deletion(name, ends);
+        }
+    }
+
+    pub(crate) fn store_dropped_records(&self, name: &str) -> Result<()> {
+        let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return Ok(()) };
+        let _storing = self.storing_deletion.lock();
+        let (obsolete, (commit, ends)) = {
             let mut topic_deletions = self.topic_deletions.write();
-            let ends: EndOffsetByWheelSlot = (0..SCHEDULE_PARTITIONS).filter_map(end_if_used).collect();
-            let obsolete = topic_deletions.remove_obsolete_deletions(|slot| Some(range_of(slot)?.start));
-            ((!ends.is_empty()).then(|| topic_deletions.record_deletion(name, ends.clone())), ends, obsolete)
+            let log_start = |slot| Some(loaded_offsets(slots.as_ref().ok()?, slot)?.start);
+            (topic_deletions.remove_obsolete_deletions(log_start), topic_deletions.commit_of(name).unzip())
         };
+        let ends = ends.unwrap_or_default();
+        self.slots_to_reclaim.lock().extend(ends.keys().map(|slot| (*slot, None)));
+        ends.keys().for_each(|slot| self.overdue.lock().invalidate_slot_counts(*slot));
         // Sync the schedule partitions before recording their end offsets. Otherwise a power failure could truncate a
         // partition, and records scheduled later would get offsets below the recorded end and be dropped by mistake.
         for (slot, end) in ends.into_iter().filter(|(_, end)| *end < Offset::MAX) {
@@ -510,7 +551,14 @@ impl Schedule {
             Ok(records) => return Ok(records),
             Err(error) => error,
         };
-        let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
+        let offset = match error.kind() {
+            ErrorKind::CorruptRecord { offset, .. } => offset,
+            // Obsolete entries can be deleted at any time.
+            ErrorKind::OffsetOutOfRange { log_start, .. } if offset < *log_start => {
+                return Ok(Records::empty(slot.name().clone(), *log_start));
+            }
+            _ => return Err(error),
+        };
         self.observer().map_or(Ok(()), |observer| observer.on_records_lost(slot))?;
         self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
         tracing::error!("skipping corrupt scheduled records, which are lost: {error}");

@@ -169,7 +169,7 @@ impl DueEntriesSender {
         for key in self.unsent.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
                 schedule.overdue.lock().invalidate_slot_counts(number);
-                self.processed.insert(key); // already counted as unreadable
+                self.processed.insert(key); // it was obsolete, or is already counted as unreadable
                 continue;
             };
             let first = entries.iter().next();

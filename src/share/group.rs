@@ -111,6 +111,8 @@ pub(super) struct GroupMembers {
     queue_config: Option<ShareConsumerConfig>,
     /// Whether joins are rejected because the group is being reset or deleted.
     is_join_blocked: bool,
+    /// Since when the group is known to have neither a member nor a topic with its name.
+    unused_since: Option<Instant>,
 }
 
 /// Guard of an empty group. No member can join the group until the guard is dropped.
@@ -153,6 +155,12 @@ pub(super) enum MemberKind {
 }
 
 impl GroupMembers {
+    /// Returns since when each call has found the group unused, without a member having joined.
+    pub(super) fn note_topic_missing(&mut self, is_unused: bool, now: Instant) -> Option<Instant> {
+        self.unused_since = self.unused_since.or(Some(now)).filter(|_| is_unused);
+        self.unused_since
+    }
+
     fn has_member_of_kind(&self, kind: MemberKind) -> bool {
         self.by_member_number.values().any(|member| member.kind == kind)
     }
@@ -210,6 +218,7 @@ impl ShareGroup {
         let (member_number, rule_changes) = {
             let mut members = self.members.lock();
             members.check_joinable(&self.name)?;
+            members.unused_since = None;
             let mut rules = GroupRules::new(config);
             rules.is_for_queue = kind == MemberKind::Queue; // the queue's topic may not exist yet
             let rule_changes = match (kind, self.rules().filter(|_| members.has_in_process_member())) {

@@ -218,7 +218,9 @@ impl ShareGroups {
         let queues: Vec<_> =
             queues.filter_map(|queue| Some((queue.log().ok()?.share_group_reset_count(), queue))).collect();
         let groups_by_topic = self.groups_by_topic();
-        let (mut freed, mut outcome) = (0, Ok(()));
+        let observer = self.context.queues.observer().filter(|_| !is_retaining);
+        let (mut freed, mut outcome) =
+            observer.map_or((0, Ok(())), |observer| observer.reclaim_scheduled_jobs(urgency));
         for (rewinds, queue) in queues.into_iter().filter(|(_, queue)| queue.log().is_ok_and(is_included)) {
             let ranges = groups_by_topic.unfinished_offset_ranges(&queue, ranges_max, partitions_to_wake);
             let everything = || std::iter::once(0..Offset::MAX).collect();

@@ -4,7 +4,9 @@
 use crate::broker::Engine;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::share::Priority;
+use crate::group::GroupCoordinator;
+use crate::schedule::Schedule;
+use crate::share::{Priority, ShareGroups};
 use crate::sync::Arc;
 use crate::topic::{Topic, is_internal};
 
@@ -74,11 +76,8 @@ impl Engine {
         }
     }
 
-    /// Removes what the groups and the schedule store for a deleted topic.
     fn delete_topic_state(&self, topic: &str) -> Result<()> {
-        self.share_groups.remove_deleted_topic(topic)?;
-        self.schedule.drop_records_of_deleted_topic(topic)?;
-        self.coordinator.delete_topic_offsets(topic)
+        delete_topic_state(&self.share_groups, &self.schedule, &self.coordinator, topic)
     }
 
     /// Deletes the topics with the jobs of high and low priority of the queue `name`, if its own topic does not exist.
@@ -109,6 +108,18 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Removes what the groups and the schedule store for a deleted topic.
+pub(in crate::broker) fn delete_topic_state(
+    shares: &ShareGroups,
+    schedule: &Schedule,
+    coordinator: &GroupCoordinator,
+    topic: &str,
+) -> Result<()> {
+    shares.remove_deleted_topic(topic)?;
+    schedule.drop_records_of_deleted_topic(topic)?;
+    coordinator.delete_topic_offsets(topic)
 }
 
 fn is_missing(error: &Error) -> bool {

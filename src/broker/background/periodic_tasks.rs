@@ -4,9 +4,11 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::task_schedule::{DueTasks, TaskSchedule};
+use crate::broker::admin::topic_changes::delete_topic_state;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::group::GroupCoordinator;
+use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, Mutex};
 use crate::topic::{ThrottleSleepOutcome, Topics};
@@ -31,6 +33,7 @@ pub(in crate::broker) struct PeriodicTasks {
     topics: Arc<Topics>,
     coordinator: Arc<GroupCoordinator>,
     shares: Arc<ShareGroups>,
+    scheduled_records: Arc<Schedule>,
     clock: Arc<dyn Clock>,
     config: BrokerConfig,
     schedule: Mutex<TaskSchedule>,
@@ -50,6 +53,7 @@ impl PeriodicTasks {
         topics: &Arc<Topics>,
         coordinator: &Arc<GroupCoordinator>,
         shares: &Arc<ShareGroups>,
+        scheduled_records: &Arc<Schedule>,
         config: &BrokerConfig,
         opened_at: Instant,
     ) -> Self {
@@ -58,6 +62,7 @@ impl PeriodicTasks {
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             shares: Arc::clone(shares),
+            scheduled_records: Arc::clone(scheduled_records),
             clock: Arc::clone(&topics.layout().clock),
             config: config.clone(),
             schedule: Mutex::new(TaskSchedule::new(config, opened_at, neglect)),
@@ -136,6 +141,9 @@ impl PeriodicTasks {
             self.panic_counter().catch("retention enforcement", || {
                 let _ = self.topics.enforce_retention_until(deadline);
                 self.coordinator.report_records_deleted_before_consumed();
+                let delete_state =
+                    |topic: &str| delete_topic_state(&self.shares, &self.scheduled_records, &self.coordinator, topic);
+                self.shares.delete_remains_of_queues(&|topic| self.topics.delete(topic, None, delete_state).map(drop));
             });
         }
         if due.job_deletion {

@@ -26,6 +26,6 @@ pub(in crate::check) fn is_compacted_segment_missing(
         let text = read_text(disk, &dir.with_file_name(format!("{topic}{TOPIC_FILE_EXTENSION}")));
         text.is_ok_and(|text| TopicFile::from_text(&text).is_ok_and(|file| file.config.get_retention_share_hold()))
     };
-    let was_compacted_here = checkpoint.cleaner_offset > 0 || is_queue();
+    let was_compacted_here = checkpoint.cleaner_offset > 0 || topic == crate::topic::SCHEDULE_TOPIC || is_queue();
     is_found_by_open || was_compacted_here && disk.entry(&dir.with_file_name(KAFKA_CLEANER_CHECKPOINT)).is_err()
 }

@@ -34,6 +34,11 @@ impl QueueState {
             .map_or_else(|| self.latest_outcome(id).filter(|kind| kind.is_final()), |undecided| undecided.before)
     }
 
+    /// Returns whether a job is durably cancelled, replaced or purged.
+    pub(in crate::jobs) fn is_cancelled(&self, id: JobId) -> bool {
+        self.final_outcome(id).is_some_and(OutcomeKind::is_cancellation)
+    }
+
     /// Returns whether all final outcomes of a job are durable.
     pub(in crate::jobs) fn is_decided(&self, id: JobId) -> bool {
         !self.undecided.contains_key(&id)
@@ -89,6 +94,19 @@ impl QueueState {
     /// Returns the outcome for a scheduled job that is purged, unless it has ended or entered the queue.
     pub(in crate::jobs) fn purge(&self, id: JobId) -> Option<Change<'static>> {
         (self.is_scheduled(id) && !self.is_ending(id)).then(|| self.outcome(id, OutcomeKind::Purged, 0, None))
+    }
+
+    /// Reports that the schedule has durably dropped a job, which was [forgotten](QueueState::forget_unsent_jobs) before. Returns
+    /// whether the job would otherwise have run.
+    pub(in crate::jobs) fn on_dropped(&mut self, id: JobId) -> bool {
+        if !self.is_scheduled(id) {
+            return false;
+        }
+        let would_run = !self.is_ending(id) && self.replacement_of(id).is_none();
+        self.end_replacement(id);
+        self.remove_from_index(id);
+        self.effects.push(Effect::Wake(Some(id)));
+        would_run
     }
 
     /// Returns what must be durable before the record of a job that has succeeded is accepted. It is usually nothing.
@@ -160,7 +178,10 @@ impl QueueState {
             self.release_key(job);
             match self.location_of(id) {
                 Some(location) => self.effects.push(Effect::Withdraw(id, location)),
-                None => self.remove_from_index(id),
+                None => {
+                    self.effects.extend(self.is_scheduled(id).then_some(Effect::ReclaimEntry(id)));
+                    self.remove_from_index(id);
+                }
             }
             self.effects.push(Effect::Wake(Some(id)));
         }

@@ -84,10 +84,12 @@ impl QueueState {
         self.moved_after(None).any(|(_, at)| at.is_none())
     }
 
-    /// Forgets the jobs in the schedule, of which some are lost. Their due times are too late for [`forget_before`](Self::forget_before).
-    pub(in crate::jobs) fn forget_unsent_jobs(&mut self) {
+    /// Forgets the jobs in the schedule, of which some are about to be lost, and returns them. Their due times are too late for
+    /// [`forget_before`](Self::forget_before).
+    pub(in crate::jobs) fn forget_unsent_jobs(&mut self) -> Vec<JobId> {
         let unsent: Vec<_> = self.moved_after(None).filter(|(_, at)| at.is_none()).map(|(id, _)| id).collect();
         self.forget_with_origins(&PositionSet::default(), &unsent);
+        unsent
     }
 
     /// Forgets the jobs in these records of a partition, and returns those that have moved there. The queue's record must be durable
@@ -103,8 +105,11 @@ impl QueueState {
     pub(super) fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
         let origins = moved.iter().map(|id| id.position()).map(|(source, offset)| (source, offset..offset + 1));
         let newest = moved.iter().map(|id| id.timestamp()).fold(self.wall_time(), Timestamp::max);
-        if self.forget(&records.iter().chain(origins).collect()) {
-            self.record.skipped_before = self.record.skipped_before.max(newest.saturating_add(1));
+        // A range that was widened may already have the position of a job that is due later.
+        if self.forget(&records.iter().chain(origins).collect())
+            || !moved.is_empty() && self.record.skipped_before <= newest
+        {
+            self.change_record().skipped_before = self.record.skipped_before.max(newest.saturating_add(1));
         }
         self.start_expiry(); // the marks merge the ranges
     }

@@ -111,6 +111,8 @@ pub(super) enum Effect {
     StoreSuccess(Job),
     /// Wake the callers that wait for this job, or for any job.
     Wake(Option<JobId>),
+    /// Let the schedule free the space of this job.
+    ReclaimEntry(JobId),
     /// Scan the queue again, and report its [revived](QueueState::revived) jobs.
     Rebuild,
     /// Run the maintenance after this many milliseconds at the latest.

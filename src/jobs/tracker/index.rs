@@ -118,6 +118,13 @@ impl Locked<'_> {
         let mut scan = IndexScan::new(UnreadSources { slots: scheduled.report.unread.clone(), ..unread });
         for entry in scheduled.of(tracker.name()) {
             let id = JobId::scheduled(tracker.tag(), entry.id);
+            let is_sent_early = scheduled.report.sent_early.contains(&entry.id);
+            if is_sent_early || self.is_cancelled(id) {
+                tracker.context.schedule.on_entry_obsolete(entry.id);
+            }
+            if is_sent_early {
+                continue;
+            }
             if scheduled.report.cancelled.contains(&entry.id) {
                 let (outcome, now) = (self.adopt_cancellation(id), self.wall_time());
                 if outcome.is_some() && self.commit(outcome).is_err() {

@@ -199,6 +199,9 @@ impl Locked<'_> {
             Effect::Wake(None) => {
                 self.wakeups.waiters.extend(std::mem::take(&mut backlog.waiters).into_values().flatten())
             }
+            Effect::ReclaimEntry(id) => {
+                id.scheduled_id().into_iter().for_each(|id| tracker.context.schedule.on_entry_obsolete(id))
+            }
             Effect::Rebuild => {
                 backlog.needs_rebuild = true;
                 tracker.schedule_maintenance(Duration::ZERO);

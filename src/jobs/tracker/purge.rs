@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::Tracker;
 use super::relocation::location_in;
+use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::id::JobId;
 use crate::jobs::lost::reused_offsets;
@@ -12,10 +13,13 @@ use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, aborted_records, scan_records};
 use crate::schedule::ScheduledId;
-use crate::share::JobLocation;
+use crate::share::{JobLocation, Priority};
 use crate::topic::Partition;
 use crate::topic::QueueSpace;
 use crate::types::{Offset, Timestamp};
+
+/// A purge of up to this many scheduled jobs stores an outcome for each, which affects the status of no other job.
+const PURGED_OUTCOMES_MAX: Cap<usize> = Cap::new(1000, 1);
 
 impl Tracker {
     /// Durably removes all unfinished jobs, and returns their number.
@@ -46,12 +50,41 @@ impl Tracker {
 
     fn purge_scheduled(&self) -> Result<u64> {
         self.complete_replacements()?;
-        let count = self.end_jobs(&self.scheduled_ids(None, usize::MAX)?, QueueState::purge)?;
+        let ids = self.scheduled_ids(None, PURGED_OUTCOMES_MAX.get() + 1)?;
+        let count = if ids.len() <= PURGED_OUTCOMES_MAX.get() {
+            self.end_jobs(&ids, QueueState::purge)?
+        } else {
+            self.drop_scheduled()?
+        };
         if self.lock().has_undecided_scheduled_job() {
             self.context.store.pending_write()?.wait()?; // that job was not listed, and would outlive the purge
         }
         self.lock().release_ended_scheduled_keys();
         Ok(count)
+    }
+
+    /// Makes the schedule drop all jobs of the queue, without an outcome for each. Returns their number.
+    fn drop_scheduled(&self) -> Result<u64> {
+        let schedule = &self.context.schedule;
+        let mut topics = Vec::from(Priority::ALL.map(|priority| priority.topic_of(self.name())));
+        topics.retain(|topic| !matches!(self.context.topics.find(topic), Ok(None)));
+        let mut locked = self.lock(); // so that no job is dropped without being forgotten
+        let unsent = locked.forget_unsent_jobs();
+        locked.commit([])?;
+        locked.sync_store()?;
+        self.topic()?; // or the jobs of a new queue with this name would be dropped
+        topics.iter().for_each(|topic| schedule.drop_records(topic));
+        drop(locked);
+        topics.iter().try_for_each(|topic| schedule.store_dropped_records(topic))?;
+        // Only an outcome stops a job that the wheel has already read.
+        let may_be_sent = |id: &JobId| id.scheduled_id().is_none_or(|id| schedule.may_have_started_sending(id));
+        let (due, dropped): (Vec<_>, Vec<_>) = unsent.into_iter().partition(may_be_sent);
+        let mut count = 0;
+        for ids in dropped.chunks(CHANGES_PER_BATCH.get()) {
+            let mut locked = self.lock();
+            count += ids.iter().filter(|id| locked.on_dropped(**id)).count() as u64;
+        }
+        Ok(count + self.end_jobs(&due, QueueState::purge)?)
     }
 
     /// Durably forgets the unfinished jobs of `partition` below `end`, which would count as done once they are deleted or skipped.

@@ -64,6 +64,20 @@ impl Tracker {
         Ok(())
     }
 
+    /// Implements [`ScheduleObserver::is_cancelled`](crate::schedule::ScheduleObserver::is_cancelled).
+    pub(in crate::jobs) fn is_scheduled_job_cancelled(&self, scheduled: ScheduledId) -> bool {
+        self.state.lock().0.is_cancelled(JobId::scheduled(self.tag(), scheduled))
+    }
+
+    /// Returns whether a job that the schedule still stores is known to have entered the queue, or to have been dropped.
+    pub(in crate::jobs) fn has_left_schedule(&self, scheduled: ScheduledId) -> bool {
+        let (id, locked) = (JobId::scheduled(self.tag(), scheduled), self.lock());
+        locked.has_index()
+            && locked.check_index_is_complete().is_ok()
+            && !locked.is_scheduled(id)
+            && !locked.is_cancelled(id)
+    }
+
     /// Returns whether `id` is that of a job of this queue.
     pub(crate) fn owns_id(&self, id: JobId) -> bool {
         id.queue() == self.tag()

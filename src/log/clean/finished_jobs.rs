@@ -38,6 +38,8 @@ pub(crate) struct UnfinishedJobOffsets {
     /// How often a share group had started or been reset on the log when `ranges` was computed. If
     /// [`Log::share_group_reset_count`] now returns a different number, `ranges` is outdated.
     pub(in crate::log) share_group_reset_count: u64,
+    /// Whether the log is not a queue, and its owner wants the other records removed regardless of its retention.
+    is_for_internal_log: bool,
 }
 
 impl UnfinishedJobOffsets {
@@ -51,7 +53,15 @@ impl UnfinishedJobOffsets {
             }
             joins
         });
-        UnfinishedJobOffsets { ranges: ranges.into(), share_group_reset_count: rewinds }
+        UnfinishedJobOffsets { ranges: ranges.into(), share_group_reset_count: rewinds, is_for_internal_log: false }
+    }
+
+    /// Describes the records that the owner of an internal log still needs. It must keep all others from being needed again.
+    pub(crate) fn of_internal_log(log: &Log, ranges: Vec<Range<Offset>>) -> Self {
+        UnfinishedJobOffsets {
+            is_for_internal_log: true,
+            ..UnfinishedJobOffsets::new(ranges, log.share_group_reset_count())
+        }
     }
 
     /// Returns the first unfinished offset.
@@ -148,7 +158,8 @@ pub(in crate::log) fn remove_finished_jobs(
     let is_writable = log.fatal_error.get().is_none() && log.view.damaged_ranges().is_empty();
     let offsets = log.log_start()..log.log_end();
     let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
-    if !log.is_job_queue() || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+    let is_allowed = log.is_job_queue() || unfinished.is_for_internal_log;
+    if !is_allowed || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
         return Ok(0);
     }
     // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.
@@ -291,7 +302,9 @@ impl FinishedJobRemoval<'_> {
 
     /// Returns whether the retention settings allow deleting the finished records of a segment.
     fn retention_allows_removal(&self, segment: &Arc<Segment>, estimate: SegmentRewriteEstimate, excess: u64) -> bool {
-        (0 < excess && estimate.freed_bytes <= excess) || is_past_retention(self.log, segment, self.now)
+        self.unfinished.is_for_internal_log
+            || (0 < excess && estimate.freed_bytes <= excess)
+            || is_past_retention(self.log, segment, self.now)
     }
 
     /// Returns an estimate of how much space removing the finished jobs from `segment` would free, from the cache if

@@ -155,6 +155,10 @@ impl QueueRegistry {
         let _ = self.observer.set(observer); // a broker has one jobs layer
     }
 
+    pub(in crate::share) fn observer(&self) -> Option<Arc<dyn QueueObserver>> {
+        self.observer.get()?.upgrade()
+    }
+
     /// Returns the controls of the queue whose own topic is `topic`.
     pub(in crate::share) fn controls(&self, topic: &Topic) -> Arc<QueueControls> {
         let create = || {

@@ -5,6 +5,9 @@ use crate::share::groups::ShareGroups;
 use crate::share::redrive_tracking_group_id;
 use crate::topic::none_if_unknown;
 
+/// How long the group of a queue outlives its topic and its last handle, at least.
+const REMAINS_DELAY: std::time::Duration = std::time::Duration::from_secs(240);
+
 impl ShareGroups {
     /// Implements [`Broker::delete_queue`](crate::Broker::delete_queue). The group and the settings go last, because they show a
     /// repeated call that the queue has existed, and where its dead letters are.
@@ -33,14 +36,65 @@ impl ShareGroups {
         self.discard_dead_letters_of_deleted_queue(name)?;
         let letters = format!("dlq.{name}");
         if !self.is_used_by_others(&letters, name)? {
-            none_if_unknown(delete_topic(&letters))?;
-            let redrives = redrive_tracking_group_id(&letters);
-            self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose()?;
+            self.delete_dead_letter_topic(&letters, &delete_topic)?;
         }
         guard.as_mut().map_or(Ok(()), |guard| self.delete_locked(guard))?;
         let _altering = context.settings.alter_lock.lock();
         // Another thread may have created the queue again.
         if self.is_share_group(name) { Ok(()) } else { context.settings.store(context, name, &Default::default()) }
+    }
+
+    /// Deletes the group, the settings and the empty dead-letter topic of each queue that was deleted as a topic, once it has no open
+    /// handle and no dead letter. A program that deletes the group itself has [`REMAINS_DELAY`] to do so.
+    pub(crate) fn delete_remains_of_queues(&self, delete_topic: &dyn Fn(&str) -> Result<()>) {
+        let (context, now) = (&*self.context, self.context.clock.instant());
+        for group in self.all() {
+            let is_unused = group.members.lock().by_member_number.is_empty()
+                && matches!(context.topics.find(&group.name), Ok(None));
+            let since = group.members.lock().note_topic_missing(is_unused, now);
+            if since.is_some_and(|since| since + REMAINS_DELAY <= now)
+                && let Err(error) = self.delete_remains(&group.name, delete_topic)
+            {
+                tracing::warn!("cannot delete what is left of the queue {}; it is tried again: {error}", group.name);
+            }
+        }
+    }
+
+    fn delete_remains(&self, name: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {
+        let context = &*self.context;
+        let _altering = context.settings.alter_lock.lock(); // a handle that is opened meanwhile waits, and creates a new queue
+        let is_left = self.is_share_group(name)
+            && context.topics.find(name)?.is_none()
+            && context.coordinator.topics_with_share_state(name)?.is_empty();
+        let Some(config) = is_left.then(|| self.stored_queue_config(name)).transpose()?.flatten() else {
+            return Ok(());
+        };
+        let letters = format!("dlq.{name}");
+        if self.is_used_by_others(&letters, name)?
+            || config.get_dead_letter_topic().map_or(Ok(false), |it| self.has_unhandled_letters(&it))?
+        {
+            return Ok(());
+        }
+        let Ok(mut guard) = self.existing_group(name)?.block_joins(true) else { return Ok(()) };
+        self.delete_dead_letter_topic(&letters, delete_topic)?;
+        self.delete_locked(&mut guard)?;
+        context.settings.store(context, name, &Default::default())
+    }
+
+    fn delete_dead_letter_topic(&self, letters: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {
+        none_if_unknown(delete_topic(letters))?;
+        let redrives = redrive_tracking_group_id(letters);
+        self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose().map(drop)
+    }
+
+    fn has_unhandled_letters(&self, letters: &str) -> Result<bool> {
+        let Some(topic) = self.context.topics.find(letters)? else { return Ok(false) };
+        for partition in topic.loaded_partitions()? {
+            if self.next_unhandled_offset_finder(partition)?(partition.log_start()?) < partition.log_end()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether the group of a queue that has lost its topic is deleted too, or is being deleted.
@@ -50,7 +104,9 @@ impl ShareGroups {
 
     /// Returns whether the dead-letter topic `letters` has unhandled records, or another group than `queue` reads or writes it.
     fn is_used_by_others(&self, letters: &str, queue: &str) -> Result<bool> {
-        let Some(topic) = self.context.topics.find(letters)? else { return Ok(false) };
+        if self.context.topics.find(letters)?.is_none() {
+            return Ok(false);
+        }
         let (coordinator, redrives) = (&self.context.coordinator, redrive_tracking_group_id(letters));
         coordinator.check_all_groups_loaded()?;
         let mut is_used = coordinator
@@ -61,9 +117,7 @@ impl ShareGroups {
         for (group, topics) in coordinator.topics_with_share_state_by_group() {
             is_used |= group != redrives && topics.iter().any(|topic| topic.name == letters);
         }
-        for partition in topic.loaded_partitions()? {
-            is_used |= self.next_unhandled_offset_finder(partition)?(partition.log_start()?) < partition.log_end()?;
-        }
+        is_used |= self.has_unhandled_letters(letters)?;
         for group in self.all().iter().filter(|group| *group.name != *queue) {
             is_used |= self.dead_letter_topic(&group.name)?.is_some_and(|other| other == letters);
         }

@@ -21,6 +21,7 @@ pub(super) use rate_limit::{RateLimit, RateLimiter};
 
 use super::SharePartition;
 use crate::error::Result;
+use crate::log::SpaceReclaimUrgency;
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
@@ -106,6 +107,9 @@ pub(crate) trait QueueObserver: Send + Sync {
 
     /// Withdraws the cancelled jobs again, after a share-partition of the queue was created or reset.
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;
+
+    /// Frees the space of scheduled jobs that will never run. Returns the bytes freed, and the first error. Wakers are deferred.
+    fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>);
 
     /// Records that a job is dead. After an error, the job stays in its queue and the call is repeated.
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord>;

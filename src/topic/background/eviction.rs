@@ -56,6 +56,25 @@ impl Topics {
         }
     }
 
+    /// Removes the records of an internal partition that lie outside the sorted ranges `needed`, as far as that is worth its I/O.
+    /// Returns the bytes freed. The caller must wake the partition's waiters after releasing its locks.
+    pub(crate) fn remove_unneeded_records(
+        &self,
+        partition: &Partition,
+        needed: Vec<std::ops::Range<crate::types::Offset>>,
+        urgency: SpaceReclaimUrgency,
+    ) -> Result<u64> {
+        self.catch_partition_panic(partition, || {
+            let (log, now) = (partition.log()?, self.layout.clock.now());
+            let (size, first) = (log.size(), needed.first().map_or(0, |range| range.start));
+            if log.log_start() < first {
+                log.delete_records(first, now)?; // unlike a rewrite, this needs no free space
+            }
+            let deleted = size.saturating_sub(log.size());
+            Ok(deleted + log.remove_finished_jobs(&UnfinishedJobOffsets::of_internal_log(log, needed), urgency, now)?)
+        })
+    }
+
     /// Shrinks the disk space that is preallocated for rewriting the segments of logs on a full disk. It keeps as
     /// much as the most demanding partition needs.
     pub(crate) fn shrink_disk_reserve(&self) {

@@ -75,7 +75,9 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
         LastShutdown::Crash | LastShutdown::CrashWithDamagedJournal => checkpoint.offset_gaps_allowed_below > 0,
         LastShutdown::Close => {
             checkpoint.offset_gaps_allowed_below > 0
-                && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
+                && (checkpoint.cleaner_offset > 0
+                    || context.config.get_retention_share_hold()
+                    || context.partition.topic().starts_with("__"))
         }
     });
     let may_have_discarded =

@@ -1,0 +1,91 @@
+//! Freeing the space of entries that will never be sent, before the wheel reaches their hour.
+//!
+//! An entry is obsolete if its topic's entries were [dropped](super::deletions), if its job is durably cancelled, or if it was sent
+//! early. It is removed like a finished job of a queue: the other entries keep their offsets, and thus their ids.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::entry::{ScheduledEntry, sent_early_id};
+use super::id::ScheduledId;
+use super::overdue::for_each_record;
+use super::schedule::Schedule;
+use crate::collections::HashSet;
+use crate::error::Result;
+use crate::log::SpaceReclaimUrgency;
+use crate::record::Record;
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::Offset;
+
+/// The slots that may have obsolete entries, each with the urgency of the last attempt to remove them.
+pub(super) type SlotsToReclaim = BTreeMap<i32, Option<SpaceReclaimUrgency>>;
+
+impl Schedule {
+    /// Notes that the entry of `id` has become obsolete.
+    pub(crate) fn on_entry_obsolete(&self, id: ScheduledId) {
+        self.slots_to_reclaim.lock().insert(id.wheel_slot(), None);
+    }
+
+    /// Removes obsolete entries, and returns the bytes freed and the first error. Waking a task must be deferred during the call.
+    pub(crate) fn reclaim(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
+        let (mut freed, mut outcome) = (0, Ok(()));
+        let Ok(Some(topic)) = self.topic() else { return (freed, outcome) };
+        let is_disk_full = self.topics.disk_space_reserve().is_disk_full(); // a rewrite may have lacked space
+        let is_due = |last: Option<SpaceReclaimUrgency>| {
+            last.is_none_or(|last| urgency == SpaceReclaimUrgency::Full && (last != urgency || is_disk_full))
+        };
+        let mut slots = Vec::new();
+        self.slots_to_reclaim.lock().retain(|number, last| is_due(*last).then(|| slots.push(*number)).is_none());
+        for slot in slots.into_iter().filter_map(|number| topic.partition(number).ok()) {
+            // A slot that is not loaded, or has failed, stays as it is until the next open.
+            if !slot.availability().loaded().is_ok_and(|log| log.check_not_failed().is_ok()) {
+                continue;
+            }
+            let (bytes, last) = match self.reclaim_slot(slot, urgency) {
+                Ok(None) => continue,
+                Ok(Some(bytes)) => (bytes, Some(urgency)),
+                Err(error) => {
+                    outcome = outcome.and(Err(error));
+                    (0, None)
+                }
+            };
+            freed += bytes;
+            self.slots_to_reclaim.lock().entry(slot.name().partition()).or_insert(last);
+            self.overdue.lock().invalidate_slot_counts(slot.name().partition());
+            slot.wake_all();
+        }
+        (freed, outcome)
+    }
+
+    /// Returns the bytes freed, or `None` if the slot has no entry that can be removed.
+    fn reclaim_slot(&self, slot: &Arc<Partition>, urgency: SpaceReclaimUrgency) -> Result<Option<u64>> {
+        let (number, observer) = (slot.name().partition(), self.observer());
+        let offsets = slot.log_start()?..slot.high_watermark()?;
+        let mut sent_early = HashSet::<ScheduledId>::default();
+        let marked_end =
+            for_each_record(slot, offsets.clone(), |entry| sent_early.extend(sent_early_id(entry)))?.next_offset;
+        if !sent_early.is_empty() {
+            slot.sync_to_with_callback(marked_end, Partition::handle_sync_result_under_lock)?;
+        }
+        let is_obsolete = |entry: &Record<'_>| {
+            ScheduledEntry::decode(entry, number).is_some_and(|ScheduledEntry { topic, id, .. }| {
+                sent_early.contains(&id)
+                    || self.is_dropped(topic, number, entry.offset())
+                    || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))
+            })
+        };
+        let (mut needed, mut has_obsolete) = (Vec::<Range<Offset>>::new(), false);
+        let read = for_each_record(slot, offsets, |entry| match needed.last_mut() {
+            _ if is_obsolete(entry) => has_obsolete = true,
+            Some(last) if last.end == entry.offset() => last.end += 1,
+            _ => needed.push(entry.offset()..entry.offset() + 1),
+        })?;
+        // The wheel must meet a corrupt entry, because it reports the loss.
+        if !has_obsolete || read.has_skipped {
+            return Ok(None);
+        }
+        needed.push(read.next_offset..Offset::MAX);
+        self.topics.remove_unneeded_records(slot, needed, urgency).map(Some)
+    }
+}
