@@ -195,7 +195,7 @@ impl Broker {
             schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
         for topic in topics.finish_pending_deletions(delete_topic_state, &mut recovery) {
-            jobs.on_topic_deleted(&topic, true);
+            recovery.failed.extend(jobs.on_topic_deleted(&topic, true).err());
         }
         schedule.start();
         if recovery.are_partitions_whole() {

@@ -20,7 +20,7 @@ use crate::record::Record;
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
 use crate::share::{
     Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, RetainedRecords, ShareGroups,
-    SharePartition,
+    SharePartition, Wait,
 };
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
 use crate::topic::{DeletionObserver, Partition, PendingWrite, RecoveryReport, Topic, Topics};
@@ -217,6 +217,12 @@ impl Jobs {
         let mut trackers: Vec<_> = self.trackers.read().values().cloned().collect();
         trackers.sort_unstable_by(|a, b| a.name().cmp(b.name())); // so that simulations are repeatable
         trackers
+    }
+
+    /// Returns why the next job of the queue `name` is not running, if there is such a queue and a job waits.
+    pub(crate) fn why_waiting(&self, name: &str) -> Option<Wait> {
+        let topic = self.context.topics.get(name).ok().filter(|topic| topic.config().get_retention_share_hold())?;
+        self.tracker_for(&topic).why_waiting(None).ok()?
     }
 
     /// Durably pauses every queue, and returns their names.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use super::browser::JobState;
 pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
 use super::control::{JobInfo, copy_job};
 pub(crate) use super::ipc::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};
@@ -9,13 +10,13 @@ use crate::broker::Engine;
 use crate::client_types::{OwnedRecord, RecordMetadata};
 use crate::config::{ShareConsumerConfig, TopicConfig};
 use crate::error::{Error, Result};
-use crate::ipc::{PendingAppend, Properties, calls, wire_struct, with_borrowed_properties};
+use crate::ipc::{PendingAppend, Properties, calls, wire_enum, wire_struct, with_borrowed_properties};
 use crate::jobs::{JobCompletion, JobId, JobStatus, KeyMode, ListedJob, NewJob, Pushed, Tracker};
 #[cfg(feature = "cron")]
 use crate::jobs::{Payload, Recurrence, RecurringJob};
 use crate::record::BatchStamp;
 use crate::schedule::ScheduledId;
-use crate::share::{Priority, ShareGroupDescription};
+use crate::share::{Priority, ShareGroupDescription, Wait, WaitReason};
 use crate::sync::Arc;
 use crate::topic::PendingWrite;
 use crate::types::Timestamp;
@@ -98,6 +99,22 @@ calls! {
         engine.deferred_appends.finish(&queue);
         tracker.purge()
     };
+    /// Says why a job is not running, or without an id the queue's next one.
+    118 Idempotent WhyWaiting { queue: Arc<str>, id: Option<JobId> } -> Option<Wait> = |engine: &Engine| {
+        tracker_for_push(engine, &queue)?.why_waiting(id)
+    };
+    119 AtMostOnce RunJobNow { queue: Arc<str>, id: JobId } -> JobStatus = |engine: &Engine| {
+        let tracker = tracker(engine, &queue)?;
+        tracker.run_now(id).and_then(|()| tracker.status(id))
+    };
+    120 AtMostOnce RunJobsNow { queue: Arc<str>, state: JobState } -> u64 = |engine: &Engine| match state {
+        JobState::Retrying => tracker(engine, &queue)?.run_retries_now(),
+        JobState::Scheduled => {
+            engine.deferred_appends.finish(&queue);
+            tracker(engine, &queue)?.run_scheduled_now()
+        }
+        _ => Err(Error::illegal_argument(format!("only retrying and scheduled jobs wait for a time, but not those that are {state:?}"))),
+    };
     /// Does the timed work that keeps jobs from being available. The name is that of the released protocol.
     42 Idempotent CompleteReplacements { queue: Arc<str> } -> () = |engine: &Engine| {
         let Ok(tracker) = tracker(engine, &queue) else { return Ok(()) };
@@ -131,7 +148,17 @@ calls! {
     };
 }
 
-wire_struct! { JobInfo { id, status, priority, key, value, headers } }
+wire_struct! {
+    JobInfo { id, status, priority, key, value, headers }
+    Wait { reason, runnable_since }
+}
+
+wire_enum! {
+    WaitReason {
+        0 NoWorker, 1 WorkersBusy, 2 Paused, 3 RateLimit { until }, 4 KeyBusy, 5 Retry { until }, 6 Scheduled { until }, 7 CrashSearch,
+        8 Storage { error }, 9 Limit { setting },
+    }
+}
 
 impl PushJob {
     pub(crate) fn serve(self, engine: &Engine, is_repeated: bool) -> Result<PendingAppend> {

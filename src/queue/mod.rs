@@ -201,6 +201,7 @@ mod share_consumer;
 mod signal;
 mod source;
 mod topic_settings;
+mod waiting;
 mod yielding;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};
@@ -209,7 +210,7 @@ pub use crate::jobs::{JobCompletion, JobId, JobStatus, PushAck, Pushed};
 pub use crate::jobs::{MissedRuns, Recurrence, RecurringJob};
 pub use crate::share::{
     Priority, ShareAck, ShareGroupDescription, ShareMemberDescription, SharePartitionDescription,
-    ShareRecordDescription, ShareRecordState, ShareTopicSummary,
+    ShareRecordDescription, ShareRecordState, ShareTopicSummary, Wait, WaitReason,
 };
 pub use async_workers::AsyncWorkers;
 pub use browser::{BrowsedJob, JobBrowser, JobPage, JobPosition, JobState, QueueSummary};

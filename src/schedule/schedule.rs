@@ -63,6 +63,8 @@ pub(crate) struct Schedule {
     progress_error: Option<Error>,
     /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
     unwritten_clamps: WakeDeferringMutex<Vec<ProgressCommit>>,
+    /// The error that has stopped the last run of the wheel.
+    pub(super) wheel_error: Mutex<Option<Error>>,
     wheel_cell: Mutex<TimingWheelHolder>,
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
@@ -212,6 +214,7 @@ impl Schedule {
                 unannounced: None,
             }),
             wheel_cell: Mutex::new(TimingWheelHolder { wheel: Some(Box::new(wheel)), taken_by: None }),
+            wheel_error: Mutex::default(),
             wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
             counts: ScheduleCounts::default(),
@@ -611,6 +614,11 @@ impl Schedule {
         if let Some(wheel) = &mut self.wheel_cell.lock().wheel {
             wheel.set_max_entries_in_memory(entries);
         }
+    }
+
+    /// Returns the error that keeps due records from being sent.
+    pub(crate) fn last_error(&self) -> Option<Error> {
+        self.wheel_error.lock().clone()
     }
 
     pub(crate) fn stats(&self) -> ScheduleStats {

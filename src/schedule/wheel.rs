@@ -72,8 +72,6 @@ pub(super) struct TimingWheel {
     /// key are sent to.
     send_count: usize,
     max_entries_in_memory: usize,
-    /// Whether the error that currently blocks the wheel has been logged.
-    has_logged_error: bool,
     /// Whether the progress cannot be committed until the next open. The sent records then show that open what was sent.
     has_progress_failed: bool,
 }
@@ -117,7 +115,6 @@ impl TimingWheel {
             visits: None,
             send_count: 0,
             max_entries_in_memory: MAX_ENTRIES_IN_MEMORY.get(),
-            has_logged_error: false,
             has_progress_failed: false,
         }
     }
@@ -147,11 +144,9 @@ impl TimingWheel {
         if !self.is_sending() && self.unsynced_move_targets.is_empty() {
             schedule.overdue.lock().set_wheel_progress(self.progress);
         }
+        let previous_error = std::mem::replace(&mut *schedule.wheel_error.lock(), outcome.as_ref().err().cloned());
         let error = match outcome {
-            Ok(next_delay) => {
-                self.has_logged_error = false;
-                return next_delay;
-            }
+            Ok(next_delay) => return next_delay,
             Err(error) => error,
         };
         if *error.kind() == ErrorKind::Closed {
@@ -160,7 +155,7 @@ impl TimingWheel {
         if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) && !self.has_progress_failed {
             schedule.observer().inspect(|observer| observer.release_sent_records()); // the wheel may be waiting for their space
         }
-        if !std::mem::replace(&mut self.has_logged_error, true) {
+        if previous_error.is_none() {
             tracing::error!("cannot send scheduled records; retrying every second: {error}");
         }
         Some(CLOCK_CHECK_INTERVAL)

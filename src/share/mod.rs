@@ -55,11 +55,11 @@ pub(crate) use member::ShareMember;
 pub(crate) use partition::{
     AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryStanding, SharePartition, StagedAcquisition,
 };
-pub use queue::Priority;
 pub(crate) use queue::{
     ATTEMPTS_HEADER, Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent,
     QueueObserver, RecordEnd, has_job_headers, parse_attempts,
 };
+pub use queue::{Priority, Wait, WaitReason};
 pub(crate) use read_only::{
     StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group, is_stored_share_group,
 };

@@ -379,7 +379,12 @@ impl MetricCollector {
         let [mut backlog, mut acquired, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
         let groups =
             engine.coordinator.list_loaded().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
+        let mut waits = Vec::new();
         for listing in groups {
+            if let Some(wait) = engine.jobs.why_waiting(&listing.group) {
+                let age = wait.runnable_since.map_or(0, |since| now.saturating_sub(since).max(0));
+                waits.push((vec![listing.group.clone(), wait.reason.name().to_owned()], age as f64 / 1000.0));
+            }
             let group = match engine.describe_share_group(&listing.group) {
                 Ok(group) if group.backlog().is_some() => group,
                 Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => continue, // deleted meanwhile
@@ -412,6 +417,9 @@ impl MetricCollector {
         ] {
             self.add(name, kind, &["group", "topic"], help, samples);
         }
+        let help =
+            "How long a runnable job has waited, labelled with the reason why the queue's next job is not running";
+        self.add("thalweg_queue_wait_seconds", MetricKind::Gauge, &["group", "reason"], help, waits);
     }
 }
 

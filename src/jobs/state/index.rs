@@ -274,6 +274,23 @@ impl QueueState {
         }
     }
 
+    /// Returns whether a job is in the schedule, and is still going to run.
+    pub(in crate::jobs) fn may_send_early(&self, id: JobId) -> Result<bool> {
+        self.check_index_is_complete()?; // an unread partition may already have it
+        Ok(self.is_scheduled(id) && !self.is_ending(id) && self.replacement_of(id).is_none())
+    }
+
+    /// Reports that a scheduled job was appended to the queue, although the schedule still has it.
+    pub(in crate::jobs) fn on_sent_early(&mut self, id: JobId, location: JobLocation) {
+        self.index.as_mut().map(|index| index.repeated.insert(id, None));
+        self.on_sent(id, location);
+    }
+
+    /// Reports that the schedule is not going to send a job that was sent early.
+    pub(in crate::jobs) fn on_marked_as_sent(&mut self, id: JobId) {
+        self.index.as_mut().map(|index| index.repeated.remove(&id));
+    }
+
     pub(super) fn on_arrival(&mut self, id: JobId, location: JobLocation) {
         if let Some(index) = &mut self.index {
             index.moved.entry(id).and_modify(|at| *at = at.or(Some(location)));

@@ -13,6 +13,7 @@
 //! |---|---|---|---|
 //! | | push | waiting or scheduled | the record, with its key |
 //! | scheduled | it is due | waiting | the record in the queue, then the wheel's progress |
+//! | scheduled | it is run now | waiting | the record in the queue, then the mark in the schedule |
 //! | waiting, retrying | a worker acquires it, in its key's turn | running | nothing |
 //! | running | failure, timeout, postponement, crash | retrying | nothing |
 //! | running | success, even after a cancellation | done | the window and `Done`, if it needs them |
@@ -22,7 +23,7 @@
 //! | running | one of these two, and then any end but success | cancelled | the same |
 //! | dead | redrive | waiting | the new record |
 //! | dead, or done without an outcome | a reset to an earlier offset | waiting | the delivery state |
-//! | scheduled | purge | unknown | the record, then `Purged` |
+//! | scheduled | purge | unknown | the record, then `Purged`, or its position as forgotten |
 //! | waiting, running, retrying | purge, deletion of its record, a reset past it | unknown | its position as forgotten |
 //! | done, dead, cancelled | the retention has passed | unknown | its position as forgotten, then the tombstone |
 //!

@@ -16,7 +16,9 @@ mod maintenance;
 mod purge;
 mod push;
 mod relocation;
+mod run_now;
 mod view;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::fmt;

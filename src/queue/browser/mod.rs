@@ -11,7 +11,7 @@ use self::paging::{ChosenTopics, LazyChosenTopics};
 pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 #[cfg(feature = "cron")]
 use super::calls::ListRecurring;
-use super::calls::{GetJobStatus, GetPaused, ListJobs};
+use super::calls::{GetJobStatus, GetPaused, ListJobs, WhyWaiting};
 use super::control::{JobInfo, copy_job};
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
 use crate::error::{Error, ErrorKind, Result};
@@ -19,6 +19,7 @@ use crate::ipc::{Client, Run};
 #[cfg(feature = "cron")]
 use crate::jobs::RecurringJob;
 use crate::jobs::{JobId, JobStatus, QueueView, StoredQueueView, list_scheduled, list_unfinished, read_stored_queues};
+use crate::share::{Wait, WaitReason};
 use crate::sync::Arc;
 
 /// Read access to the jobs of a directory's queues, in pages. It never creates a queue or joins its workers.
@@ -134,6 +135,24 @@ impl JobBrowser {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
     pub fn status(&self, queue: &str, id: JobId) -> Result<JobStatus> {
         self.ask_as_queue(queue, GetJobStatus { queue: queue.into(), id }, |view| view.status(id))
+    }
+
+    /// Returns why a job is not running, or without an `id` the queue's next one, like [`Queue::why_waiting`](super::Queue::why_waiting).
+    /// The stored state has no workers, and does not show since when a job is runnable.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`status`](Self::status).
+    pub fn why_waiting(&self, queue: &str, id: Option<JobId>) -> Result<Option<Wait>> {
+        self.ask_as_queue(queue, WhyWaiting { queue: queue.into(), id }, |view| {
+            let idle = if view.is_paused() { WaitReason::Paused } else { WaitReason::NoWorker };
+            let reason = match id.map(|id| view.status(id)).transpose()? {
+                Some(JobStatus::Scheduled { due_at }) => Some(WaitReason::Scheduled { until: due_at }),
+                Some(status) => (!status.is_finished()).then_some(idle),
+                None => paging::summarize(view, &self.chosen_topics())?.oldest.map(|_| idle),
+            };
+            Ok(reason.map(|reason| Wait::new(reason, None)))
+        })
     }
 
     /// Returns whether a queue is [paused](super::Queue::pause).

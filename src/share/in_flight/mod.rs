@@ -17,6 +17,7 @@ mod ready;
 mod retries;
 mod runs;
 mod summary;
+mod waits;
 mod withdrawn;
 
 use std::collections::BTreeSet;

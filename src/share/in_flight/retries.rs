@@ -1,7 +1,10 @@
 //! The end of a delay: when it is due, or earlier on request.
 
-use super::runs::{AvailableOffsetRun, due_time};
+use std::ops::Range;
+
+use super::runs::{AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{ClockReading, InFlightRecords, Micros};
+use crate::share::state::record::{RecordState, StateRange};
 use crate::types::Offset;
 
 impl InFlightRecords {
@@ -44,5 +47,20 @@ impl InFlightRecords {
         let Some(run) = is_deferred.then(|| self.delayed.remove(offset)).flatten() else { return false };
         self.available.insert(offset, AvailableOffsetRun::new(run.last, run.delivery_count));
         true
+    }
+
+    /// Makes the retries within `offsets` due now. Returns the ranges that the state log must store.
+    pub(in crate::share) fn end_delays(&mut self, offsets: Range<Offset>, now: ClockReading) -> Vec<StateRange> {
+        let (due, mut ranges) = (due_time(now.monotonic), Vec::new());
+        for (first, run) in self.delayed.remove_range(offsets.start, offsets.end - 1) {
+            if run.due <= due || self.is_deferred(first) {
+                self.delayed.insert(first, run);
+                continue;
+            }
+            self.delayed.insert(first, DelayedOffsetRun { due, ..run });
+            let range = StateRange::new(first, run.last, RecordState::Available, run.delivery_count);
+            ranges.push(StateRange { deliver_not_before: Some(now.wall.max(1)), ..range });
+        }
+        ranges
     }
 }

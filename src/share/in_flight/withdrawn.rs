@@ -145,6 +145,10 @@ impl InFlightRecords {
         Some(self.archive(first, last, plan.delivery_count, StateAfterDelivery::Archived))
     }
 
+    pub(super) fn first_not_withdrawn_from(&self, offset: Offset) -> Offset {
+        self.marks.withdrawn.find(offset).map_or(offset, |(_, run)| run.last + 1)
+    }
+
     fn last_of_withdrawn_run(&self, first: Offset, limit: Offset) -> Offset {
         self.marks.withdrawn.find(first).map_or(first, |(_, run)| run.last.min(limit))
     }

@@ -291,7 +291,7 @@ impl SharePartition {
                     self.has_search_ended(&mut state, crash_count); // for the members that were idle before it started
                 }
             }
-            state.last_activity = now;
+            (state.last_activity, state.last_delivery) = (now, now);
             state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
             let (was_interrupted, is_lent) = (plan.was_interrupted, request.is_lent);
             state.unwritten_changes.push(StateChange::Acquired { part, count, was_interrupted, is_lent });
@@ -338,6 +338,7 @@ impl SharePartition {
         let has_search_ended = crash_count.is_some_and(|count| self.has_search_ended(&mut state, count));
         let may_deliver_suspect = has_search_ended || !self.group.has_suspected_poison_record_in_flight();
         let Some(mut plan) = state.in_flight.plan_next_read(rules, may_deliver_suspect, may_have_new_records) else {
+            self.log_reached_limit(&mut state, rules);
             return Ok(None);
         };
         plan.is_poison_suspect &= !has_search_ended;

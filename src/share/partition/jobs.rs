@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
+use crate::share::state::record::Update;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::PendingWrite;
@@ -112,6 +113,30 @@ impl SharePartition {
             start = next;
         }
         ranges
+    }
+
+    /// Makes the retries within `offsets` due now, and returns their number. That is durable on return. The caller must hold no lock.
+    pub(crate) fn end_delays(&self, offsets: Range<Offset>) -> Result<u64> {
+        // A job that fails again during the call keeps its new delay, because its offset has been passed.
+        let (mut start, end, mut count) = (offsets.start, offsets.end.min(self.end_offset()), 0);
+        while start < end {
+            let mut wakeups = DeferredWakeups::default(); // dropped after the locks
+            let (mut writer, now) = (self.writer.lock(), self.group.context.read_clocks());
+            let mut state = self.lock_state_if_open()?;
+            let next = end.min(state.in_flight.end_of_runs_from(start, RUNS_PER_LOCK.get()));
+            let ranges = state.in_flight.end_delays(std::mem::replace(&mut start, next)..next, now);
+            self.queue_due_retries(&mut state);
+            drop(state);
+            if !ranges.is_empty() {
+                count += ranges.iter().map(|range| range.last.abs_diff(range.first) + 1).sum::<u64>();
+                wakeups.wake_members(&self.group);
+                writer.append_update(&mut Update { ranges, ..Update::default() }, now.wall)?;
+                if writer.needs_snapshot() {
+                    let _ = self.advance_snapshot(&mut writer); // the next update tries again
+                }
+            }
+        }
+        self.sync_state().map(|()| count)
     }
 
     /// Returns the first offset from `from` on whose job may have ended. Beyond the end offset, only a withdrawn one has.

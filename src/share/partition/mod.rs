@@ -18,6 +18,7 @@ mod lent;
 mod overruns;
 pub(super) mod reader;
 mod timer;
+mod waits;
 
 use std::fmt;
 use std::thread::ThreadId;
@@ -28,6 +29,7 @@ pub(crate) use self::acquire::{AcquireRequest, AcquiredRecords, StagedAcquisitio
 pub(crate) use self::jobs::DeliveryStanding;
 use self::overruns::HandlersOutlivingDelivery;
 use self::reader::BufferedRecordReader;
+pub(super) use self::waits::WaitFacts;
 use super::group::ShareGroup;
 use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
 use super::queue::{QueueEvent, QueueLink};
@@ -104,6 +106,12 @@ pub(super) struct SharePartitionState {
     must_wake_members_at: Option<Micros>,
     /// The earliest time at which the timer runs again after a failed write.
     write_retry_at: Micros,
+    /// The error of the last write to the state log, if that has failed.
+    write_failure: Option<Error>,
+    /// When a record was last acquired.
+    last_delivery: Micros,
+    /// The earliest time of the next warning about a limit.
+    next_limit_warning: Micros,
     /// When this share-partition was last active. If the process turns out to have been suspended, acquisition locks
     /// are extended by the time that has passed since then.
     last_activity: Micros,
@@ -118,10 +126,7 @@ pub(super) struct SharePartitionState {
 impl SharePartitionState {
     /// Returns whether so many records are acquired or waiting that no new records may be acquired.
     pub(super) fn is_at_capacity(&self, rules: Option<&GroupRules>) -> bool {
-        let held = usize::try_from(self.in_flight.acquired_count()).unwrap_or(usize::MAX);
-        rules.is_some_and(|rules| {
-            rules.max_record_locks <= held || self.in_flight.has_reached_waiting_record_limit(rules)
-        })
+        rules.is_some_and(|rules| self.reached_limit(rules).is_some())
     }
 }
 
@@ -298,7 +303,10 @@ impl SharePartition {
                 }
                 must_wake_members |= self.release_poison_permit_if_unused(&mut state)
                     || was_at_capacity && !state.is_at_capacity(rules.as_deref());
-                state.write_retry_at = if outcome.is_ok() { 0 } else { self.now() + micros(WRITE_RETRY_DELAY) };
+                if outcome.is_err() || state.write_retry_at != 0 {
+                    state.write_retry_at = if outcome.is_ok() { 0 } else { self.now() + micros(WRITE_RETRY_DELAY) };
+                    state.write_failure = outcome.as_ref().err().cloned();
+                }
                 self.schedule_timer(&state);
                 must_wake_members
             };

@@ -12,12 +12,14 @@ mod deletion;
 mod key_slots;
 mod priority;
 mod rate_limit;
+mod wait;
 
 pub(crate) use controls::{QueueControls, QueueEvent, RecordEnd};
 pub(super) use controls::{QueueLink, QueueRegistry};
 pub(super) use key_slots::{KeySlots, SlotDecision};
 pub use priority::Priority;
 pub(super) use rate_limit::{RateLimit, RateLimiter};
+pub use wait::{Wait, WaitReason};
 
 use super::SharePartition;
 use crate::error::Result;

@@ -1,0 +1,138 @@
+//! Starting retrying and scheduled jobs before their time.
+//!
+//! A scheduled job is first made durable in its queue, and then marked as sent in the schedule. After a crash between these steps, it is
+//! like any job whose send the schedule has not committed: its record is kept until the wheel has skipped it.
+
+use super::Tracker;
+use super::relocation::location_in;
+use crate::cap::Cap;
+use crate::client_types::{OwnedRecord, ProducerRecord};
+use crate::error::Result;
+use crate::jobs::headers::ID_HEADER;
+use crate::jobs::id::JobId;
+use crate::jobs::view::QueueView;
+use crate::schedule::{ScheduledId, StoredEntry};
+use crate::share::{Priority, RetainedRecords};
+use crate::sync::Arc;
+use crate::topic::{Partition, PendingWrite};
+use crate::types::Offset;
+
+/// Scheduled jobs share their syncs until they reach one of these limits.
+const JOBS_PER_SYNC: Cap<usize> = Cap::new(1000, 2);
+const BYTES_PER_SYNC: usize = 4 << 20;
+
+/// A scheduled job with the record that its queue gets.
+struct EarlyJob {
+    scheduled: ScheduledId,
+    priority: Priority,
+    record: OwnedRecord,
+    size: usize,
+}
+
+impl Tracker {
+    /// Durably makes a retrying or scheduled job runnable. Any other job stays as it is.
+    pub(crate) fn run_now(&self, id: JobId) -> Result<()> {
+        self.prepare_lookup(id)?;
+        let locked = self.lock();
+        let (is_scheduled, location) = (locked.is_scheduled(id), locked.find(id)?.and(locked.location_of(id)));
+        drop(locked);
+        if is_scheduled {
+            self.send_early(&[id])?;
+        } else if let Some(location) = location
+            && let Some((_, Some(share))) = self.logs_at(location)?
+        {
+            share.end_delays(location.offset..location.offset + 1)?;
+        }
+        Ok(())
+    }
+
+    /// Durably makes all retries due, and returns the number of those that were not.
+    pub(crate) fn run_retries_now(&self) -> Result<u64> {
+        let end_delays =
+            |partition: &Partition| self.share_of(partition)?.map_or(Ok(0), |share| share.end_delays(0..Offset::MAX));
+        self.partitions()?.iter().map(|(_, partition)| end_delays(partition)).sum()
+    }
+
+    /// Durably moves the scheduled jobs into the queue, and returns the number of those that were not due.
+    pub(crate) fn run_scheduled_now(&self) -> Result<u64> {
+        self.send_early(&self.scheduled_ids(None, usize::MAX)?)
+    }
+
+    fn send_early(&self, ids: &[JobId]) -> Result<u64> {
+        let (mut jobs, mut bytes, mut sent) = (Vec::new(), 0, Ok(0));
+        self.read_scheduled(ids, &mut |entry| {
+            let Ok(count) = sent else { return };
+            let job = self.early_job(entry);
+            bytes += job.size;
+            jobs.push(job);
+            if JOBS_PER_SYNC.get() <= jobs.len() || BYTES_PER_SYNC <= bytes {
+                sent = self.send_together(&std::mem::take(&mut jobs)).map(|more| count + more);
+                bytes = 0;
+            }
+        })?;
+        Ok(sent? + self.send_together(&jobs)?)
+    }
+
+    fn early_job(&self, StoredEntry { id, topic, key, value, headers, .. }: StoredEntry<'_>) -> EarlyJob {
+        let mut record = OwnedRecord::from(&ProducerRecord { key, value, ..ProducerRecord::new(topic, "") });
+        record.headers.push((ID_HEADER.to_owned(), Some(JobId::scheduled(self.tag(), id).to_string().into_bytes())));
+        record.headers.extend(headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))));
+        let header_bytes: usize =
+            record.headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, Vec::len)).sum();
+        let size = header_bytes + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        EarlyJob { scheduled: id, priority: Priority::split_topic(topic).1, record, size }
+    }
+
+    fn send_together(&self, jobs: &[EarlyJob]) -> Result<u64> {
+        let (schedule, mut retained) = (&self.context.schedule, Vec::new());
+        let marked = self.append_early(jobs, &mut retained).and_then(|()| {
+            let marks = retained.iter().map(|(scheduled, _)| schedule.append_cancellation(*scheduled, true));
+            let writes = marks.collect::<Result<Vec<_>>>()?;
+            writes.iter().flatten().rev().try_for_each(PendingWrite::wait).map(|()| writes)
+        });
+        let (count, mut locked) = (retained.len() as u64, self.lock());
+        for (index, (scheduled, records)) in retained.into_iter().enumerate() {
+            let id = JobId::scheduled(self.tag(), scheduled);
+            if marked.as_ref().is_ok_and(|writes| matches!(writes.get(index), Some(Some(_)))) {
+                locked.on_marked_as_sent(id);
+                schedule.on_entry_obsolete(scheduled);
+            } else if schedule.may_have_started_sending(scheduled) {
+                self.context.uncommitted_sends.lock().push(records); // the wheel may have asked already
+            } else {
+                locked.backlog().retained.insert(id, records);
+            }
+        }
+        marked.map(|_| count)
+    }
+
+    /// Durably appends those `jobs` that the wheel has not started to send, and adds them to `retained`.
+    fn append_early(&self, jobs: &[EarlyJob], retained: &mut Vec<(ScheduledId, Arc<RetainedRecords>)>) -> Result<()> {
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let topics = jobs.iter().map(|job| self.topic_for(job.priority)).collect::<Result<Vec<_>>>()?;
+        self.make_space(jobs.iter().map(|job| job.size as u64).sum())?;
+        // An entry that a power cut could still take would leave its id to another job.
+        self.sync_records_of(jobs.iter().map(|job| JobId::scheduled(self.tag(), job.scheduled)))?;
+        // The wheel sends a job again unless its record is durable, so it must wait for the sync.
+        let (mut locked, mut partitions) = (self.lock(), Vec::<Arc<Partition>>::new());
+        let appended = jobs.iter().zip(&topics).try_for_each(|(job, topic)| {
+            let id = JobId::scheduled(self.tag(), job.scheduled);
+            if !locked.may_send_early(id)? || self.context.schedule.may_have_started_sending(job.scheduled) {
+                return Ok(());
+            }
+            let now = locked.wall_time();
+            let (stored, write) = self.append_job(topic, &job.record.as_record(), now, None, &mut locked.wakeups)?;
+            let (partition, offset) = (write.partition(), stored.position().1);
+            retained.push((job.scheduled, self.context.shares.retain_records(partition, offset..offset + 1)));
+            locked.on_sent_early(id, location_in(partition.name(), offset));
+            if !partitions.iter().any(|other| Arc::ptr_eq(other, partition)) {
+                partitions.push(Arc::clone(partition));
+            }
+            Ok(())
+        });
+        let sync =
+            |log: &Arc<Partition>| log.sync_to_with_callback(log.log_end()?, Partition::handle_sync_result_under_lock);
+        partitions.iter().try_for_each(sync).and(appended)
+    }
+}
