@@ -290,10 +290,14 @@ impl ShareGroups {
         for log in logs {
             let number = log.name().partition();
             let shares = by_log.get(&number).into_iter().flatten();
+            let mut large_snapshots = shares.clone().filter_map(|share| share.writer.lock().large_snapshot_offset());
+            let is_superseded = |offset| log.log_start().is_ok_and(|start| start < offset);
+            // An open replays whatever precedes them, and deleting that needs no large snapshot.
+            let is_cheap = large_snapshots.next().is_some_and(is_superseded) && large_snapshots.all(is_superseded);
             let live = shares.map(|share| estimated_snapshot_bytes(share, urgency)).sum::<u64>()
                 + self.context.state_log.unreadable_topic_state_bytes(number);
-            if log.size().is_ok_and(|size| 2 * live + superseded_max < size) {
-                if let Err(error) = self.prune_state_partition(log) {
+            if is_cheap || log.size().is_ok_and(|size| 2 * live + superseded_max < size) {
+                if let Err(error) = self.prune_state_partition(log, urgency) {
                     tracing::warn!("cannot delete superseded share group state: {error}");
                 }
                 partitions_to_wake.push(Arc::clone(log));
@@ -301,16 +305,21 @@ impl ShareGroups {
         }
     }
 
-    /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
-    fn prune_state_partition(&self, partition: &Arc<Partition>) -> Result<()> {
+    /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots. A routine
+    /// call uses a large snapshot that is already there, unless the log starts with it.
+    fn prune_state_partition(&self, partition: &Arc<Partition>, urgency: SpaceReclaimUrgency) -> Result<()> {
         let (log, now) = (partition.log()?, self.context.clock.now());
         // Roll the segment before listing the share-partitions. A share-partition that is added after the listing then
         // writes its state to the new segment, which is not deleted.
-        let end = log.roll_now().unwrap_or_else(|_| log.log_end());
+        let mut end = log.roll_now().unwrap_or_else(|_| log.log_end());
         for share in
             self.share_partitions_by_state_partition().remove(&partition.name().partition()).unwrap_or_default()
         {
-            share.write_snapshot()?;
+            let existing = share.writer.lock().large_snapshot_offset();
+            match existing.filter(|offset| urgency == SpaceReclaimUrgency::Routine && log.log_start() < *offset) {
+                Some(offset) => end = end.min(offset),
+                None => share.write_snapshot()?,
+            }
         }
         self.context.state_log.rewrite_states_of_unreadable_topics(partition, now)?;
         log.sync_to(log.log_end())?;

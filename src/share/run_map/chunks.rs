@@ -49,6 +49,8 @@ impl<T> Chunks<T> {
     pub(super) fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> Position {
         let chunk = match self.chunks.len() {
             0 | 1 => 0,
+            // A sequence is loaded in order.
+            count if self.chunks.back().and_then(|items| items.first()).is_some_and(&is_before) => count - 1,
             count => self.chunks.partition_point(|items| items.last().is_some_and(&is_before)).min(count - 1),
         };
         Position { chunk, index: self.chunks.get(chunk).map_or(0, |items| items.partition_point(is_before)) }

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::reasons::{Reason, ReasonTable};
+use super::reasons::{Reason, ReasonBlock, ReasonTable, Size};
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::sync::Arc;
 use crate::types::Offset;
@@ -46,9 +46,8 @@ impl From<Reason> for Annotation {
 }
 
 impl Annotation {
-    pub(super) fn to_reason(&self) -> Option<Reason> {
-        let AnnotationKind::Reason(text) = &self.kind else { return None };
-        Some(Reason { first: self.first, last: self.last, text: Arc::clone(text) })
+    pub(super) fn text_len(&self) -> usize {
+        if let AnnotationKind::Reason(text) = &self.kind { text.len() } else { 0 }
     }
 }
 
@@ -93,6 +92,10 @@ impl AnnotationMap {
         }
     }
 
+    pub(super) fn apply_block(&mut self, block: ReasonBlock) {
+        self.reasons.set_block(block);
+    }
+
     fn add(&mut self, annotation: Annotation) {
         self.unwritten.push(annotation.clone());
         self.apply(annotation);
@@ -101,7 +104,7 @@ impl AnnotationMap {
     /// Records why a delivery failed. A long reason is shortened.
     pub(in crate::share) fn set_failure_reason(&mut self, first: Offset, last: Offset, reason: &str) {
         let is_full = FULL_LENGTH_REASON_BYTES_MAX <= self.reasons.size().stored_bytes;
-        if std::mem::replace(&mut self.has_logged_shortening, is_full) < is_full {
+        if !std::mem::replace(&mut self.has_logged_shortening, is_full) && is_full {
             crate::wait::contain_panic(|| {
                 tracing::warn!(
                     "the failure reasons of a partition take {FULL_LENGTH_REASON_BYTES_MAX} bytes, so further ones are shortened to \
@@ -111,7 +114,10 @@ impl AnnotationMap {
         }
         let len_max = if is_full { TRUNCATED_FAILURE_REASON_BYTES } else { MAX_FAILURE_REASON_BYTES };
         let reason = shorten_failure_reason(reason, len_max);
-        self.add(Annotation { first, last, kind: AnnotationKind::Reason(reason.into()) });
+        // Most retries of an outage fail in the same way again.
+        if first != last || self.reasons.within(first..first + 1).next().is_none_or(|old| *old.text != *reason) {
+            self.add(Annotation { first, last, kind: AnnotationKind::Reason(reason.into()) });
+        }
     }
 
     /// Exempts the interrupted delivery number `delivery` from the delivery limit.
@@ -156,23 +162,32 @@ impl AnnotationMap {
 
     /// Returns the annotations of the records within `offsets`, for a snapshot.
     pub(in crate::share) fn within(&self, offsets: Range<Offset>) -> Vec<Annotation> {
-        let exemptions = self.exemptions.clipped_to(&offsets).map(|(first, run)| Annotation {
+        self.reasons.within(offsets.clone()).map(Annotation::from).chain(self.exemptions_within(&offsets)).collect()
+    }
+
+    /// Returns the same as [`within`](Self::within), but leaves the reasons in their compact form.
+    pub(super) fn compact_within(&self, offsets: Range<Offset>) -> (Vec<Annotation>, Vec<ReasonBlock>) {
+        (self.exemptions_within(&offsets).collect(), self.reasons.blocks_within(offsets))
+    }
+
+    fn exemptions_within(&self, offsets: &Range<Offset>) -> impl Iterator<Item = Annotation> {
+        self.exemptions.clipped_to(offsets).map(|(first, run)| Annotation {
             first,
             last: run.last,
             kind: AnnotationKind::DeliveryLimitExemption(run.value),
-        });
-        self.reasons.within(offsets.clone()).map(Annotation::from).chain(exemptions).collect()
+        })
     }
 
-    /// Returns the end of a range from `start` that has about `count` annotations of a kind, or reasons of `text_bytes`.
-    pub(in crate::share) fn end_of_part_from(&self, start: Offset, count: usize, text_bytes: usize) -> Offset {
-        self.exemptions.end_of_runs_from(start, count).min(self.reasons.end_of_reasons_from(start, count, text_bytes))
+    /// Returns the end of a range from `start` that has about `count` annotations of a kind, or reasons that take `stored_bytes`.
+    pub(in crate::share) fn end_of_part_from(&self, start: Offset, count: usize, stored_bytes: usize) -> Offset {
+        let end = self.reasons.end_of_blocks_from(start, Size { reasons: count, stored_bytes });
+        end.min(self.exemptions.end_of_runs_from(start, count))
     }
 
     /// Returns how often at most [`end_of_part_from`](Self::end_of_part_from) ends a range.
-    pub(in crate::share) fn part_count(&self, count: usize, text_bytes: usize) -> usize {
+    pub(in crate::share) fn part_count(&self, count: usize, stored_bytes: usize) -> usize {
         let reasons = self.reasons.size();
-        (self.exemptions.run_count() + reasons.reasons) / count + reasons.text_bytes / text_bytes
+        (self.exemptions.run_count() + reasons.reasons) / count + reasons.stored_bytes / stored_bytes
     }
 }
 

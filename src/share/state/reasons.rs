@@ -38,18 +38,16 @@ pub(super) struct ReasonTable {
 }
 
 /// How much a table or a block holds.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) reasons: usize,
-    /// The total length of the reasons.
-    pub(super) text_bytes: usize,
     /// The bytes that store them. A base counts for each block that has it.
     pub(super) stored_bytes: usize,
 }
 
-/// A sequence of reasons.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ReasonBlock {
+/// The reasons of a range of records, in order. A large snapshot stores these blocks as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReasonBlock {
     /// The offset to which the entries are relative.
     origin: Offset,
     /// No reason is for a later offset.
@@ -72,7 +70,7 @@ struct Entry<'a> {
 
 /// The last distinct reasons. One that recurs becomes a base, which all blocks share.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RecentReasons(VecDeque<Arc<str>>);
+struct RecentReasons(VecDeque<Arc<str>>);
 
 impl RecentReasons {
     /// Returns the earlier copy of `text`, or else remembers it.
@@ -89,7 +87,6 @@ impl RecentReasons {
 impl Size {
     fn replace(&mut self, old: Size, new: Size) {
         self.reasons = self.reasons + new.reasons - old.reasons;
-        self.text_bytes = self.text_bytes + new.text_bytes - old.text_bytes;
         self.stored_bytes = self.stored_bytes + new.stored_bytes - old.stored_bytes;
     }
 }
@@ -99,30 +96,74 @@ impl ReasonTable {
         self.size
     }
 
-    /// Returns the entries that overlap the offsets from `start` on, in order.
-    fn entries_from(&self, start: Offset) -> impl Iterator<Item = (&ReasonBlock, Entry<'_>)> {
-        let key = self.blocks.range(..=start).next_back().map_or(start, |(key, _)| *key);
-        let entries =
-            self.blocks.range(key..).flat_map(|(_, block)| block.entries().map(move |(_, entry)| (block, entry)));
-        entries.skip_while(move |(_, entry)| entry.last < start)
+    /// Returns the blocks that can have offsets from `start` on, with their keys.
+    fn blocks_from(&self, start: Offset) -> impl Iterator<Item = (&Offset, &ReasonBlock)> {
+        self.blocks.range(self.blocks.range(..=start).next_back().map_or(start, |(key, _)| *key)..)
     }
 
     /// Returns the reasons of the records within `offsets`.
     pub(super) fn within(&self, Range { start, end }: Range<Offset>) -> impl Iterator<Item = Reason> {
-        let entries = self.entries_from(start).take_while(move |(_, entry)| entry.first.max(start) < end);
+        let entries =
+            self.blocks_from(start).flat_map(|(_, block)| block.entries().map(move |(_, entry)| (block, entry)));
+        let entries = entries
+            .skip_while(move |(_, entry)| entry.last < start)
+            .take_while(move |(_, entry)| entry.first.max(start) < end);
         entries.filter_map(move |(block, entry)| {
             Some(Reason { first: entry.first.max(start), last: entry.last.min(end - 1), text: block.text_of(entry)? })
         })
     }
 
-    /// Returns the end of the shortest range from `start` whose reasons reach `count` or `text_bytes`. Both must be at least 1.
-    pub(super) fn end_of_reasons_from(&self, start: Offset, count: usize, text_bytes: usize) -> Offset {
-        let mut total = 0;
-        let beyond = self.entries_from(start).enumerate().find(|(index, (_, entry))| {
-            total += entry.text_len();
-            count <= *index || text_bytes <= total - entry.text_len()
+    /// Returns the same as [`within`](Self::within) without decoding it.
+    pub(super) fn blocks_within(&self, Range { start, end }: Range<Offset>) -> Vec<ReasonBlock> {
+        let clipped = self.blocks_from(start).take_while(|(key, _)| start.max(**key) < end).map(|(key, block)| {
+            let mut block = block.clone();
+            if *key < start {
+                block.remove_range(0, start - 1);
+            }
+            if end <= block.last {
+                block.remove_range(end, Offset::MAX);
+            }
+            block
         });
-        beyond.map_or(Offset::MAX, |(_, (_, entry))| entry.first)
+        clipped.filter(|block| 0 < block.size.reasons).collect()
+    }
+
+    /// Returns the end of the shortest range from `start` whose whole blocks reach the reasons or the bytes of `limit`.
+    pub(super) fn end_of_blocks_from(&self, start: Offset, limit: Size) -> Offset {
+        let mut total = Size::default();
+        let beyond = self.blocks.range(start..).find(|(_, block)| {
+            let is_reached = limit.reasons <= total.reasons || limit.stored_bytes <= total.stored_bytes;
+            total.replace(Size::default(), block.size);
+            is_reached
+        });
+        beyond.map_or(Offset::MAX, |(key, _)| *key)
+    }
+
+    /// Replaces the reasons from the first to the last one of a [decoded](ReasonBlock::decode) block.
+    pub(super) fn set_block(&mut self, mut block: ReasonBlock) {
+        let (Some(first), last) = (block.first(), block.last) else { return };
+        self.remove_range(first, last);
+        self.split_block_at(last + 1);
+        for base in &mut block.bases {
+            *base = self.recent.find_or_add(base).unwrap_or_else(|| Arc::clone(base));
+        }
+        self.size.replace(Size::default(), block.size);
+        self.blocks.insert(first, block);
+    }
+
+    /// Gives the reasons from `offset` on a block of their own, if they have one in common with earlier offsets.
+    fn split_block_at(&mut self, offset: Offset) {
+        let found = self.blocks.range(..offset).next_back().filter(|(_, block)| offset <= block.last);
+        let Some(mut head) = found.map(|(key, _)| *key).and_then(|key| self.blocks.remove_entry(&key)) else { return };
+        let mut tail = (offset, head.1.clone());
+        self.size.replace(head.1.size, Size::default());
+        head.1.remove_range(offset, Offset::MAX);
+        head.1.last = offset - 1;
+        tail.1.remove_range(0, offset - 1);
+        for (key, block) in [head, tail].into_iter().filter(|(_, block)| 0 < block.size.reasons) {
+            self.size.replace(Size::default(), block.size);
+            self.blocks.insert(key, block);
+        }
     }
 
     pub(super) fn set(&mut self, reason: &Reason) {
@@ -202,6 +243,14 @@ impl ReasonBlock {
         })
     }
 
+    fn first(&self) -> Option<Offset> {
+        self.entries().next().map(|(_, entry)| entry.first)
+    }
+
+    pub(super) fn size(&self) -> Size {
+        self.size
+    }
+
     /// Returns `None` if the entry does not fit its base.
     fn text_of(&self, entry: Entry<'_>) -> Option<Arc<str>> {
         let base = self.bases.get(entry.base)?;
@@ -218,7 +267,7 @@ impl ReasonBlock {
             .map(|(_, entry)| Some(Reason { first: entry.first, last: entry.last, text: self.text_of(entry)? }))
     }
 
-    pub(super) fn push(&mut self, reason: &Reason, recent: &mut RecentReasons) {
+    fn push(&mut self, reason: &Reason, recent: &mut RecentReasons) {
         self.insert(self.entries.len(), reason, recent);
     }
 
@@ -235,7 +284,6 @@ impl ReasonBlock {
         self.last = self.last.max(*last);
         self.splice(at..at, &bytes);
         self.size.reasons += 1;
-        self.size.text_bytes += text.len();
     }
 
     /// Returns the index of a base for `text`, and the lengths of their common start and end.
@@ -279,9 +327,9 @@ impl ReasonBlock {
             let tail = (last < entry.last).then(|| Entry { first: last + 1, ..entry });
             for part in head.into_iter().chain(tail) {
                 part.encode(self.origin, &mut kept);
-                (size.reasons, size.text_bytes) = (size.reasons + 1, size.text_bytes + entry.text_len());
+                size.reasons += 1;
             }
-            (size.reasons, size.text_bytes) = (size.reasons - 1, size.text_bytes - entry.text_len());
+            size.reasons -= 1;
         }
         self.size = size;
         if let Some(removed) = removed {
@@ -297,15 +345,25 @@ impl ReasonBlock {
         writer.bytes(&self.entries)
     }
 
-    /// Reads the reasons of an encoded block, if their text has at most `text_bytes_max` bytes in total.
-    pub(super) fn decode(reader: &mut Reader<'_>, text_bytes_max: usize) -> Result<Vec<Reason>, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let origin = reader.i64()?;
-        let bases = (0..reader.array_count()?).map(|_| reader.string().map(Arc::from)).collect::<Result<_, _>>()?;
-        let block = ReasonBlock { origin, bases, entries: reader.bytes()?.to_vec(), ..ReasonBlock::default() };
-        let (end, text_bytes) =
-            block.entries().fold((0, 0_usize), |(_, sum), (bytes, it)| (bytes.end, sum.saturating_add(it.text_len())));
-        let reasons = (end == block.entries.len() && text_bytes <= text_bytes_max).then(|| block.reasons().collect());
-        reasons.flatten().ok_or(Malformed::BadValue { what: "list of failure reasons" })
+        let bases: Vec<Arc<str>> =
+            (0..reader.array_count()?).map(|_| reader.string().map(Arc::from)).collect::<Result<_, _>>()?;
+        let entries = reader.bytes()?.to_vec();
+        let stored_bytes = entries.len() + bases.iter().map(|base| base.len()).sum::<usize>();
+        let block = ReasonBlock { origin, bases, entries, ..ReasonBlock::default() };
+        let (mut end, mut last, mut reasons) = (0, -1, 0);
+        for (bytes, entry) in block.entries() {
+            let fits_base =
+                block.bases.get(entry.base).is_some_and(|it| entry.prefix_len + entry.suffix_len <= it.len());
+            if !fits_base || entry.first <= last || !(entry.first..Offset::MAX).contains(&entry.last) {
+                break;
+            }
+            (end, last, reasons) = (bytes.end, entry.last, reasons + 1);
+        }
+        let is_valid = end == block.entries.len() && 0 <= origin;
+        let block = is_valid.then_some(ReasonBlock { last, size: Size { reasons, stored_bytes }, ..block });
+        block.ok_or(Malformed::BadValue { what: "list of failure reasons" })
     }
 }
 
@@ -351,6 +409,12 @@ mod tests {
         Reason { first, last, text: text.into() }
     }
 
+    fn encoded(block: &ReasonBlock) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        block.encode(&mut Writer::new(&mut bytes, Encoding::Flexible)).unwrap();
+        bytes
+    }
+
     #[test]
     fn table_behaves_like_a_plain_map() {
         let mut seed: u64 = 1;
@@ -380,8 +444,17 @@ mod tests {
                 .within(offsets.clone())
                 .flat_map(|it| (it.first..=it.last).map(move |at| (at, it.text.to_string())));
             assert!(found.eq(model.range(offsets).map(|(offset, text)| (*offset, text.clone()))));
-            let lengths: Vec<_> = table.within(0..700).map(|reason| reason.text.len()).collect();
-            assert_eq!((table.size.reasons, table.size.text_bytes), (lengths.len(), lengths.iter().sum()));
+            assert_eq!(table.size.reasons, table.within(0..700).count());
+            if below(8) == 0 {
+                let start = below(500);
+                let offsets = start..start + below(200);
+                for block in table.blocks_within(offsets.clone()) {
+                    let block = ReasonBlock::decode(&mut Reader::for_tagged_field(&encoded(&block))).unwrap();
+                    assert!(offsets.contains(&block.first().unwrap()) && offsets.contains(&block.last));
+                    table.set(&reason(block.last, block.last, "outdated"));
+                    table.set_block(block);
+                }
+            }
         }
         table.remove_range(0, Offset::MAX);
         assert_eq!((table.blocks.len(), table.size.stored_bytes), (0, 0));
@@ -399,18 +472,21 @@ mod tests {
 
     #[test]
     fn corrupt_block_is_an_error() {
-        let (mut block, mut recent, mut bytes) = (ReasonBlock::default(), RecentReasons::default(), Vec::new());
+        let (mut block, mut recent) = (ReasonBlock::default(), RecentReasons::default());
         let texts = ["job 7 was refused", "job 18 was refused", "ñ", "job 7 was refused"];
-        texts.iter().zip([9, 3, 4, 20]).for_each(|(text, at)| block.push(&reason(at, at, text), &mut recent));
-        block.encode(&mut Writer::new(&mut bytes, Encoding::Flexible)).unwrap();
-        let decode = |bytes: &[u8], max| ReasonBlock::decode(&mut Reader::for_tagged_field(bytes), max);
-        assert!(decode(&bytes, 100).unwrap().iter().map(|reason| &*reason.text).eq(texts));
-        assert!(decode(&bytes, 50).is_err());
+        texts.iter().zip([3, 4, 9, 20]).for_each(|(text, at)| block.push(&reason(at, at, text), &mut recent));
+        let (bytes, decode) =
+            (encoded(&block), |bytes: &[u8]| ReasonBlock::decode(&mut Reader::for_tagged_field(bytes)));
+        assert_eq!(decode(&bytes).unwrap(), block);
         for len in 0..bytes.len() {
-            assert!(decode(&bytes[..len], 100).is_err());
+            assert!(decode(&bytes[..len]).is_err());
             for byte in [0, 1, 0x7f, 0x80, 0xff] {
-                let changed = [&bytes[..len], &[byte], &bytes[len + 1..]].concat();
-                assert!(decode(&changed, 100).iter().flatten().map(|reason| reason.text.len()).sum::<usize>() <= 100);
+                let mut table = ReasonTable::default();
+                decode(&[&bytes[..len], &[byte], &bytes[len + 1..]].concat())
+                    .into_iter()
+                    .for_each(|it| table.set_block(it));
+                table.set(&reason(5, 5, "later"));
+                assert!(table.within(0..Offset::MAX).map(|reason| reason.first).is_sorted());
             }
         }
     }

@@ -13,7 +13,7 @@
 //! followed by the failure reason as a string. Kind 1 is followed by the number of exempted deliveries and the delivery
 //! count of the last one, both i16. The annotations of a snapshot are stored in its continuation updates.
 //!
-//! An update with more than 16 failure reasons has them in tag 102 instead, as a [block](ReasonBlock) in which they share their text.
+//! A large snapshot has its failure reasons in tag 102 instead, as an array of [blocks](ReasonBlock) in which they share their text.
 //! Releases up to e2b94075 ignore that tag.
 
 use std::error::Error as StdError;
@@ -22,8 +22,7 @@ use std::fmt;
 use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationKind, DeliveryLimitExemption};
-use super::reasons::{ReasonBlock, RecentReasons};
-use crate::cap::Cap;
+use super::reasons::ReasonBlock;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
@@ -85,6 +84,8 @@ pub(crate) struct Update {
     pub(crate) ranges: Vec<StateRange>,
     pub(crate) delivery_complete_count: Option<i32>,
     pub(crate) annotations: Vec<Annotation>,
+    /// Further failure reasons, which replace those in `annotations`.
+    pub(crate) reason_blocks: Vec<ReasonBlock>,
 }
 
 /// A decoded record of the topic `__share_group_state`.
@@ -254,15 +255,12 @@ impl Update {
         encode_ranges(&self.ranges, &mut writer)?;
         let done = self.delivery_complete_count.map(i32::to_be_bytes);
         let done = done.as_ref().map(|count| (DELIVERY_COMPLETE_COUNT_TAG, count.as_slice()));
-        if self.annotations.is_empty() {
+        if self.annotations.is_empty() && self.reason_blocks.is_empty() {
             return writer.end_of_struct(done.as_slice());
         }
-        let is_reason = |note: &&Annotation| matches!(note.kind, AnnotationKind::Reason(_));
-        let has_block = PLAIN_REASONS_MAX.get() < self.annotations.iter().filter(is_reason).count();
-        let plain = encode_annotations(self.annotations.iter().filter(|note| !(has_block && is_reason(note))))?;
-        let block = has_block.then(|| encode_reasons(&self.annotations)).transpose()?;
-        let tags =
-            [done, Some((ANNOTATIONS_TAG, plain.as_slice())), block.as_deref().map(|block| (REASONS_TAG, block))];
+        let plain = encode_annotations(&self.annotations)?;
+        let blocks = (!self.reason_blocks.is_empty()).then(|| encode_reason_blocks(&self.reason_blocks)).transpose()?;
+        let tags = [done, Some((ANNOTATIONS_TAG, plain.as_slice())), blocks.as_deref().map(|it| (REASONS_TAG, it))];
         writer.end_of_struct(&tags.into_iter().flatten().collect::<Vec<_>>())
     }
 
@@ -273,8 +271,7 @@ impl Update {
             leader_epoch: reader.i32()?,
             start: start(reader.i64()?),
             ranges: decode_ranges(&mut reader)?,
-            delivery_complete_count: None,
-            annotations: Vec::new(),
+            ..Update::default()
         };
         let (mut annotations, mut reasons) = (None, None);
         reader.end_of_struct(|tag, bytes| {
@@ -290,18 +287,11 @@ impl Update {
         })?;
         reader.expect_end()?;
         update.annotations = annotations.map(decode_annotations).transpose()?.unwrap_or_default();
-        if let Some(bytes) = reasons {
-            let reasons = ReasonBlock::decode(&mut Reader::for_tagged_field(bytes), REASON_TEXT_BYTES_MAX)?;
-            update.annotations.extend(reasons.into_iter().map(Annotation::from));
+        if let Some(mut reader) = reasons.map(Reader::for_tagged_field) {
+            let blocks = (0..reader.array_count()?).map(|_| ReasonBlock::decode(&mut reader));
+            update.reason_blocks = blocks.collect::<Result<_, _>>()?;
         }
-        match update
-            .annotations
-            .iter()
-            .find(|note| note.first < 0 || note.last < note.first || note.last == Offset::MAX)
-        {
-            Some(note) => Err(MalformedState::BadRange(note.first)),
-            None => Ok(update),
-        }
+        Ok(update)
     }
 }
 
@@ -354,16 +344,18 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
     Ok(ranges)
 }
 
-fn encode_reasons(annotations: &[Annotation]) -> Result<Vec<u8>, TooLong> {
-    let (mut block, mut recent, mut bytes) = (ReasonBlock::default(), RecentReasons::default(), Vec::new());
-    annotations.iter().filter_map(Annotation::to_reason).for_each(|reason| block.push(&reason, &mut recent));
-    block.encode(&mut Writer::new(&mut bytes, Encoding::Flexible)).map(|()| bytes)
-}
-
-fn encode_annotations<'a>(annotations: impl Iterator<Item = &'a Annotation> + Clone) -> Result<Vec<u8>, TooLong> {
+fn encode_reason_blocks(blocks: &[ReasonBlock]) -> Result<Vec<u8>, TooLong> {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
-    writer.array_count(annotations.clone().count())?;
+    writer.array_count(blocks.len())?;
+    blocks.iter().try_for_each(|block| block.encode(&mut writer))?;
+    Ok(bytes)
+}
+
+fn encode_annotations(annotations: &[Annotation]) -> Result<Vec<u8>, TooLong> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
+    writer.array_count(annotations.len())?;
     for note in annotations {
         writer.i64(note.first);
         writer.i64(note.last);
@@ -394,6 +386,9 @@ fn decode_annotations(bytes: &[u8]) -> Result<Vec<Annotation>, MalformedState> {
             }),
             kind => return Err(MalformedState::UnknownState(kind)),
         };
+        if first < 0 || last < first || last == Offset::MAX {
+            return Err(MalformedState::BadRange(first));
+        }
         annotations.push(Annotation { first, last, kind: fact });
     }
     Ok(annotations)
@@ -407,12 +402,6 @@ const DELIVERY_COMPLETE_COUNT_TAG: u32 = 0;
 const NON_KAFKA_FIELDS_TAG: u32 = 100;
 const ANNOTATIONS_TAG: u32 = 101;
 const REASONS_TAG: u32 = 102;
-
-/// An update with more failure reasons than this has them in [`REASONS_TAG`].
-const PLAIN_REASONS_MAX: Cap<usize> = Cap::new(16, 0);
-
-/// No writer puts more text into one record. The limit keeps a corrupt one from using all memory.
-const REASON_TEXT_BYTES_MAX: usize = 16 << 20;
 /// The code that marks a stored annotation as a failure reason.
 const FAILURE_REASON_ANNOTATION_KIND: i8 = 0;
 const CRASH_EXEMPTION_ANNOTATION_KIND: i8 = 1;
@@ -546,7 +535,7 @@ mod tests {
             let facts = [AnnotationKind::Reason("größe".into()), AnnotationKind::DeliveryLimitExemption(DeliveryLimitExemption { exempted_delivery_count: 2, last_exempted_delivery: 3 })];
             let note = |(range, fact): (&StateRange, AnnotationKind)| Annotation { first: range.first, last: range.last, kind: fact };
             let annotations = ranges.iter().zip(facts).map(note).collect();
-            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), delivery_complete_count, annotations };
+            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), delivery_complete_count, annotations, reason_blocks: Vec::new() };
             let snapshot = Snapshot {
                 snapshot_epoch, state_epoch, leader_epoch, start, created_at: 1, written_at: 2, ranges, delivery_complete_count, continuation_update_count,
             };

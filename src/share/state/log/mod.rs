@@ -10,7 +10,6 @@
 mod parts;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use uuid::Uuid;
 
@@ -171,6 +170,7 @@ impl StoredState {
         for note in update.annotations {
             self.annotations.apply(note);
         }
+        update.reason_blocks.into_iter().for_each(|block| self.annotations.apply_block(block));
     }
 
     /// Applies the ranges and the start offset of a state record whose timestamp is `written_at`.
@@ -507,15 +507,11 @@ impl SnapshotContent {
 
     /// Captures the current state of `in_flight`.
     pub(in crate::share) fn capture(in_flight: &InFlightRecords, now: ClockReading) -> Self {
-        SnapshotContent::capture_part(in_flight, 0..Offset::MAX, now)
-    }
-
-    fn capture_part(in_flight: &InFlightRecords, offsets: Range<Offset>, now: ClockReading) -> Self {
         SnapshotContent {
             start: Some(in_flight.start()),
-            ranges: in_flight.snapshot_ranges(offsets.clone(), now),
+            ranges: in_flight.snapshot_ranges(0..Offset::MAX, now),
             done_count: in_flight.finished_count(),
-            annotations: in_flight.annotations().within(offsets),
+            annotations: in_flight.annotations().within(0..Offset::MAX),
         }
     }
 }
@@ -529,6 +525,8 @@ pub(in crate::share) struct StateWriter {
     batch: BatchBuilder,
     buffers: (Vec<u8>, Vec<u8>),
     partial_snapshot: Option<Box<PartialSnapshot>>,
+    /// Where the last snapshot that this writer has completed in parts starts in `log`.
+    large_snapshot_offset: Option<Offset>,
 }
 
 impl StateWriter {
@@ -540,6 +538,7 @@ impl StateWriter {
             batch: BatchBuilder::new(),
             buffers: Default::default(),
             partial_snapshot: None,
+            large_snapshot_offset: None,
         }
     }
 
@@ -592,7 +591,7 @@ impl StateWriter {
         for part in parts {
             end = self.append_continuation(part, &mut progress, now)?;
         }
-        self.progress = progress;
+        (self.progress, self.large_snapshot_offset) = (progress, None);
         Ok(end)
     }
 

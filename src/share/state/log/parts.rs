@@ -1,6 +1,6 @@
 //! Writing a large snapshot in parts, between which the records go on changing.
 //!
-//! Each part is one continuation update. It repeats the changes since the previous part, and then has the current state of the next
+//! Each part is one continuation update. It repeats the changes since the previous part that no later part covers, and then has the current state of the next
 //! range of offsets. Once the last part is written, the snapshot therefore equals the previous state with all its updates. Until then,
 //! readers use that state. The number of parts is fixed at the start, because the snapshot's first record has it.
 
@@ -17,8 +17,8 @@ use crate::types::{Offset, Timestamp};
 /// The number of runs of one state, and of annotations of one kind, that a part captures.
 const PART_RUNS: Cap<usize> = Cap::new(512, 1);
 
-/// The length of the failure reasons at which a part ends.
-const PART_TEXT_BYTES: usize = 128 << 10;
+/// The size of the stored failure reasons at which a part ends.
+const PART_REASON_BYTES: usize = 128 << 10;
 
 /// A snapshot with up to this many parts is written at once.
 const WHOLE_SNAPSHOT_PARTS_MAX: usize = 2;
@@ -31,6 +31,8 @@ const ITEM_BYTES_MAX: usize = 30;
 pub(super) struct PartialSnapshot {
     /// The progress of the writer for when the snapshot is complete.
     progress: SnapshotEpochsAndSizes,
+    /// The offset of the snapshot's first record.
+    log_offset: Offset,
     parts_left: usize,
     /// The offsets that no part has captured yet. Later ones were not in flight at the start, so the changes cover them.
     offsets_left: Range<Offset>,
@@ -45,21 +47,21 @@ pub(in crate::share) struct SnapshotStep(Step);
 enum Step {
     Whole(SnapshotContent),
     Head { content: SnapshotContent, parts: usize, offsets: Range<Offset> },
-    Part { content: SnapshotContent, end: Offset },
+    Part { content: Update, end: Offset },
 }
 
 impl PartialSnapshot {
     pub(super) fn add_change(&mut self, update: &Update) {
-        self.changes.ranges.extend_from_slice(&update.ranges);
-        self.changes.annotations.extend_from_slice(&update.annotations);
+        let is_needed = |first, last| first < self.offsets_left.start || self.offsets_left.end <= last;
+        self.changes.ranges.extend(update.ranges.iter().filter(|range| is_needed(range.first, range.last)));
+        self.changes.annotations.extend(update.annotations.iter().filter(|it| is_needed(it.first, it.last)).cloned());
     }
 
-    fn has_room_for(&self, content: &SnapshotContent) -> bool {
-        let annotations = self.changes.annotations.iter().chain(&content.annotations);
-        let text_bytes: usize =
-            annotations.clone().filter_map(Annotation::to_reason).map(|reason| reason.text.len()).sum();
-        let items = self.changes.ranges.len() + content.ranges.len() + annotations.count();
-        ITEM_BYTES_MAX * items + text_bytes <= PART_BYTES_MAX
+    fn has_room_for(&self, content: &Update) -> bool {
+        let text_bytes: usize = self.changes.annotations.iter().map(Annotation::text_len).sum();
+        let block_bytes: usize = content.reason_blocks.iter().map(|block| block.size().stored_bytes).sum();
+        let items = |part: &Update| part.ranges.len() + part.annotations.len() + part.reason_blocks.len();
+        ITEM_BYTES_MAX * (items(&self.changes) + items(content)) + text_bytes + block_bytes <= PART_BYTES_MAX
     }
 }
 
@@ -67,6 +69,11 @@ impl StateWriter {
     /// Returns a number that changes whenever a snapshot is complete.
     pub(in crate::share) fn snapshot_epoch(&self) -> i32 {
         self.progress.snapshot_epoch
+    }
+
+    /// Returns the offset from which the log has the whole state, if a new snapshot would be large.
+    pub(in crate::share) fn large_snapshot_offset(&self) -> Option<Offset> {
+        self.large_snapshot_offset
     }
 
     /// Makes the next step start a new snapshot.
@@ -80,19 +87,30 @@ impl StateWriter {
         let (runs, annotations) = (PART_RUNS.get(), in_flight.annotations());
         let whole = || Step::Whole(SnapshotContent::capture(in_flight, now));
         let Some(partial) = &self.partial_snapshot else {
-            let parts = in_flight.run_count() / runs + annotations.part_count(runs, PART_TEXT_BYTES) + 1;
+            let parts = in_flight.run_count() / runs + annotations.part_count(runs, PART_REASON_BYTES) + 1;
             if parts <= WHOLE_SNAPSHOT_PARTS_MAX {
                 return SnapshotStep(whole());
             }
-            let content = SnapshotContent::capture_part(in_flight, 0..0, now);
+            let content = SnapshotContent {
+                done_count: in_flight.finished_count(),
+                ..SnapshotContent::starting_at(in_flight.start())
+            };
             return SnapshotStep(Step::Head { content, parts, offsets: in_flight.start()..in_flight.end() });
         };
         let Range { start, mut end } = partial.offsets_left;
         if 1 < partial.parts_left && start < end {
             end = end.min(in_flight.end_of_runs_from(start, runs));
-            end = end.min(annotations.end_of_part_from(start, runs, PART_TEXT_BYTES));
+            end = end.min(annotations.end_of_part_from(start, runs, PART_REASON_BYTES));
         }
-        let content = SnapshotContent::capture_part(in_flight, start..end, now);
+        let (annotations, reason_blocks) = annotations.compact_within(start..end);
+        let content = Update {
+            start: Some(in_flight.start()),
+            ranges: in_flight.snapshot_ranges(start..end, now),
+            delivery_complete_count: Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX)),
+            annotations,
+            reason_blocks,
+            ..Update::default()
+        };
         SnapshotStep(if partial.has_room_for(&content) { Step::Part { content, end } } else { whole() })
     }
 
@@ -101,21 +119,25 @@ impl StateWriter {
         match (step.0, self.partial_snapshot.take()) {
             (Step::Whole(content), _) => _ = self.append_snapshot(content, false, now)?,
             (Step::Head { content, parts, offsets }, _) => {
-                let (progress, _) = self.append_snapshot_head(content, parts, false, now)?;
-                let partial =
-                    PartialSnapshot { progress, parts_left: parts, offsets_left: offsets, changes: Update::default() };
+                let (progress, end) = self.append_snapshot_head(content, parts, false, now)?;
+                let partial = PartialSnapshot {
+                    progress,
+                    log_offset: end - 1,
+                    parts_left: parts,
+                    offsets_left: offsets,
+                    changes: Update::default(),
+                };
                 self.partial_snapshot = Some(Box::new(partial));
             }
             (Step::Part { content, end }, Some(mut partial)) => {
-                let mut part = std::mem::take(&mut partial.changes);
-                part.start = content.start;
-                part.delivery_complete_count = Some(i32::try_from(content.done_count).unwrap_or(i32::MAX));
-                part.ranges.extend(content.ranges);
-                part.annotations.extend(content.annotations);
+                let Update { mut ranges, mut annotations, .. } = std::mem::take(&mut partial.changes);
+                ranges.extend(content.ranges);
+                annotations.extend(content.annotations);
+                let part = Update { ranges, annotations, ..content };
                 self.append_continuation(part, &mut partial.progress, now)?;
                 (partial.parts_left, partial.offsets_left.start) = (partial.parts_left - 1, end);
                 match partial.parts_left {
-                    0 => self.progress = partial.progress,
+                    0 => (self.progress, self.large_snapshot_offset) = (partial.progress, Some(partial.log_offset)),
                     _ => self.partial_snapshot = Some(partial),
                 }
             }
