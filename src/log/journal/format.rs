@@ -110,6 +110,11 @@ impl FrameBuffer {
         self.end - self.start
     }
 
+    /// Returns whether the buffer is small, or its frame has needed much of it.
+    pub(super) fn is_worth_keeping(&self) -> bool {
+        self.blocks.bytes().len() <= (256 << 10).max(8 * self.end)
+    }
+
     fn extend(&mut self, len: usize) -> &mut [u8] {
         let range = self.end..self.end + len;
         self.end = range.end;

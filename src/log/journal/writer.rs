@@ -266,8 +266,9 @@ impl<O: LogOwner> JournalWriter<O> {
         let mut state = self.state.lock();
         state.pacer.on_sync_ended(commits, time);
         state.space.allow_reuse_below(oldest_needed);
+        // A burst must not leave megabytes of buffers behind.
+        state.spare_buffers.extend(Some(previous).filter(FrameBuffer::is_worth_keeping));
         state.last_written = buffer;
-        state.spare_buffers.push(previous);
     }
 
     /// Syncs the segments that the journal covers, so that their frames are no longer needed. Returns whether that has
