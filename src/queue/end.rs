@@ -54,14 +54,15 @@ pub(super) fn failure_reason<E: fmt::Display>(error: &E) -> String {
 
 fn format_error_with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(MAX_ERROR_CHAIN_DEPTH) {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    for cause in causes.by_ref().take(MAX_ERROR_CHAIN_DEPTH) {
         let cause = cause.to_string();
         // Some errors print their cause themselves.
         if !text.contains(&format!(": {cause}")) && text != cause {
             text = format!("{text}: {cause}");
         }
     }
-    text
+    if causes.next().is_some() { text + ": ..." } else { text }
 }
 
 /// A type that a job handler can return: `()`, [`End`], or a `Result` of these.

@@ -86,7 +86,14 @@ pub struct QueueConfig {
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
-pub(super) const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
+const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
+
+fn saturate(setting: &str, time: Duration) -> Duration {
+    if MAX_DURATION_SETTING < time && time != Duration::MAX {
+        tracing::warn!("a queue's {setting} of {time:?} is shortened to the maximum of about 25 days");
+    }
+    time.min(MAX_DURATION_SETTING)
+}
 
 /// How long an idle worker waits for a job before it checks whether the queue is empty.
 const QUEUE_EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -118,7 +125,7 @@ impl QueueConfig {
     ///
     /// The delay after the nth attempt is n⁴ times as long, up to one day.
     pub fn retry_backoff(mut self, wait: Duration) -> Self {
-        self.group = self.group.share_retry_backoff(wait.min(MAX_DURATION_SETTING));
+        self.group = self.group.share_retry_backoff(saturate("retry_backoff", wait));
         self
     }
 
@@ -133,7 +140,7 @@ impl QueueConfig {
     /// The attempt then fails, unless its worker [renews](Delivery::renew) the lock. [`Queue::work`] does not start the job
     /// again while its handler is still running.
     pub fn job_timeout(mut self, time: Duration) -> Self {
-        self.group = self.group.max_poll_interval(time.min(MAX_DURATION_SETTING));
+        self.group = self.group.max_poll_interval(saturate("job_timeout", time));
         self
     }
 
@@ -174,7 +181,7 @@ impl QueueConfig {
     /// Sets how long the queue remembers at least how a job has ended, and its result. The default is one day. The minimum is
     /// one second, and the value saturates at about 25 days.
     pub fn outcome_retention(mut self, time: Duration) -> Self {
-        self.group = self.group.queue_outcome_retention(time.min(MAX_DURATION_SETTING));
+        self.group = self.group.queue_outcome_retention(saturate("outcome_retention", time));
         self
     }
 
@@ -193,7 +200,7 @@ impl QueueConfig {
     /// Sets how long an async handler may continue after its job was [cancelled](Queue::cancel), before its future is
     /// dropped. The default is ten seconds, and the value saturates at about 25 days.
     pub fn cancel_grace(mut self, time: Duration) -> Self {
-        self.group = self.group.queue_cancel_grace(time.min(MAX_DURATION_SETTING));
+        self.group = self.group.queue_cancel_grace(saturate("cancel_grace", time));
         self
     }
 

@@ -20,7 +20,7 @@ use super::sending::{DueEntriesSender, FailureAction};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::cap::Cap;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
@@ -144,9 +144,13 @@ impl TimingWheel {
         if !self.is_sending() && self.unsynced_move_targets.is_empty() {
             schedule.overdue.lock().set_wheel_progress(self.progress);
         }
-        let previous_error = std::mem::replace(&mut *schedule.wheel_error.lock(), outcome.as_ref().err().cloned());
+        let obstacle = outcome.as_ref().err().cloned().or_else(|| self.full_index_error(schedule));
+        let previous_error = std::mem::replace(&mut *schedule.wheel_error.lock(), obstacle.clone());
         let error = match outcome {
-            Ok(next_delay) => return next_delay,
+            Ok(next_delay) => {
+                obstacle.filter(|_| previous_error.is_none()).inspect(|error| tracing::error!("{error}"));
+                return next_delay;
+            }
             Err(error) => error,
         };
         if *error.kind() == ErrorKind::Closed {
@@ -159,6 +163,18 @@ impl TimingWheel {
             tracing::error!("cannot send scheduled records; retrying every second: {error}");
         }
         Some(CLOCK_CHECK_INTERVAL)
+    }
+
+    /// Returns an error while no further entry can be read, because the index is full of entries that cannot be sent yet.
+    fn full_index_error(&self, schedule: &Schedule) -> Option<Error> {
+        let is_stuck = self.unsent.is_full()
+            && self.unsent.first_due_late_entry_offset(schedule.position.read().last_clock_check).is_none();
+        is_stuck.then(|| {
+            Error::illegal_state(format!(
+                "newly scheduled records may be late: {} others wait for a time that the clock had passed before it was set back",
+                self.max_entries_in_memory
+            ))
+        })
     }
 
     fn is_sending(&self) -> bool {

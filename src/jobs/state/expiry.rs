@@ -29,6 +29,7 @@ pub(super) struct Timing {
     /// `queue.outcome.retention.ms`. Nothing expires while it is unknown.
     retention: Option<i64>,
     swept_at: Timestamp,
+    has_forgotten_early: bool,
 }
 
 /// The places in which a finished job is still stored.
@@ -88,8 +89,13 @@ impl QueueState {
     /// [`forget_before`](Self::forget_before).
     pub(in crate::jobs) fn forget_unsent_jobs(&mut self) -> Vec<JobId> {
         let unsent: Vec<_> = self.moved_after(None).filter(|(_, at)| at.is_none()).map(|(id, _)| id).collect();
-        self.forget_with_origins(&PositionSet::default(), &unsent);
+        self.forget_scheduled(&unsent);
         unsent
+    }
+
+    /// Makes these scheduled jobs count as done only with a stored outcome.
+    pub(in crate::jobs) fn forget_scheduled(&mut self, ids: &[JobId]) {
+        self.forget_with_origins(&PositionSet::default(), ids);
     }
 
     /// Forgets the jobs in these records of a partition, and returns those that have moved there. The queue's record must be durable
@@ -117,7 +123,11 @@ impl QueueState {
     /// Returns whether any of `positions` was not forgotten yet.
     fn forget(&mut self, positions: &PositionSet) -> bool {
         let mut forgotten: PositionSet = self.record.forgotten.iter().chain(positions.iter()).collect();
+        let count = forgotten.iter().count();
         forgotten.widen_to(FORGOTTEN_RANGES_MAX.get());
+        if forgotten.iter().count() < count && !std::mem::replace(&mut self.expiry.has_forgotten_early, true) {
+            self.effects.push(Effect::WarnOfEarlyExpiry);
+        }
         let has_grown = forgotten != self.record.forgotten;
         if has_grown {
             self.change_record().forgotten = forgotten;

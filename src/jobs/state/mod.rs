@@ -114,6 +114,8 @@ pub(super) enum Effect {
     Wake(Option<JobId>),
     /// Let the schedule free the space of this job.
     ReclaimEntry(JobId),
+    /// Log that some jobs become unknown as soon as they end.
+    WarnOfEarlyExpiry,
     /// Scan the queue again, and report its [revived](QueueState::revived) jobs.
     Rebuild,
     /// Run the maintenance after this many milliseconds at the latest.

@@ -202,6 +202,12 @@ impl Locked<'_> {
             Effect::ReclaimEntry(id) => {
                 id.scheduled_id().into_iter().for_each(|id| tracker.context.schedule.on_entry_obsolete(id))
             }
+            Effect::WarnOfEarlyExpiry => crate::wait::contain_panic(|| {
+                tracing::warn!(
+                    queue = &**tracker.name(),
+                    "some jobs become unknown as soon as they end, because too many expired or purged jobs lie between them"
+                )
+            }),
             Effect::Rebuild => {
                 backlog.needs_rebuild = true;
                 tracker.schedule_maintenance(Duration::ZERO);
