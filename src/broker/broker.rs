@@ -312,6 +312,7 @@ impl Broker {
         self.engine.check_open()?;
         let (freed, outcome) = self.engine.topics.enforce_retention();
         self.engine.coordinator.report_records_deleted_before_consumed();
+        self.engine.delete_remains_of_queues();
         outcome.map(|()| freed)
     }
 

@@ -293,6 +293,7 @@ impl Jobs {
                 return Ok(false);
             }
             Some(_) => {}
+            None if self.all_trackers().iter().any(|tracker| tracker.has_received(id)) => return Ok(false),
             None => self.check_loaded()?,
         }
         let is_cancelled = self.context.schedule.cancel(id)?;

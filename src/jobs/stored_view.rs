@@ -178,6 +178,10 @@ pub(crate) fn subtract_cancelled_jobs(layout: &DirectoryLayout, groups: &mut [Sh
 }
 
 impl StoredQueueView {
+    pub(crate) fn read_at(&self) -> Timestamp {
+        self.read_at
+    }
+
     fn find_partition(&self, name: &TopicPartition) -> Option<&(JobLocation, StoredPartition)> {
         self.partitions.iter().find(|(_, stored)| stored.log.name() == name)
     }

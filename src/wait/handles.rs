@@ -6,6 +6,9 @@ use crate::sync::{Arc, Mutex, Weak};
 
 type Handle = dyn Any + Send + Sync;
 
+/// A shorter list is searched for closed handles at each addition.
+const SHORT_LIST_LEN: usize = 16;
+
 /// Lets a higher layer find its handles by name. It does not keep them alive.
 #[derive(Debug, Default)]
 pub(crate) struct OpenHandles(Mutex<Vec<(Arc<str>, Weak<Handle>)>>);
@@ -13,7 +16,8 @@ pub(crate) struct OpenHandles(Mutex<Vec<(Arc<str>, Weak<Handle>)>>);
 impl OpenHandles {
     pub(crate) fn add<T: Any + Send + Sync>(&self, name: &Arc<str>, handle: &Arc<T>) {
         let mut handles = self.0.lock();
-        if handles.len() == handles.capacity() {
+        // A closed handle keeps its allocation while it is listed.
+        if handles.len() == handles.capacity() || handles.len() < SHORT_LIST_LEN {
             handles.retain(|(_, handle)| 0 < handle.strong_count());
             let len = handles.len();
             handles.reserve(len); // so that the next search is as far away as this one was long

@@ -76,6 +76,11 @@ impl Engine {
         }
     }
 
+    pub(in crate::broker) fn delete_remains_of_queues(&self) {
+        let delete = |topic: &str| self.topics.delete(topic, None, |topic| self.delete_topic_state(topic)).map(drop);
+        self.share_groups.delete_remains_of_queues(&delete);
+    }
+
     fn delete_topic_state(&self, topic: &str) -> Result<()> {
         delete_topic_state(&self.share_groups, &self.schedule, &self.coordinator, topic)
     }

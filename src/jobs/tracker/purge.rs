@@ -75,7 +75,8 @@ impl Tracker {
         self.topic()?; // or the jobs of a new queue with this name would be dropped
         topics.iter().for_each(|topic| schedule.drop_records(topic));
         drop(locked);
-        topics.iter().try_for_each(|topic| schedule.store_dropped_records(topic))?;
+        // The jobs are not going to be sent even if this fails, so they must free their keys.
+        let stored = topics.iter().try_for_each(|topic| schedule.store_dropped_records(topic));
         // Only an outcome stops a job that the wheel has already read.
         let may_be_sent = |id: &JobId| id.scheduled_id().is_none_or(|id| schedule.may_have_started_sending(id));
         let (due, dropped): (Vec<_>, Vec<_>) = unsent.into_iter().partition(may_be_sent);
@@ -84,7 +85,8 @@ impl Tracker {
             let mut locked = self.lock();
             count += ids.iter().filter(|id| locked.on_dropped(**id)).count() as u64;
         }
-        Ok(count + self.end_jobs(&due, QueueState::purge)?)
+        self.lock().release_ended_scheduled_keys();
+        stored.and(self.end_jobs(&due, QueueState::purge)).map(|ended| count + ended)
     }
 
     /// Durably forgets the unfinished jobs of `partition` below `end`, which would count as done once they are deleted or skipped.

@@ -78,6 +78,12 @@ impl Tracker {
             && !locked.is_cancelled(id)
     }
 
+    /// Returns whether a scheduled job is known to be in this queue, or to have run there.
+    pub(in crate::jobs) fn has_received(&self, scheduled: ScheduledId) -> bool {
+        let (id, locked) = (JobId::scheduled(self.tag(), scheduled), self.lock());
+        locked.location_of(id).is_some() || locked.latest_outcome(id).is_some_and(|kind| !kind.is_cancellation())
+    }
+
     /// Returns whether `id` is that of a job of this queue.
     pub(crate) fn owns_id(&self, id: JobId) -> bool {
         id.queue() == self.tag()

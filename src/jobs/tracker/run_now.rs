@@ -7,7 +7,7 @@ use super::Tracker;
 use super::relocation::location_in;
 use crate::cap::Cap;
 use crate::client_types::{OwnedRecord, ProducerRecord};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::jobs::headers::ID_HEADER;
 use crate::jobs::id::JobId;
 use crate::jobs::view::QueueView;
@@ -66,11 +66,21 @@ impl Tracker {
             bytes += job.size;
             jobs.push(job);
             if JOBS_PER_SYNC.get() <= jobs.len() || BYTES_PER_SYNC <= bytes {
-                sent = self.send_together(&std::mem::take(&mut jobs)).map(|more| count + more);
+                sent = self.send_as_space_allows(&std::mem::take(&mut jobs)).map(|more| count + more);
                 bytes = 0;
             }
         })?;
-        Ok(sent? + self.send_together(&jobs)?)
+        Ok(sent? + self.send_as_space_allows(&jobs)?)
+    }
+
+    /// Each job that is sent frees its entry, so smaller groups can get through a store that is nearly full.
+    fn send_as_space_allows(&self, jobs: &[EarlyJob]) -> Result<u64> {
+        match self.send_together(jobs) {
+            Err(error) if 1 < jobs.len() && matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
+                jobs.chunks(jobs.len().div_ceil(2)).map(|half| self.send_as_space_allows(half)).sum()
+            }
+            sent => sent,
+        }
     }
 
     fn early_job(&self, StoredEntry { id, topic, key, value, headers, .. }: StoredEntry<'_>) -> EarlyJob {
@@ -113,11 +123,16 @@ impl Tracker {
         let topics = jobs.iter().map(|job| self.topic_for(job.priority)).collect::<Result<Vec<_>>>()?;
         self.make_space(jobs.iter().map(|job| job.size as u64).sum())?;
         // An entry that a power cut could still take would leave its id to another job.
-        self.sync_records_of(jobs.iter().map(|job| JobId::scheduled(self.tag(), job.scheduled)))?;
+        let ids = Vec::from_iter(jobs.iter().map(|job| JobId::scheduled(self.tag(), job.scheduled)));
+        self.sync_records_of(ids.iter().copied())?;
         // The wheel sends a job again unless its record is durable, so it must wait for the sync.
         let (mut locked, mut partitions) = (self.lock(), Vec::<Arc<Partition>>::new());
-        let appended = jobs.iter().zip(&topics).try_for_each(|(job, topic)| {
-            let id = JobId::scheduled(self.tag(), job.scheduled);
+        // The loss of a record makes only the jobs with earlier times unknown.
+        let unsent = Vec::from_iter(ids.iter().copied().filter(|id| locked.is_scheduled(*id)));
+        locked.forget_scheduled(&unsent);
+        locked.commit([])?;
+        locked.sync_store()?;
+        let appended = jobs.iter().zip(ids).zip(&topics).try_for_each(|((job, id), topic)| {
             if !locked.may_send_early(id)? || self.context.schedule.may_have_started_sending(job.scheduled) {
                 return Ok(());
             }

@@ -104,6 +104,12 @@ impl JobBrowser {
         }
     }
 
+    /// Returns when the stored state of a queue was read.
+    fn read_at(&self, queue: &str) -> Option<crate::types::Timestamp> {
+        let Origin::Stored(queues) = &self.0 else { return None };
+        Some(queues.get(queue)?.as_ref().ok()?.read_at())
+    }
+
     fn chosen_topics(&self) -> LazyChosenTopics<'_> {
         LazyChosenTopics::new(Box::new(|| {
             let Origin::Stored(queues) = &self.0 else { return ChosenTopics::default() };
@@ -148,6 +154,11 @@ impl JobBrowser {
             let idle = if view.is_paused() { WaitReason::Paused } else { WaitReason::NoWorker };
             let reason = match id.map(|id| view.status(id)).transpose()? {
                 Some(JobStatus::Scheduled { due_at }) => Some(WaitReason::Scheduled { until: due_at }),
+                Some(JobStatus::Retrying { next_attempt_at: until, .. })
+                    if !view.is_paused() && self.read_at(queue) < Some(until) =>
+                {
+                    Some(WaitReason::Retry { until })
+                }
                 Some(status) => (!status.is_finished()).then_some(idle),
                 None => paging::summarize(view, &self.chosen_topics())?.oldest.map(|_| idle),
             };

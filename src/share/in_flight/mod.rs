@@ -283,7 +283,8 @@ impl InFlightRecords {
     /// Returns when the next lock expires or the next retry becomes due.
     pub(super) fn next_lock_expiry_or_retry_time(&self) -> Option<Micros> {
         // Deliveries make room for the retries that are already due.
-        let retry = self.next_retry_time().filter(|_| !self.due_retries_and_unblocked.has_retry_backlog());
+        let queue = &self.due_retries_and_unblocked;
+        let retry = self.next_retry_time().filter(|_| !queue.has_retry_backlog() || !queue.has_retry());
         self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(retry).min()
     }
 

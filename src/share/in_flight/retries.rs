@@ -30,6 +30,13 @@ impl InFlightRecords {
         }
     }
 
+    /// Notes that all due retries are queued. Returns whether that is news.
+    pub(in crate::share) fn end_retry_backlog(&mut self) -> bool {
+        let had_backlog = self.due_retries_and_unblocked.has_retry_backlog();
+        self.due_retries_and_unblocked.set_retry_backlog(false);
+        had_backlog
+    }
+
     /// Returns when the first retry that is not queued is due.
     pub(in crate::share) fn next_retry_time(&self) -> Option<Micros> {
         self.delayed.earliest().map(|(due, _)| due.max(0).unsigned_abs())

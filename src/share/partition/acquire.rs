@@ -401,7 +401,8 @@ impl SharePartition {
     /// Reads the own delivery limits of the jobs that a crash may have left without attempts. The queue's limit applies to a job
     /// that cannot be read.
     pub(in crate::share) fn load_delivery_limits(&self) {
-        if !self.queue.as_ref().is_some_and(|queue| queue.controls.inspects_jobs()) {
+        // Whether the queue has job headers is unknown while the job store is unavailable.
+        if self.queue.is_none() {
             return;
         }
         let ranges = self.state.lock().in_flight.ranges_that_may_be_exhausted();

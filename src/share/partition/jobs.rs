@@ -130,11 +130,15 @@ impl SharePartition {
             if !ranges.is_empty() {
                 count += ranges.iter().map(|range| range.last.abs_diff(range.first) + 1).sum::<u64>();
                 wakeups.wake_members(&self.group);
-                writer.append_update(&mut Update { ranges, ..Update::default() }, now.wall)?;
+                let appended = writer.append_update(&mut Update { ranges, ..Update::default() }, now.wall);
+                appended.inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
                 if writer.needs_snapshot() {
                     let _ = self.advance_snapshot(&mut writer); // the next update tries again
                 }
             }
+        }
+        if std::mem::take(&mut self.state.lock().has_unwritten_due_times) {
+            self.write_snapshot().inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
         }
         self.sync_state().map(|()| count)
     }

@@ -108,6 +108,8 @@ pub(super) struct SharePartitionState {
     write_retry_at: Micros,
     /// The error of the last write to the state log, if that has failed.
     write_failure: Option<Error>,
+    /// Whether delays have ended early, and the state log has failed to store that.
+    has_unwritten_due_times: bool,
     /// When a record was last acquired.
     last_delivery: Micros,
     /// The earliest time of the next warning about a limit.
@@ -341,11 +343,13 @@ impl SharePartition {
 
     /// Makes the due retries runnable. Returns whether there were any.
     fn queue_due_retries(&self, state: &mut SharePartitionState) -> bool {
-        let Some(due) = state.in_flight.next_retry_time() else { return false };
-        let now = self.now();
-        if now < due {
+        let Some(now) = state.in_flight.next_retry_time().and_then(|due| Some(self.now()).filter(|now| due <= *now))
+        else {
+            if state.in_flight.end_retry_backlog() {
+                self.schedule_timer(state); // the due retries were removed, and no delivery will find the next one
+            }
             return false;
-        }
+        };
         self.refresh_log_end_offset(state);
         state.in_flight.queue_due_retries(ClockReading { monotonic: now, wall: self.group.context.clock.now() })
     }

@@ -109,6 +109,9 @@ impl ShareGroups {
         }
         let (coordinator, redrives) = (&self.context.coordinator, redrive_tracking_group_id(letters));
         coordinator.check_all_groups_loaded()?;
+        if self.has_unhandled_letters(letters)? {
+            return Ok(true);
+        }
         let mut is_used = coordinator
             .describe_loaded()
             .iter()
@@ -117,7 +120,6 @@ impl ShareGroups {
         for (group, topics) in coordinator.topics_with_share_state_by_group() {
             is_used |= group != redrives && topics.iter().any(|topic| topic.name == letters);
         }
-        is_used |= self.has_unhandled_letters(letters)?;
         for group in self.all().iter().filter(|group| *group.name != *queue) {
             is_used |= self.dead_letter_topic(&group.name)?.is_some_and(|other| other == letters);
         }
