@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use thalweg::admin::OwnerKind;
+use thalweg::queue::{Wait, WaitReason};
 use thalweg::replica::ReplicaState;
+use thalweg::{Connection, ErrorKind};
 
 use crate::cli::GlobalOptions;
 use crate::directory::connect;
@@ -15,9 +17,12 @@ use crate::failure::{Result, failed};
 use crate::hint::hint;
 use crate::numbers::MetricsSnapshot;
 use crate::replica_status::ReplicaStatus;
-use crate::units::{parse_duration, pluralize};
+use crate::units::{age_text, parse_duration, pluralize};
 
 const HEALTHY: &str = "the application is running, and all partitions are open";
+
+/// The number of topics, groups or queues that a message names.
+const PROBLEMS_MAX: usize = 10;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -32,6 +37,9 @@ pub(crate) struct Health {
     /// Also fail if the replica is fenced or further behind. Use it for alerts, because a restart does not help the store
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     max_replica_lag: Option<Duration>,
+    /// Also fail if a job that could run has waited longer, in a queue that is not paused
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    max_job_wait: Option<Duration>,
 }
 
 impl Health {
@@ -56,8 +64,10 @@ impl Health {
     }
 
     fn check_within_timeout(&self, path: &Path) -> Result<Option<ReplicaStatus>, String> {
-        let (path, (sender, result)) = (path.to_owned(), mpsc::channel());
-        std::thread::Builder::new().spawn(move || sender.send(check(&path))).map_err(|error| error.to_string())?;
+        let (path, max_job_wait, (sender, result)) = (path.to_owned(), self.max_job_wait, mpsc::channel());
+        std::thread::Builder::new()
+            .spawn(move || sender.send(check(&path, max_job_wait)))
+            .map_err(|error| error.to_string())?;
         let replica = result
             .recv_timeout(self.timeout)
             .map_err(|_| format!("the application has not answered within {:?}", self.timeout))??;
@@ -69,14 +79,14 @@ impl Health {
     }
 }
 
-fn check(path: &Path) -> Result<Option<ReplicaStatus>, String> {
+fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Option<ReplicaStatus>, String> {
     let ask = || {
         let connection = connect(path, Duration::ZERO)?;
         // In this order, the metrics are of an owner that came no later than the one that says what it is.
         let (metrics, replica) = (MetricsSnapshot::from_connection(&connection)?, ReplicaStatus::of(&connection)?);
-        Ok::<_, thalweg::Error>((metrics, replica, connection.owner_kind()?))
+        Ok::<_, thalweg::Error>((metrics, replica, connection.owner_kind()?, connection))
     };
-    let (metrics, replica, kind) = ask().map_err(|error| error.to_string())?;
+    let (metrics, replica, kind, connection) = ask().map_err(|error| error.to_string())?;
     if kind == OwnerKind::Tool || !metrics.is_from_running_broker {
         return Err("the application is not running; a command has the directory open".to_owned());
     }
@@ -84,11 +94,38 @@ fn check(path: &Path) -> Result<Option<ReplicaStatus>, String> {
     let unreadable =
         metrics.samples_named("thalweg_unavailable").map(|it| format!("{} {}", it.label("kind"), it.label("name")));
     let problems = (0 < offline).then(|| pluralize(offline, "offline partition")).into_iter();
-    let problems: Vec<_> = problems.chain(unreadable.take(10).map(|name| format!("the unreadable {name}"))).collect();
+    let problems: Vec<_> =
+        problems.chain(unreadable.take(PROBLEMS_MAX).map(|name| format!("the unreadable {name}"))).collect();
     match problems.is_empty() {
-        true => Ok(replica),
+        true => max_job_wait.map_or(Ok(()), |limit| check_waits(&connection, limit)).map(|()| replica),
         false => {
             Err(format!("the application is running with {}; {} shows the cause", problems.join(", "), hint("verify")))
         }
     }
+}
+
+fn check_waits(connection: &Connection, limit: Duration) -> Result<(), String> {
+    let (jobs, mut problems) = (connection.browse_jobs(), Vec::new());
+    let groups = connection.groups().map_err(|error| error.to_string())?;
+    for queue in groups.into_iter().filter(|group| group.protocol_type == "share").map(|group| group.group) {
+        let wait = match jobs.why_waiting(&queue, None) {
+            Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => None, // it is not a queue
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => None,
+            wait => wait.map_err(|error| error.to_string())?,
+        };
+        let Some(Wait { reason, runnable_since, .. }) = wait.filter(|wait| wait.reason != WaitReason::Paused) else {
+            continue;
+        };
+        let millis = runnable_since.map_or(0, |since| jiff::Timestamp::now().as_millisecond().saturating_sub(since));
+        let waited = Duration::from_millis(millis.try_into().unwrap_or(0));
+        if limit < waited {
+            problems.push(format!("a job of {queue} has waited {}: {reason}", age_text(waited.as_secs_f64())));
+        } else if matches!(reason, WaitReason::Storage { .. }) {
+            problems.push(format!("the jobs of {queue} cannot run: {reason}"));
+        }
+    }
+    let more = problems.len().saturating_sub(PROBLEMS_MAX);
+    problems.truncate(PROBLEMS_MAX);
+    problems.extend((0 < more).then(|| format!("the same holds for {}", pluralize(more as u64, "other queue"))));
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }

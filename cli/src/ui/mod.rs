@@ -45,6 +45,7 @@ mod guard;
 mod http;
 mod pages;
 mod public_url;
+mod reasons;
 mod recent;
 mod urls;
 mod view;

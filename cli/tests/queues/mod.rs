@@ -272,3 +272,44 @@ fn ids_and_reasons_that_start_with_a_digit_are_left_aligned() {
     let id = dir.json("queue dead-letters mails")[0]["id"].as_str().unwrap().to_owned();
     assert_eq!([head.find("REASON"), head.rfind("ID")], [row.find("550 no"), row.find(&id)], "{table}");
 }
+
+#[test]
+#[cfg(unix)]
+fn queue_without_a_worker_says_so_and_fails_the_health_check() {
+    let dir = Directory::new();
+    let broker = dir.open();
+    let queue = broker.queue("mails").unwrap();
+    assert_eq!(dir.line("queue why mails", b"").trim(), "no job is waiting or retrying");
+    assert_eq!(dir.outcome("health --max-job-wait 0s", b"").0, 0);
+    let id = queue.job("job").push().wait().unwrap().id;
+    assert_eq!(dir.json("queue")[0]["wait"]["reason"], "no_worker");
+    assert!(dir.outcome("queue", b"").1.contains("mails: the queue has no worker"));
+    assert_eq!(dir.json(&format!("queue why mails {id}"))[0]["wait"]["reason"], "no_worker");
+    eventually(|| dir.outcome("health --max-job-wait 0s", b"").1.contains("the queue has no worker"));
+    let codes = ["health", "health --max-job-wait 1h", "health --max-job-wait 0s"].map(|line| dir.outcome(line, b"").0);
+    assert_eq!(codes, [0, 0, 1]);
+    queue.pause().unwrap();
+    assert_eq!(dir.outcome("health --max-job-wait 0s", b"").0, 0);
+    assert_eq!(dir.json("queue why mails")[0]["wait"]["reason"], "paused");
+}
+
+#[test]
+fn run_now_ends_the_waits_of_the_selected_jobs() {
+    let dir = Directory::new();
+    let ids = dir.line("queue push mails a b c --delay 1h --max-attempts 2", b"");
+    let first = ids.lines().next().unwrap();
+    assert_eq!(dir.json(&format!("queue why mails {first}"))[0]["wait"]["reason"], "scheduled");
+    assert_eq!(dir.outcome("queue run-now mails", b"").0, 2);
+    assert!(dir.line(&format!("queue run-now mails {first}"), b"").contains("waiting"));
+    assert_eq!(dir.json("queue run-now mails --scheduled")[0]["due"], 2);
+    for due in [3, 0] {
+        let broker = dir.open();
+        let queue = broker.queue_with("mails", QueueConfig::new().retry_backoff(HOUR)).unwrap();
+        assert_eq!(queue.run_due(|_| Err::<(), _>("busy")).unwrap(), 3);
+        broker.close().unwrap();
+        let wait = &dir.json(&format!("queue why mails {first}"))[0]["wait"];
+        assert_eq!(wait["reason"] == "retry", 0 < due, "{wait}");
+        assert_eq!(dir.json("queue run-now mails --retrying")[0]["due"], due);
+    }
+    assert!(dir.line(&format!("queue status mails {first}"), b"").contains("dead  2 attempts"));
+}

@@ -5,6 +5,7 @@ mod agreement;
 mod browser;
 pub(crate) mod client;
 mod directory;
+mod outage;
 mod pages;
 #[cfg(unix)]
 mod proxy;

@@ -8,7 +8,7 @@ use serde_json::json;
 use thalweg::queue::{DeadLetter, JobId, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind};
 
-use super::{check_none_missing, preview, unknown_queue_error};
+use super::{check_none_missing, parse_job_id, preview, unknown_queue_error};
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
 use crate::output::Output;
@@ -27,7 +27,7 @@ pub(super) struct LetterSelection {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Select only the job with this id; can be repeated
-    #[arg(long, value_parser = |text: &str| text.trim().parse::<JobId>())]
+    #[arg(long, value_parser = parse_job_id)]
     id: Vec<JobId>,
     /// Apply the change instead of counting the dead letters
     #[arg(long)]
@@ -43,9 +43,11 @@ impl LetterSelection {
         let (sent, missing, conflicts) = (redriven.sent, redriven.missing, redriven.conflicts);
         let mut text = vec![format!("sent {sent} again")];
         text.extend((0 < missing).then(|| format!("{missing} had no copy, and their records are gone")));
-        text.extend(
-            (0 < conflicts).then(|| format!("{conflicts} were kept, because other jobs hold their unique keys")),
-        );
+        text.extend((0 < conflicts).then(|| {
+            format!(
+                "{conflicts} were kept, because other jobs hold their unique keys, or newer versions have succeeded"
+            )
+        }));
         let printed = out.json(&json!({"queue": self.queue, "sent": sent, "missing": missing, "conflicts": conflicts}));
         let printed = printed.and_then(|()| text.iter().try_for_each(|line| out.text(line)));
         all_found.and_then(|()| Ok(printed?))

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use thalweg::admin::OwnerKind;
-use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
+use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription, Wait};
 use thalweg::{Connection, ReadOnlyBroker};
 
+use super::waits::{wait_as_json, wait_text};
 use super::{SCHEDULED_COUNT_MAX, pause_notice};
 use crate::cli::GlobalOptions;
 use crate::directory::report_stored_state;
@@ -19,6 +20,7 @@ use crate::units::{pluralize, time_text};
 
 struct Listing {
     queues: Vec<QueueSummary>,
+    waits: BTreeMap<String, Wait>,
     /// Only a queue's group counts the scheduled jobs that are due into the backlog.
     share_groups: thalweg::Result<Vec<ShareGroupDescription>>,
 }
@@ -33,7 +35,7 @@ impl Listing {
                 let jobs = reader.browse_jobs()?;
                 let mut queues = jobs.queues()?;
                 queues.iter_mut().for_each(|queue| queue.scheduled = scheduled_count(&jobs, queue));
-                Ok(Listing { queues, share_groups: reader.describe_share_groups() })
+                Ok(Listing { waits: waits_of(&jobs, &queues), queues, share_groups: reader.describe_share_groups() })
             }
         }
     }
@@ -51,8 +53,13 @@ impl Listing {
         if matches!(owner.owner_kind(), Ok(OwnerKind::Tool)) {
             notice("the application is not running; a command has the directory open");
         }
-        Ok(Listing { queues, share_groups: Ok(share_groups) })
+        Ok(Listing { waits: waits_of(&jobs, &queues), queues, share_groups: Ok(share_groups) })
     }
+}
+
+/// The summary has the error of a queue that cannot be read, and an older application knows no reasons.
+fn waits_of(jobs: &JobBrowser, queues: &[QueueSummary]) -> BTreeMap<String, Wait> {
+    queues.iter().filter_map(|queue| Some((queue.name.clone(), jobs.why_waiting(&queue.name, None).ok()??))).collect()
 }
 
 fn scheduled_count(jobs: &JobBrowser, queue: &QueueSummary) -> Option<u64> {
@@ -60,13 +67,13 @@ fn scheduled_count(jobs: &JobBrowser, queue: &QueueSummary) -> Option<u64> {
 }
 
 pub(super) fn print(common: &GlobalOptions, out: &mut Output) -> Result<()> {
-    let Listing { queues, share_groups } = Listing::read(common)?;
+    let Listing { queues, waits, share_groups } = Listing::read(common)?;
     let mut groups: BTreeMap<_, _> =
         share_groups.iter().flatten().map(|group| (group.listing.group.as_str(), group)).collect();
     let head = ["QUEUE", "BACKLOG", "WAITING", "RUNNING", "RETRYING", "SCHEDULED", "DEAD", "OLDEST", "STATE"];
     let mut table = Table::new(&head).with_numbers(1..7);
     for queue in &queues {
-        add_queue(queue, groups.remove(queue.name.as_str()), &mut table, out)?;
+        add_queue(queue, groups.remove(queue.name.as_str()), waits.get(&queue.name), &mut table, out)?;
     }
     out.table(&table)?;
     // The groups that track handled dead letters are internal.
@@ -75,6 +82,8 @@ pub(super) fn print(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     for QueueSummary { name, is_paused, dead, error, .. } in &queues {
         if *is_paused {
             notice(pause_notice(name));
+        } else if let Some(wait) = waits.get(name).filter(|wait| wait.runnable_since.is_some()) {
+            notice(format!("{name}: {}", wait_text(wait)));
         }
         if 0 < *dead {
             let letters = hint(format_args!("queue dead-letters {name}"));
@@ -90,6 +99,7 @@ pub(super) fn print(common: &GlobalOptions, out: &mut Output) -> Result<()> {
 fn add_queue(
     queue: &QueueSummary,
     group: Option<&ShareGroupDescription>,
+    wait: Option<&Wait>,
     table: &mut Table,
     out: &mut Output,
 ) -> Result<()> {
@@ -106,7 +116,7 @@ fn add_queue(
         "queue": queue.name, "topic": queue.name, "partition": 0, "to_do": backlog, "in_hand": queue.running,
         "waiting": partitions().map(|share| share.waiting).sum::<i64>(), "oldest": oldest,
         "kind": "queue", "waiting_jobs": waiting, "running": running, "retrying": retrying, "scheduled": queue.scheduled,
-        "dead": dead, "paused": queue.is_paused, "error": queue.error,
+        "dead": dead, "paused": queue.is_paused, "error": queue.error, "wait": wait.map(wait_as_json),
     }))?;
     let more = if queue.scheduled == Some(SCHEDULED_COUNT_MAX) { "+" } else { "" };
     let states = [queue.is_paused.then_some("paused"), queue.error.as_ref().map(|_| "error")];

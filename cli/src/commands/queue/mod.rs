@@ -6,6 +6,7 @@ mod list;
 mod push;
 mod removal;
 mod wait;
+mod waits;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use thalweg::{Connection, ErrorKind};
 use self::dead_letters::LetterSelection;
 use self::push::Push;
 use self::removal::Removal;
+use self::waits::{RunNow, Why};
 use crate::cli::GlobalOptions;
 use crate::directory::{is_owner_gone, report_unanswered};
 use crate::failure::{CommandError, Result, failed};
@@ -37,6 +39,8 @@ Examples:
   thalweg queue                                        count the jobs of each queue
   thalweg queue peek mails -n 3                        print the next three jobs
   thalweg queue jobs mails                             list the jobs with their ids
+  thalweg queue why mails                              say why the next job is not running
+  thalweg queue run-now mails --retrying               end the backoff of all failed jobs
   thalweg queue push reports daily --unique daily --until-done
   thalweg queue cancel mails 1x3k9ab-lp0ql8w0-0-2f
   thalweg queue dead-letters mails                     print the failed jobs and the reasons
@@ -75,6 +79,10 @@ enum QueueCommand {
     Recurring(QueueArg),
     /// Print the status of jobs
     Status(JobArgs),
+    /// Say why jobs are not running
+    Why(Why),
+    /// Make retrying or scheduled jobs due now. Exits with 1 if one is unknown
+    RunNow(RunNow),
     /// Wait for jobs to end, and print their status. Exits with 1 unless all are done
     Wait {
         #[command(flatten)]
@@ -153,8 +161,12 @@ struct JobArgs {
     /// The name of the queue
     queue: String,
     /// The ids of the jobs
-    #[arg(required = true, value_name = "ID", value_parser = |text: &str| text.trim().parse::<JobId>())]
+    #[arg(required = true, value_name = "ID", value_parser = parse_job_id)]
     ids: Vec<JobId>,
+}
+
+fn parse_job_id(text: &str) -> thalweg::Result<JobId> {
+    text.trim().parse()
 }
 
 impl Queue {
@@ -180,7 +192,11 @@ impl Queue {
             QueueCommand::Wait { jobs: JobArgs { queue, ids }, timeout } => {
                 wait::wait_for_jobs(common, queue, ids, *timeout, &mut out)?
             }
-            QueueCommand::Cancel(JobArgs { queue, ids }) => cancel(common, queue, ids, &mut out)?,
+            QueueCommand::Why(why) => why.print(common, &mut out)?,
+            QueueCommand::RunNow(run_now) => run_now.run(common, &mut out)?,
+            QueueCommand::Cancel(JobArgs { queue, ids }) => {
+                change_jobs(common, queue, ids, |queue, id| queue.cancel(id), &mut out)?
+            }
             QueueCommand::Purge(removal) => removal.purge(common, &mut out)?,
             QueueCommand::Delete(removal) => removal.delete(common, &mut out)?,
             QueueCommand::Pause(QueueArg { queue }) => {
@@ -199,10 +215,17 @@ impl Queue {
     }
 }
 
-fn cancel(common: &GlobalOptions, name: &str, ids: &[JobId], out: &mut Output) -> Result<()> {
+/// Applies `change` to each job, and prints the status that it returns.
+fn change_jobs(
+    common: &GlobalOptions,
+    name: &str,
+    ids: &[JobId],
+    change: fn(&thalweg::queue::Queue, JobId) -> thalweg::Result<JobStatus>,
+    out: &mut Output,
+) -> Result<()> {
     let statuses: Vec<_> = with_queue(common, name, |queue| {
         ids.iter().try_for_each(|id| queue.status(*id).map(drop))?; // so that an id of another queue changes nothing
-        Ok(ids.iter().map(|id| queue.cancel(*id)).collect::<thalweg::Result<_>>()?)
+        Ok(ids.iter().map(|id| change(queue, *id)).collect::<thalweg::Result<_>>()?)
     })?;
     let printed = ids.iter().zip(&statuses).try_for_each(|(id, status)| jobs::print_status(*id, status, out));
     let unknown = ids.iter().zip(&statuses).filter(|(_, status)| **status == JobStatus::Unknown);

@@ -56,6 +56,9 @@ pub(super) struct Push {
     /// The record key of the jobs, by which a queue can run them one at a time
     #[arg(long)]
     key: Option<String>,
+    /// How many attempts each job gets, instead of the queue's number
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i16).range(1..))]
+    max_attempts: Option<i16>,
     /// Wait for the jobs to end, and print their status. Exits with 1 unless all are done
     #[arg(long)]
     until_done: bool,
@@ -177,11 +180,12 @@ impl Destination for JobDestination<'_> {
     type Ack = Arc<JobAck>;
 
     fn send(&mut self, record: ProducerRecord<'_>) -> Result<Self::Ack, String> {
-        let Push { delay, unique, unique_for, priority, key, .. } = self.options;
+        let Push { delay, unique, unique_for, priority, key, max_attempts, .. } = self.options;
         if std::mem::replace(&mut self.has_sent, true) && unique.is_some() {
             return Err(ONE_JOB_PER_KEY.to_owned());
         }
-        let ack = Arc::new(if delay.is_none() && unique.is_none() && priority.is_none() && key.is_none() {
+        let has_keys = unique.is_some() || key.is_some();
+        let ack = Arc::new(if delay.is_none() && !has_keys && priority.is_none() && max_attempts.is_none() {
             JobAck::Plain(Destination::send(&mut self.producer, record)?)
         } else {
             let job = self.queue.job(record.get_value().unwrap_or_default()).priority(match priority {
@@ -190,6 +194,7 @@ impl Destination for JobDestination<'_> {
                 Some(Level::Normal) | None => Priority::Normal,
             });
             let job = delay.iter().fold(job, |job, delay| job.delay(*delay));
+            let job = max_attempts.iter().fold(job, |job, count| job.max_attempts((*count).into()));
             let job = unique.iter().fold(job, |job, key| job.unique_for(key, unique_for.unwrap_or_default()));
             JobAck::WithOptions(key.iter().fold(job, |job, key| job.key(key)).push())
         });

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use thalweg::queue::{BrowsedJob, JobStatus};
 
-use super::queue::summary;
+use super::queue::{summary, wait_notice};
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
@@ -49,6 +49,7 @@ fn render(request: &Request, job: BrowsedJob, is_paused: bool) -> Result<Reply> 
         @if !job.status.is_finished() {
             @if request.snapshot.application.is_none() { p.notice { "This job can run once the application is started." } }
             @else if is_paused { p.notice { "The queue is paused, so no new attempt starts." } }
+            @else if job.id.is_some() { (wait_notice(request, queue, job.id)) }
         }
         @if let Some(failure) = failure {
             section.card.failure { .card-head { h2 { "Why it failed" } } pre #reason { (prose(failure)) } }
@@ -79,6 +80,9 @@ fn buttons(queue: &str, job: &BrowsedJob) -> Markup {
                 button.primary name="action" value="retry" { "Retry" }
                 button.warn name="action" value="discard" { "Discard" }
             } @else if !job.status.is_finished() {
+                @if matches!(job.status, JobStatus::Retrying { .. } | JobStatus::Scheduled { .. }) {
+                    button.primary name="action" value="run-now" { "Run now" }
+                }
                 button.warn name="action" value="cancel" { "Cancel job" }
             }
         }

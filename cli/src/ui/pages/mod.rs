@@ -1,5 +1,6 @@
 //! The pages. Each reads a bounded part of the directory, and takes everything else from the snapshot.
 
+pub(super) mod dead_letters;
 pub(super) mod group;
 pub(super) mod job;
 pub(super) mod overview;

@@ -2,10 +2,12 @@
 
 use maud::{Markup, html};
 use thalweg::ErrorKind;
-use thalweg::queue::{BrowsedJob, JobState, JobStatus, Priority, QueueSummary, RecurringJob};
+use thalweg::queue::{BrowsedJob, JobId, JobState, JobStatus, Priority, QueueSummary, RecurringJob, Wait, WaitReason};
 
+use super::dead_letters;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
+use crate::ui::reasons::ReasonFilter;
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{age, command, name, number, prose, rate, relative_time, shortened};
@@ -38,6 +40,11 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let (queue, selected) = (summary(request)?, request.field("state").unwrap_or("waiting"));
     let recurring = request.snapshot.jobs()?.recurring_jobs(&queue.name)?;
     let content = match STATES.iter().find(|(_, key, _)| *key == selected) {
+        Some((JobState::Dead, ..)) if 0 < queue.dead => html! {
+            (dead_letters::filter_form(request, &queue.name))
+            @if request.field("by").is_some() { (dead_letters::groups(request, &queue)?) }
+            @else { (job_list(request, &queue, JobState::Dead)?) }
+        },
         Some((state, ..)) => job_list(request, &queue, *state)?,
         None if selected == "recurring" => recurring_list(request, &recurring)?,
         None => return Err(Refusal::bad_input(format!("A job has no state {selected}."))),
@@ -56,6 +63,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let body = html! {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
+        (wait_notice(request, &queue.name, None))
         .charts {
             (chart::card("Backlog", &backlog.map_or("unknown".to_owned(), number), &series.levels_up_to(backlog)))
             (chart::card("Throughput", &rate(series.rate()), &series.rates()))
@@ -77,6 +85,26 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     Ok(Page::new(Section::Queues, &queue.name, body).into())
 }
 
+/// Says why a job, or else the queue's next one, is not running in the application.
+pub(super) fn wait_notice(request: &Request, queue: &str, job: Option<JobId>) -> Markup {
+    // The page shows the error of a queue that cannot be read, and an older application knows no reasons.
+    let wait = request
+        .snapshot
+        .application
+        .as_ref()
+        .and_then(|_| request.snapshot.jobs().ok()?.why_waiting(queue, job).ok()?);
+    html! {
+        @if let Some(Wait { reason, runnable_since, .. }) = wait {
+            p #wait.notice.wrap.error[matches!(reason, WaitReason::Storage { .. })] {
+                @if job.is_some() { "This job" } @else { "The next job" }
+                " is not running, because " (prose(&reason.to_string())) "."
+                @if let Some(until) = reason.until() { " That ends " (relative_time(until)) "." }
+                @if runnable_since.is_some() { " It has waited " (age(runnable_since)) "." }
+            }
+        }
+    }
+}
+
 fn badge(queue: &QueueSummary, state: JobState) -> Markup {
     let count = match state {
         JobState::Waiting => Some(queue.waiting),
@@ -91,7 +119,17 @@ fn badge(queue: &QueueSummary, state: JobState) -> Markup {
 
 fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<Markup> {
     let after = request.parsed_field("after")?;
-    let page = request.snapshot.jobs()?.page(&queue.name, state, after, ROWS_PER_PAGE)?;
+    let filter = Some(ReasonFilter::of(request)).filter(|filter| state == JobState::Dead && filter.is_set());
+    let page = match filter {
+        Some(_) => dead_letters::filtered_page(request, &queue.name, after)?,
+        None => request.snapshot.jobs()?.page(&queue.name, state, after, ROWS_PER_PAGE)?,
+    };
+    let run_all = match state {
+        JobState::Retrying => Some("run-retrying"),
+        JobState::Scheduled => Some("run-scheduled"),
+        _ => None,
+    };
+    let all = if filter.is_some() { "all with this reason" } else { "all" };
     let first_page = request.url_without(&["after"]);
     let has_actions = state == JobState::Dead && request.may_change();
     let (time_label, detail_label) = match state {
@@ -114,7 +152,9 @@ fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<
         } }
     };
     Ok(html! {
-        @if page.jobs.is_empty() && (after.is_some() || page.next.is_some()) {
+        @if page.jobs.is_empty() && filter.is_some() {
+            (empty("No dead letters with this reason", html! { @if page.next.is_some() { "Older ones may have it." } }))
+        } @else if page.jobs.is_empty() && (after.is_some() || page.next.is_some()) {
             (empty("No jobs on this page", html! { "They have moved on, or were cancelled." }))
         } @else if page.jobs.is_empty() {
             (no_jobs(request, &queue.name, state))
@@ -126,12 +166,18 @@ fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<
                     button disabled hidden {}
                     button name="action" value="retry" data-needs-selection { "Retry selected" }
                     button name="action" value="discard" data-needs-selection { "Discard selected" }
-                    button.push name="action" value="retry-all" { "Retry all" }
-                    button.warn name="action" value="discard-all" { "Discard all" }
+                    button.push name="action" value="retry-all" { "Retry " (all) }
+                    button.warn name="action" value="discard-all" { "Discard " (all) }
                 }
+                @for (name, value) in filter.iter().flat_map(ReasonFilter::fields) { input type="hidden" name=(name) value=(value); }
                 (table)
             }
         } @else {
+            @if let Some(action) = run_all.filter(|_| request.may_change()) {
+                form.toolbar method="post" action=(urls::queue(&queue.name)) {
+                    button.push name="action" value=(action) { "Run all now" }
+                }
+            }
             (table)
         }
         @if after.is_some() || page.next.is_some() {
