@@ -19,20 +19,8 @@ macro_rules! known_faults {
 }
 
 known_faults! {
-    /// No new job starts while the limit of waiting jobs is reached.
-    RetriesStopHealthyJobs,
-    /// The reason for a failure loses its middle while many jobs have one.
-    OutageCutsFailureReasons,
-    /// A redrive runs an old version of a `replace` key after a newer one has succeeded.
-    RedriveRunsOutdatedVersion,
-    /// An id that no job ever had is reported as done.
-    InventedIdReportedDone,
     /// A job is forgotten as soon as it ends, because too many ranges of finished jobs were forgotten around it.
     ScatteredJobsAreForgottenEarly,
-    /// Closing a queue neither stops nor counts the jobs of another handle of it.
-    CloseMissesOtherHandle,
-    /// Delayed jobs that were purged or cancelled keep their disk space until their hour.
-    PurgeKeepsDelayedJobsOnDisk,
     /// Due records wait while the schedule's index is full of records that a wrong clock has passed, and that are not due yet.
     WrongClockFillsScheduleIndex,
     /// The replica gets no point while a manifest uploads old bytes again.

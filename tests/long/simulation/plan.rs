@@ -28,7 +28,7 @@ features! {
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
-        CompactedQueue DeletedQueue;
+        CompactedQueue DeletedQueue OwnAttempts RunNow;
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
         Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
 }

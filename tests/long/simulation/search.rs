@@ -42,6 +42,7 @@ const RARE_PATHS: &[&str] = &[
     "a partition moves to another consumer",
     "a job is cancelled during a redrive",
     "a running job is cancelled",
+    "a job starts early on request",
     "a handler overruns",
     "an async handler is dropped",
     "a push is a duplicate",

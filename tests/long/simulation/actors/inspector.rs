@@ -230,8 +230,14 @@ impl Actors<'_> {
         let (process, mut given_up) = (self.process, 0);
         for (read, size) in self.places().filter_map(|place| self.measure_log(place)) {
             let settings: Vec<_> = process.models().logs.topics.settings_since(read.place.0, read.start).collect();
-            let kept =
-                settings.iter().map(|it| it.retention_bytes.map_or(size, |limit| limit + it.segment_bytes)).max();
+            // A segment keeps the size that an earlier setting has allowed.
+            let topics = &process.models().logs.topics;
+            let segment_bytes =
+                topics.settings_since(read.place.0, Default::default()).map(|it| it.segment_bytes).max();
+            let kept = settings
+                .iter()
+                .map(|it| it.retention_bytes.map_or(size, |limit| limit + segment_bytes.unwrap_or(0)))
+                .max();
             // A segment is not trimmed if it has transactions, or while its log is being compacted.
             let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
             let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };

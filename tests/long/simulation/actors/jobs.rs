@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
 use thalweg::queue::ShareConsumerConfig;
-use thalweg::queue::{DeadLetter, JobId, JobStatus, Priority, Queue, QueueConfig, Recurrence};
+use thalweg::queue::{DeadLetter, JobId, JobState, JobStatus, Priority, Queue, QueueConfig, Recurrence};
 use thalweg::scheduler::thread;
-use thalweg::{CleanupPolicy, Error, ErrorKind, TopicConfig, TopicPartition};
+use thalweg::{CleanupPolicy, Error, ErrorKind, FetchOptions, TopicConfig, TopicPartition};
 
 use super::Actors;
 use super::operator::is_missing_topic;
@@ -152,6 +152,13 @@ impl Actors<'_> {
                 let cancel = || if one_in(3) { block_on(queue.cancel_async(id)) } else { queue.cancel(id) };
                 let status = self.call_queue(format!("cancel job#{number}"), cancel)?;
                 process.models().jobs.check_cancellation(number, &status, start, process.now());
+            } else if process.plan.sometimes(RunNow, 3) {
+                self.run_now(queue, (number, id))?;
+            } else if one_in(5) {
+                let id = Some(id).filter(|_| !one_in(3));
+                let why = || id.map_or_else(|| queue.why_waiting(), |id| queue.why_job_is_waiting(id));
+                let wait = self.call_queue(format!("ask why job#{number} waits, by its id: {}", id.is_some()), why)?;
+                process.models().jobs.check_wait(number, id.is_some(), wait.map(|wait| wait.reason), start);
             } else if one_in(5) {
                 let wait = || block_on(timeout(SECOND, queue.finished(id))).transpose();
                 let status = self.call_queue(format!("await job#{number}"), wait)??;
@@ -166,6 +173,23 @@ impl Actors<'_> {
             }
             Some(())
         });
+    }
+
+    /// Ends the wait of a job, or of all jobs.
+    fn run_now(&self, queue: &Queue, (number, id): (usize, JobId)) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        let only = Some(number).filter(|_| !one_in(4));
+        process.models().jobs.begin_run_now(only);
+        let run = || match only {
+            Some(_) => queue.run_now(id).map(drop),
+            None => [JobState::Scheduled, JobState::Retrying]
+                .into_iter()
+                .try_for_each(|state| queue.run_all_now(state).map(drop)),
+        };
+        let what = only.map_or("* run all jobs now".to_owned(), |number| format!("run job#{number} now"));
+        let is_done = self.call_queue(what, run).is_some();
+        process.models().jobs.end_run_now(only, is_done.then_some(start), process.now());
+        self.ask(queue, (number, id)).map(drop)
     }
 
     fn ask(&self, queue: &Queue, (number, id): (usize, JobId)) -> Option<JobStatus> {
@@ -199,7 +223,8 @@ impl Actors<'_> {
             } else {
                 Priority::Normal
             },
-            due: plan.sometimes(Delays, 2).then(|| match plan.sometimes(Purge, 8) {
+            max_attempts: plan.sometimes(OwnAttempts, 2).then(|| 1 + below(4)),
+            due: plan.sometimes(Delays, 2).then(|| match plan.sometimes(Purge, 8) || plan.sometimes(RunNow, 3) {
                 true => timestamp() + 5 * HOUR_MS,
                 false => timestamp() + pick(&[-3000, 0, 100, 1000, 5000]),
             }),
@@ -211,6 +236,7 @@ impl Actors<'_> {
         }
         job = options.record_key.into_iter().fold(job, |job, key| job.key(key.to_string()));
         job = options.due.into_iter().fold(job, |job, due| job.at(due)).traceparent(trace_of(number));
+        job = options.max_attempts.into_iter().fold(job, |job, count| job.max_attempts(count as i32));
         job = match options.key {
             Some(key @ JobKey::Unique(_)) => job.unique(format!("{key:?}")),
             Some(key @ JobKey::Window(_)) => job.unique_for(format!("{key:?}"), 3 * 3600 * SECOND),
@@ -302,10 +328,7 @@ impl Actors<'_> {
         let jobs = &process.models().jobs;
         let missed =
             jobs.find_missed_by_close(unfinished, start, process.now()).filter(|_| !jobs.is_being_deleted())?;
-        let symptom = format!("a close neither waits for job#{missed} nor counts it");
-        assert!(is_other, "{symptom}");
-        KnownFault::CloseMissesOtherHandle.report(symptom);
-        Some(())
+        panic!("a close neither waits for job#{missed} nor counts it")
     }
 
     fn set_paused(&self, queue: &Queue, is_paused: bool) -> Option<()> {
@@ -382,9 +405,12 @@ impl Actors<'_> {
         thread::sleep(120 * SECOND);
         self.broker.enforce_retention().unwrap();
         let slot = TopicPartition::new("__schedule", (due / HOUR_MS % 256) as i32);
-        let size = self.broker.partition(&slot).unwrap().size().unwrap();
-        (0 < size)
-            .then(|| KnownFault::PurgeKeepsDelayedJobsOnDisk.report(format_args!("{slot} still has {size} bytes")))
+        let log = self.broker.partition(&slot).unwrap();
+        let entries = log.fetch(log.log_start().unwrap(), &FetchOptions::new()).unwrap().decode(true).unwrap();
+        // The small mark of a job that was sent early stays until its hour, and the few bytes after it are not worth a rewrite.
+        let job = entries.iter().next().and_then(|entry| entry.value().map(String::from_utf8_lossy));
+        assert!(job.is_none(), "{slot} still has job#{}", job.unwrap());
+        Some(())
     }
 
     fn find_job_behind_full_schedule(&self, queue: &Queue) -> Option<usize> {

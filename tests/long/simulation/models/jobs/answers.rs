@@ -157,6 +157,7 @@ impl Jobs {
         if self.is_being_deleted {
             return;
         }
+        self.check_is_due(number, status, start);
         match status {
             JobStatus::Unknown => return self.check_may_be_unknown(number, start, now),
             JobStatus::Done { result } => self.check_result(number, result.as_deref(), now),
@@ -198,25 +199,15 @@ impl Jobs {
     }
 
     fn check_failure_reason(&self, number: usize, reason: &str) {
-        let whole = failure_reason(number);
-        if reason.starts_with("job ") && reason != whole {
-            let symptom = format!("job#{number} has the reason {reason:?}");
-            let failed = self.jobs.iter().filter(|job| job.runs.iter().any(|run| !run.has_succeeded())).count();
-            let has_both_ends = reason.split_once(" ... ").is_some_and(|(start, end)| {
-                whole.starts_with(start) && whole.ends_with(end) && end.ends_with("the connection was refused")
-            });
-            assert!(self.environment.plan.may_lower_caps() && 2 <= failed && has_both_ends, "{symptom}");
-            KnownFault::OutageCutsFailureReasons.report(symptom);
-        }
+        assert!(
+            !reason.starts_with("job ") || reason == failure_reason(number),
+            "job#{number} has the reason {reason:?}"
+        );
     }
 
     /// Checks the status of an id that differs from that of a job in its time.
     pub(crate) fn check_invented_id(&self, number: usize, status: &JobStatus) {
-        let symptom = format!("D27: an invented id at the offset of job#{number} is {status}");
-        if *status != JobStatus::Unknown {
-            assert!(*status == JobStatus::Done { result: None }, "{symptom}");
-            KnownFault::InventedIdReportedDone.report(symptom);
-        }
+        assert!(*status == JobStatus::Unknown, "D27: an invented id at the offset of job#{number} is {status}");
     }
 
     /// Returns whether `queue.outcome.retention.ms` may have passed since a job has ended.
@@ -247,8 +238,7 @@ impl Jobs {
                 || run.has_succeeded() && may_lack_outcome(run)
         };
         job.runs.iter().any(|run| run.ending() == Some(Ending::Rejected))
-            || self.environment.plan.max_attempts
-                <= job.runs.iter().filter(has_failed).count() + self.attempts_without_run(job)
+            || self.max_attempts(job) <= job.runs.iter().filter(has_failed).count() + self.attempts_without_run(job)
     }
 
     fn check_may_be_unknown(&self, number: usize, start: Moment, now: Moment) {

@@ -4,6 +4,7 @@ pub(crate) mod answers;
 mod progress;
 pub(crate) mod recurring;
 mod starts;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +16,6 @@ use thalweg::Durability;
 use thalweg::queue::{JobId, Priority};
 use thalweg::scheduler::reach;
 
-use self::progress::Wait;
 use self::recurring::Recurring;
 use super::clock::timestamp;
 use super::faults::Need;
@@ -56,6 +56,7 @@ pub(crate) struct JobOptions {
     pub(crate) record_key: Option<usize>,
     pub(crate) priority: Priority,
     pub(crate) due: Option<i64>,
+    pub(crate) max_attempts: Option<usize>,
 }
 
 impl fmt::Display for JobOptions {
@@ -63,6 +64,7 @@ impl fmt::Display for JobOptions {
         self.key.iter().try_for_each(|key| write!(f, " {key:?}"))?;
         self.record_key.iter().try_for_each(|key| write!(f, " with key {key}"))?;
         self.due.iter().try_for_each(|due| write!(f, " at {due}"))?;
+        self.max_attempts.iter().try_for_each(|count| write!(f, " with {count} attempts"))?;
         write!(f, " {:?}", self.priority)
     }
 }
@@ -86,6 +88,8 @@ pub(crate) enum Ending {
 struct Run {
     start: Moment,
     end: Option<(Moment, Ending)>,
+    /// The delay that the handler has chosen with its failure.
+    retry_after: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -123,7 +127,12 @@ struct Job {
     crashes: usize,
     /// Whether a fault has hit the queue since its push, in an earlier process.
     was_disturbed: bool,
-    wait: Wait,
+    /// The free time for which it could have started, but has not.
+    wait: Duration,
+    /// When the last call that may have ended its wait has returned.
+    hurried: Option<Moment>,
+    /// The start and the end of the last such call that has succeeded.
+    made_due: Option<Span>,
 }
 
 pub(crate) struct Jobs {
@@ -139,6 +148,8 @@ pub(crate) struct Jobs {
     redriven_versions: Vec<(usize, usize, Moment)>,
     is_redriving: bool,
     is_purging: bool,
+    /// The job of each call in progress that runs jobs now, or `None` for all jobs.
+    hurrying: Vec<Option<usize>>,
     /// The jobs that were dead when the last purge began.
     dead_before_purge: Vec<usize>,
     /// When the job timeout was raised beyond any handler's time. Its end is `NEVER` until that has succeeded.
@@ -209,6 +220,7 @@ impl Jobs {
             redriven_versions: Vec::new(),
             is_redriving: false,
             is_purging: false,
+            hurrying: Vec::new(),
             dead_before_purge: Vec::new(),
             timeout_change: None,
             rewound: Moment::default(),
@@ -229,6 +241,7 @@ impl Jobs {
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
         let mut new = Job { options, pushed: now, ..Job::default() };
         (new.may_be_purged, new.pushed_at) = (self.is_purging, timestamp());
+        new.hurried = self.hurrying.contains(&None).then_some(Moment::NEVER);
         if matches!(options.key, Some(JobKey::Replace(_))) {
             for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
                 other.may_be_cancelled = true;
@@ -275,6 +288,10 @@ impl Jobs {
     /// Returns the latest time at which a job is due.
     pub(crate) fn last_due(&self) -> Option<i64> {
         self.jobs.iter().filter(|job| job.stored.is_some()).filter_map(|job| job.options.due).max()
+    }
+
+    fn max_attempts(&self, job: &Job) -> usize {
+        job.options.max_attempts.unwrap_or(self.environment.plan.max_attempts)
     }
 
     /// Returns whether a fault may have hit the queue since the push of `job`.
@@ -450,10 +467,12 @@ impl Jobs {
                 .keep(job.purged)
                 .filter(|_| !((may_lack_space || job.may_be_deleted) && job.options.due.is_some()));
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
+            job.hurried = job.hurried.map(|hurried| hurried.min(restart.at));
+            job.made_due = job.made_due.filter(|call| restart.keep(Some(call.end)).is_some());
             job.crashes += if job.ended.is_none() { crashes(job.pushed) } else { 0 };
             job.was_disturbed |= faults.disturbs(Need::Queue, job.pushed);
             job.power_cuts += usize::from(restart.is_power_cut || plan.has(Feature::Repairs));
-            job.wait = Wait::default();
+            job.wait = Duration::ZERO;
             if restart.undoes_changes_after < job.pushed && job.recurs_at.is_none() {
                 job.absence = Some("it was pushed after the backup (D17)");
             }
@@ -469,6 +488,7 @@ impl Jobs {
         }
         self.is_paused.restart(restart);
         self.redriven_versions.clear();
+        self.hurrying.clear();
         self.recurring.restart(restart);
         self.crash_times.extend(vec![clock.latest_since(self.process_start); crashes(self.process_start)]);
         self.has_disturbed_purge |= self.purges.is_some_and(|purges| faults.disturbs(Need::Queue, purges.start));

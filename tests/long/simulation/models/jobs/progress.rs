@@ -4,24 +4,12 @@ use std::time::Duration;
 
 use super::{Ending, JOB_TIMEOUT, Job, Jobs, RAISED_JOB_TIMEOUT, RETRY_BACKOFF, RETRY_BACKOFF_MAX, STARTS_PER_SECOND};
 use crate::history::Moment;
-use crate::known_faults::KnownFault;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::plan::Feature;
 
 /// The free time for which a healthy job may wait beside an idle worker. Several of the engine's timers tick once a second.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
-
-/// The value of `share.partition.max.waiting.records` in a run that lowers it.
-const WAITING_JOBS_MAX_IF_LOWERED: usize = 3;
-
-/// The free time for which a job could have started, but has not.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Wait {
-    total: Duration,
-    /// The part of it in which the limit of waiting jobs may have been reached.
-    at_limit: Duration,
-}
 
 impl Job {
     /// Returns whether the job may wait for a retry, or for its key.
@@ -48,7 +36,7 @@ impl Jobs {
             || faults.disturbs(Need::Queue, since)
             || clock.has_jumped_since(since);
         if is_disturbed {
-            self.jobs.iter_mut().for_each(|job| job.wait = Wait::default());
+            self.jobs.iter_mut().for_each(|job| job.wait = Duration::ZERO);
             return self.recurring.interrupt();
         }
         self.recurring.attend(now);
@@ -63,10 +51,6 @@ impl Jobs {
         if may_be_paused || may_be_rate_limited || self.workers <= running || plan.record_locks <= locks {
             return;
         }
-        let is_keyed = |job: &Job| plan.has(Feature::KeyLimit) && job.options.record_key.is_some();
-        let may_count = |job: &&Job| job.may_wait() && (!job.runs.is_empty() || 0 < job.crashes || is_keyed(job));
-        let may_be_at_limit =
-            plan.may_lower_caps() && WAITING_JOBS_MAX_IF_LOWERED <= self.jobs.iter().filter(may_count).count();
         for number in 0..self.jobs.len() {
             if !self.could_start(number, since, wall_clock_then, running) {
                 continue;
@@ -75,13 +59,8 @@ impl Jobs {
                 continue; // `settle_queue` reports this known fault
             }
             let wait = &mut self.jobs[number].wait;
-            wait.total += now.free_since(since);
-            wait.at_limit += if may_be_at_limit { now.free_since(since) } else { Duration::ZERO };
-            if WAIT_MAX < wait.total {
-                let symptom = format!("the healthy job#{number} has waited {:.1?} beside an idle worker", wait.total);
-                assert!(wait.total - wait.at_limit <= WAIT_MAX, "{symptom}");
-                KnownFault::RetriesStopHealthyJobs.report(symptom);
-            }
+            *wait += now.free_since(since);
+            assert!(*wait <= WAIT_MAX, "the healthy job#{number} has waited {wait:.1?} beside an idle worker");
         }
     }
 
@@ -96,7 +75,7 @@ impl Jobs {
         let Some((end, ending)) = last.and_then(|run| run.end) else { return false };
         let wait = match ending {
             Ending::Postponed(time) => time,
-            Ending::Failed => RETRY_BACKOFF_MAX * 11 / 10,
+            Ending::Failed => last.and_then(|run| run.retry_after).unwrap_or(RETRY_BACKOFF_MAX * 11 / 10),
             _ => return false,
         };
         end.time + wait < since.time && !self.may_be_dead(job, since)
@@ -136,13 +115,15 @@ impl Jobs {
         let failures = self.undisturbed_runs(job).filter(|run| run.ending() == Some(Ending::Failed)).count();
         let wait = match ending {
             Ending::Postponed(time) => time,
-            Ending::Failed => RETRY_BACKOFF_MAX.min(RETRY_BACKOFF * failures.pow(4) as u32) * 9 / 10,
+            Ending::Failed => {
+                run.retry_after.unwrap_or(RETRY_BACKOFF_MAX.min(RETRY_BACKOFF * failures.pow(4) as u32) * 9 / 10)
+            }
             _ => Duration::ZERO,
         };
         let is_judged =
             self.undisturbed_runs(job).any(|other| other.start == run.start) && !run.may_have_timed_out(now);
         assert!(
-            !is_judged || end.time + wait <= now.time + Duration::from_millis(1),
+            !is_judged || job.hurried > Some(end) || end.time + wait <= now.time + Duration::from_millis(1),
             "job#{number} starts again before {wait:?}"
         );
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use thalweg::queue::{JobId, MissedRuns, Priority};
-use thalweg::scheduler::wall_clock;
+use thalweg::scheduler::{reach, wall_clock};
 
 use super::recurring::RECURRENCE_MS;
 use super::{
@@ -12,7 +12,6 @@ use super::{
     STARTS_PER_SECOND,
 };
 use crate::history::Moment;
-use crate::known_faults::KnownFault;
 use crate::models::faults::Need;
 use crate::plan::Feature;
 
@@ -98,7 +97,7 @@ impl Jobs {
             self.check_queue_may_start_job(number, now);
         }
         self.jobs[number].wait = Default::default();
-        self.jobs[number].runs.push(Run { start: now, end: None });
+        self.jobs[number].runs.push(Run { start: now, end: None, retry_after: None });
     }
 
     fn check_job_may_start(&self, number: usize, now: Moment) {
@@ -117,7 +116,10 @@ impl Jobs {
         let is_running = if job.redriven.is_some() { self.has_handler(job) } else { job.running().is_some() };
         assert!(!is_running, "D22: job#{number} runs twice at the same time");
         let is_due = job.options.due <= Some(self.environment.clock.latest_in_use_since(job.pushed));
-        assert!(is_due, "D20: job#{number} starts before it is due");
+        assert!(is_due || job.hurried.is_some(), "D20: job#{number} starts before it is due");
+        if !is_due {
+            reach("a job starts early on request");
+        }
 
         let runs = || self.undisturbed_runs(job);
         let is_final = |run: &Run| run.has_succeeded() || run.ending() == Some(Ending::Rejected);
@@ -128,10 +130,7 @@ impl Jobs {
         let has_timed_out = |run: &Run| JOB_TIMEOUT - Duration::from_millis(50) < run.duration(now);
         let attempts = runs()
             .filter(|run| run.ending() == Some(Ending::Failed) || has_timed_out(run) && self.timeout_change.is_none());
-        assert!(
-            attempts.count() < self.environment.plan.max_attempts,
-            "job#{number} starts although it has used all attempts"
-        );
+        assert!(attempts.count() < self.max_attempts(job), "job#{number} starts although it has used all attempts");
     }
 
     /// Checks that no other version of a `replace` key should have run instead.
@@ -155,10 +154,10 @@ impl Jobs {
             return;
         };
         let is_newer = |new: &Job| new.options.key == job.options.key && job.is_stored_before(new.pushed);
-        if let Some(new) = self.find(|new| is_newer(new) && new.status_before(redriven) == Some("done")) {
-            KnownFault::RedriveRunsOutdatedVersion
-                .report(format_args!("job#{number} runs after its newer version job#{new}"));
-        }
+        // A reset repeats the old version without a redrive.
+        let new =
+            self.find(|new| is_newer(new) && new.status_before(redriven) == Some("done") && self.rewound < job.pushed);
+        assert!(new.is_none(), "job#{number} runs after its newer version job#{}", new.unwrap());
     }
 
     /// A job from `take` has no handler that the queue could wait for after a purge. No worker uses `take` beside overruns.
@@ -257,7 +256,7 @@ impl Jobs {
     pub(crate) fn check_signal(&self, number: usize, start: Moment, now: Moment) {
         let job = &self.jobs[number];
         let has_timeout = self.timeout_change.is_none_or(|change| !self.is_before_acquisition(change.end, start));
-        let is_late = has_timeout && Run { start, end: None }.may_have_timed_out(now);
+        let is_late = has_timeout && Run { start, end: None, retry_after: None }.may_have_timed_out(now);
         // A worker that fails closes its queue.
         let has_failed = self.environment.faults.disturbs(Need::Queue, self.process_start.max(job.pushed));
         let has_cause = is_late || job.may_be_cancelled || job.may_be_purged || self.is_being_deleted || has_failed;
