@@ -45,6 +45,11 @@ fn heap_follows_the_unfinished_jobs() {
         queue.run_due(|job| job.set_result("42")).unwrap();
     };
     check("a result", 16, 1024, 0, with_result);
+    check("a job that waits for a retry", 64, 1024, 0, |_, queue, number| {
+        queue.job("job").push().wait().unwrap();
+        let reason = format!("cannot call https://example.org/events/{number}: the connection was refused");
+        queue.run_due(|_| End::RetryAfter(HOUR, reason.clone())).unwrap();
+    });
     check("an expired result", 0, 1024, 5, with_result);
     // Until their records are deleted, these need their ids, and their share of the logs' indexes.
     check("a replaced job", 6, 1024, 5, |_, queue, _| _ = queue.job("job").replace("key").push().wait().unwrap());

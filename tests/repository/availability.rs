@@ -21,7 +21,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("group/coordinator/start_offsets.rs", 1, "a topic that was just created is readable"),
     ("group/modern/topics_image.rs", 2, "the subscription reports the error"),
     ("jobs/lost.rs", 2, "without the record, finished jobs become unknown"),
-    ("jobs/registry.rs", 5, "an unreadable queue keeps its state, and fails its calls; a deletion reports twice"),
+    ("jobs/registry.rs", 6, "an unreadable queue fails its calls, and has its own metric; a deletion reports twice"),
     ("kafka/mirror/config.rs", 1, "unreadable topics are reported separately"),
     ("kafka/mirror/groups.rs", 1, "mirrored topics are readable"),
     ("kafka/mirror/retention.rs", 1, "mirrored topics are readable"),

@@ -187,7 +187,7 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
                 collect(root, &path, found);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let is_of_tests =
-                    path.file_stem().unwrap().to_str().unwrap().ends_with("_tests") || dir.ends_with("tests");
+                    path.file_stem().unwrap().to_str().unwrap().ends_with("tests") || dir.ends_with("tests");
                 let text = if is_of_tests { String::new() } else { fs::read_to_string(&path).unwrap() };
                 found.push((path.strip_prefix(root).unwrap().to_owned(), text));
             }

@@ -11,6 +11,7 @@ mod expiry;
 mod forwarding;
 mod limits;
 mod logging;
+mod outage;
 mod purge;
 mod rate_restarts;
 #[cfg(feature = "cron")]

@@ -70,9 +70,9 @@ fn suspected_poison_job_blocks_other_queues_only_temporarily() {
     let [a, b] = queues(&broker);
     let _isolated = take(&a);
     assert!(try_take(&b).is_none());
-    world.advance(&broker, 11 * SECOND);
+    world.advance(&broker, 9 * SECOND);
     assert!(try_take(&b).is_none(), "the possible poison job of queue b must wait for the running job");
-    world.advance(&broker, 11 * SECOND);
+    world.advance(&broker, 2 * SECOND);
     assert_eq!(take(&b).delivery_count(), 3);
 }
 

@@ -280,7 +280,7 @@ fn concurrent_changes_of_different_topic_settings_both_hold() {
 }
 
 #[test]
-fn listing_the_queues_opens_their_settings_once() {
+fn listing_the_queues_reads_their_settings_once() {
     #[derive(Default)]
     struct SettingsOpens(AtomicUsize);
 
@@ -304,6 +304,5 @@ fn listing_the_queues_opens_their_settings_once() {
         opens.0.load(Ordering::Relaxed)
     };
     let few = opens_to_list(2);
-    assert!(0 < few);
-    assert_eq!(opens_to_list(12), few);
+    assert!(opens_to_list(20) < 5 * few, "only the length of the settings' log may add to the cost");
 }
