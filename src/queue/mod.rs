@@ -21,15 +21,16 @@
 //!
 //! Workers take jobs in the order in which they became runnable, and can finish them in any order. A retry or a postponed job becomes
 //! runnable when its delay ends, so it runs after the jobs that were pushed before then. A job that is released, or interrupted by a
-//! crash, keeps its position. While `share.partition.max.waiting.records` (100,000) jobs wait for a retry, no new job starts.
+//! crash, keeps its position. While more than 64 retries are due, new jobs take turns with them, so that the retries of an outage do
+//! not hold up healthy jobs.
 //!
 //! With `QueueConfig::one_at_a_time_by_key`, jobs with the same key run one at a time, in the order of sending. While such a job
 //! waits for a retry, later jobs with its key wait too. Free workers skip a busy key, however long its backlog is. Skipped jobs take
-//! 16 to 64 bytes for each run of consecutive jobs with one key. At two million runs, skipping pauses until some of them are done.
+//! 16 to 64 bytes for each run of consecutive jobs with one key.
 //!
 //! # Failure reasons
 //!
-//! The reason for a failure is stored with the job, up to 4 KiB, or 200 bytes once a partition has 1,024 reasons. A longer one
+//! The reason for a failure is stored with the job, and similar reasons share their text. One of more than 4 KiB
 //! loses its middle, so its root cause remains. It includes the chain of causes if the handler returns a `Box<dyn Error>`, an `io::Error`
 //! or an `anyhow::Error`. For other error types, use `End::from_error`.
 //!
@@ -47,7 +48,8 @@
 //! redriven or discarded, and then frees its space. A topic that you create keeps the retention that you give it.
 //!
 //! After you delete a queue's topic, you can still redrive its dead letters to another topic. Creating a topic with the queue's name
-//! discards them.
+//! discards them. Once such a queue has had neither an open handle nor a dead letter for four minutes, the next retention check deletes its
+//! group, its settings and its dead-letter topic.
 //!
 //! # Stored settings
 //!
@@ -65,18 +67,18 @@
 //! wall clock, including the one after a virtual machine was paused. Only a jump forward during a reboot counts as elapsed time.
 //!
 //! A job is done only if a handler has succeeded. One that was purged, deleted, skipped by a reset, or aborted with its transaction in a
-//! `read_committed` queue is unknown. A queue keeps 16,384 ranges of such jobs apart; beyond that, the jobs between them become unknown too.
+//! `read_committed` queue is unknown.
 //!
 //! A job that is lost by a restore, or by a power cut in a queue that does not sync each job, is unknown. New jobs get its offset, and only
 //! the time in its id tells them apart. The queue therefore stores the times of the next 16,384 jobs in each partition, unless the disk is
 //! full; those jobs then become unknown when their records are deleted. Beyond that number, a lost job can count as done if a wrong clock gave
-//! it a time after the next open. So can a made-up id with the offset of a deleted job that is done.
+//! it a time after the next open. So can a made-up id with a past time and the offset of a deleted job that is done.
 //!
 //! # Cancelled and purged jobs
 //!
 //! A cancelled job that is not running never runs again, not even after a reset of the group. The queue therefore keeps a cancellation for as
 //! long as the job's record or its dead letter. Purged jobs, like finished ones, come back if you reset the group before their records are
-//! deleted. `delete_topic` on a queue keeps its dead letters, its group and its open handles.
+//! deleted. `delete_topic` on a queue keeps its dead letters and its open handles.
 //!
 //! `ReadOnlyBroker` does not read cancellations. It counts and lists a cancelled job until the workers have passed it.
 //!
@@ -85,14 +87,14 @@
 //! A key is held by its job and by nothing else. It is free when the job is done, dead, cancelled or deleted. If the handler of a
 //! cancelled or purged job still runs, even past its time limit, the next job with its key starts after it has returned. A redrive leaves a dead
 //! letter in place if another job now holds its key, and reports it in `Redriven::conflicts`. Among the dead versions of a
-//! `replace` key, a newer one replaces an older one. If a reset or a power cut revives a job whose
+//! `replace` key, a newer one replaces an older one, and one that is older than a finished version is a conflict too. If a reset or a power cut revives a job whose
 //! key a newer one holds, they run one after the other.
 //!
 //! A queue holds at most `queue.unique.max.keys` (one million) keys. Beyond that, a push with a new key fails and other pushes continue.
 //! A redrive or a reset gives jobs their keys back even beyond this limit.
 //! Keys are compared by a 96-bit hash that differs between queues.
 //!
-//! The first key, the first id of a scheduled job or the first redrive makes a queue index its unfinished jobs. From then on, each open
+//! The first key, id of a scheduled job, job with its own attempts, or redrive makes a queue index its unfinished jobs. From then on, each open
 //! reads those jobs to rebuild the index, and so does a reset of the group or a loss of records. Other calls for jobs wait meanwhile.
 //!
 //! # Recurring jobs
@@ -119,6 +121,25 @@
 //! Jobs of high and low priority are in the topics `__priority-high.<queue>` and `__priority-low.<queue>`. These are created when they
 //! are first needed, follow the settings of the queue's topic, and are deleted with it. A queue that uses them needs a name of at
 //! most 233 characters.
+//!
+//! # Built-in limits
+//!
+//! Beside the ranges that each call and setting documents, these limits exist. [`Queue::why_waiting`] reports those that hold jobs up.
+//!
+//! | limit | when it is reached |
+//! |---|---|
+//! | `share.partition.max.record.locks`: 2,000 running jobs per partition | No new job starts. That is logged and reported. |
+//! | `share.partition.max.waiting.records`: 10 million retrying jobs, or runs of jobs with a busy key, per partition | The same; due retries continue. |
+//! | 4 million records that are scheduled for a time which a wrong clock has passed | Further ones can be late. That is logged and reported. |
+//! | 256 MiB of failure reasons per partition | Further ones are shortened to 200 bytes. That is logged. |
+//! | 32 causes in a failure reason | The reason ends with `...`. |
+//! | 16,384 ranges of purged or expired jobs | The jobs between the closest ones become unknown when they end. That is logged. |
+//! | 4,096 ranges of jobs that finish in one retention period | The others are remembered for a further period. |
+//! | About 25 days for a duration in [`QueueConfig`] | A longer one is shortened. That is logged. |
+//! | 100,000 scheduled jobs in the summary of a running queue | The command and the pages show `100000+`. |
+//! | 10,000 recurring entries per queue, 10,000 async workers, or 100,000 threads per call | The call fails. |
+//! | 1,000 handles with workers, 20,000 running jobs, or 30,000 waiting calls per connection | The call fails. Workers and other calls have separate limits of waiting calls. |
+//! | 64 MiB in a listing on a connection | The call fails. |
 //!
 //! # Share groups
 //!
