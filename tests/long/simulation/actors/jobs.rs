@@ -409,7 +409,8 @@ impl Actors<'_> {
         let entries = log.fetch(log.log_start().unwrap(), &FetchOptions::new()).unwrap().decode(true).unwrap();
         // The small mark of a job that was sent early stays until its hour, and the few bytes after it are not worth a rewrite.
         let job = entries.iter().next().and_then(|entry| entry.value().map(String::from_utf8_lossy));
-        assert!(job.is_none(), "{slot} still has job#{}", job.unwrap());
+        let may_be_sent = self.process.models().jobs.may_keep_finished_job();
+        assert!(job.is_none() || may_be_sent, "{slot} still has job#{}", job.unwrap());
         Some(())
     }
 

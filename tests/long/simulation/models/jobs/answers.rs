@@ -10,6 +10,7 @@ use super::recurring::RECURRENCE_MS;
 use super::{Ending, FREE_SLACK, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
 use crate::history::Moment;
 use crate::known_faults::KnownFault;
+use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::plan::Feature;
 
@@ -255,8 +256,9 @@ impl Jobs {
         // A full disk is freed even if the times that tell jobs from lost ones cannot be stored.
         let may_lack_push_time = self.first_loss < job.pushed && self.is_disturbed(job);
         // The time in its id can be one that the queue has already forgotten.
-        let may_have_wrong_time =
-            self.environment.clock.has_jumped_since(job.pushed) || self.environment.clock.is_near_jump(job.pushed_at);
+        let may_have_wrong_time = self.environment.clock.has_jumped_since(job.pushed)
+            || self.environment.clock.is_near_jump(job.pushed_at)
+            || job.recurs_at > Some(timestamp());
         let may_precede_history = self.environment.plan.may_lower_caps() && CRASHES_MAX_IF_LOWERED <= job.power_cuts;
         let may_be_forgotten = self.may_have_expired(job, now)
             || !has_result
