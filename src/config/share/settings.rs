@@ -130,9 +130,10 @@ settings! {
 
         /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting
         /// for a retry, no new records are taken from it. Records that wait for their key do not count. Each takes about
-        /// 60 bytes of memory. Reaching the limit is logged. Default 10000000, range 100 to 10000000.
+        /// 60 bytes of memory. Reaching the limit is logged. Default 100000, range 100 to 10000000. For a queue, the
+        /// value 100000 stands for the maximum, so that failing jobs do not stop healthy ones.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
-        share_partition_max_waiting_records: usize = 10_000_000;
+        share_partition_max_waiting_records: usize = 100_000;
         fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
 
         /// `share.order` (not a Kafka key): whether records with the same key are processed one at a time. Default

@@ -164,7 +164,7 @@ impl InFlightRecords {
         let retries =
             usize::try_from(self.delayed.runs().offset_count() + self.due_retries_and_unblocked.runs().offset_count())
                 .unwrap_or(usize::MAX);
-        let limit = rules.max_waiting_records;
+        let limit = rules.waiting_record_limit();
         limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS) <= self.key_ordering.blocked_offset_run_count()
     }
 

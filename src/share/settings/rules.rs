@@ -59,6 +59,14 @@ impl JobLimits {
 }
 
 impl GroupRules {
+    /// Returns how many records may wait for a retry. A queue takes the setting's default for its maximum.
+    pub(in crate::share) fn waiting_record_limit(&self) -> usize {
+        match self.max_waiting_records {
+            100_000 if self.is_for_queue => 10_000_000,
+            limit => limit,
+        }
+    }
+
     pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
         GroupRules {
             delivery_limit: i16::try_from(config.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
