@@ -13,7 +13,7 @@ use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::list_data_directory;
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::sys::{Disk, RealDisk};
+use crate::sys::{Disk, DiskEntry, RealDisk};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
 use crate::types::Offset;
 
@@ -43,16 +43,27 @@ const MAX_VERIFY_ATTEMPTS: usize = 16;
 /// be listed.
 pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
     let (path, disk): (_, Arc<dyn Disk>) = (directory.as_ref(), Arc::new(RealDisk::default()));
+    verify_with_listing(&disk, path, &|| list_data_directory(&*disk, path))
+}
+
+/// Lists a directory. That is not atomic: it can have the partitions of a topic that is created or deleted, but not its topic file.
+type List<'a> = &'a dyn Fn() -> Result<Vec<DiskEntry>>;
+
+fn verify_with_listing(disk: &Arc<dyn Disk>, path: &Path, list: List<'_>) -> Result<Verification> {
     let mut partitions = Vec::new();
-    let mut verification = repeat_until_confirmed(&*disk, path, || {
-        let entries = list_data_directory(&*disk, path)?;
-        let (found, listed) = DirectoryCheck::new(&disk, path, &entries, true).run();
+    let mut verification = repeat_until_confirmed(path, list, |entries| {
+        let (found, listed) = DirectoryCheck::new(disk, path, entries, true).run();
         partitions = listed;
+        if partitions.iter().any(|context| context.topic_id.is_none()) {
+            let later = list()?;
+            partitions.retain(|context| context.topic_id.is_some() || is_listed_alike(context, [entries, &later]));
+        }
         Ok(found)
     })?;
     for context in &partitions {
         let mut intact = IntactSegments::default();
-        let found = repeat_until_confirmed(&*disk, &context.dir, || Ok(verify_partition(context, &mut intact)))?;
+        let list = || Ok(disk.list(&context.dir).unwrap_or_default()); // the check reports an error
+        let found = repeat_until_confirmed(&context.dir, &list, |_| Ok(verify_partition(context, &mut intact)))?;
         if found.findings.is_empty() || !is_topic_deleted(context) {
             verification.add_partition(found);
         }
@@ -69,20 +80,23 @@ pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
 /// Runs `check` until it finds no problem, or the same problems twice while no file in `dir` was removed or replaced. If
 /// that does not happen, the result has the problems that all attempts found, and says that it is incomplete.
 fn repeat_until_confirmed(
-    disk: &dyn Disk,
     dir: &Path,
-    mut check: impl FnMut() -> Result<Verification>,
+    list: List<'_>,
+    mut check: impl FnMut(&[DiskEntry]) -> Result<Verification>,
 ) -> Result<Verification> {
-    // `check` reports a directory that cannot be listed.
-    let list = || -> BTreeSet<_> { disk.list(dir).into_iter().flatten().map(|file| (file.name, file.inode)).collect() };
+    let files_of = |entries: Vec<DiskEntry>| BTreeSet::from_iter(entries.into_iter().map(|it| (it.name, it.inode)));
     let mut attempts: Vec<BTreeSet<_>> = Vec::new();
     let mut files_before_previous = BTreeSet::new();
     loop {
-        let files_before = list();
-        let mut found = check()?;
+        let entries = list()?;
+        let mut found = check(&entries)?;
+        let files_before = files_of(entries);
         found.findings.retain(|finding| finding.severity > Severity::Note);
         let problems: BTreeSet<_> = found.findings.iter().map(location).collect();
-        let is_unchanged = || files_before_previous.is_subset(&files_before) && files_before.is_subset(&list());
+        let is_unchanged = || {
+            files_before_previous.is_subset(&files_before)
+                && list().is_ok_and(|after| files_before.is_subset(&files_of(after)))
+        };
         if problems.is_empty() && found.unchecked.is_empty() || attempts.last() == Some(&problems) && is_unchanged() {
             return Ok(found);
         }
@@ -103,6 +117,16 @@ fn location(finding: &Finding) -> (PathBuf, Option<u64>, Option<Offset>) {
     (finding.file.clone(), finding.file_pos, finding.offset)
 }
 
+/// Returns whether two listings agree on the partition's directory and on its topic file.
+fn is_listed_alike(context: &PartitionCheckContext, listings: [&[DiskEntry]; 2]) -> bool {
+    [context.name.to_string(), format!("{}{TOPIC_FILE_EXTENSION}", context.name.topic())].iter().all(|name| {
+        let [first, second] = listings.map(|entries| {
+            entries.binary_search_by(|entry| entry.name.cmp(name)).ok().and_then(|at| Some(entries.get(at)?.inode))
+        });
+        first == second
+    })
+}
+
 /// Returns whether the partition's topic was deleted after its topic file had been checked.
 fn is_topic_deleted(context: &PartitionCheckContext) -> bool {
     let Some(id) = context.topic_id else { return false };
@@ -110,5 +134,30 @@ fn is_topic_deleted(context: &PartitionCheckContext) -> bool {
     match read_text(&*context.disk, &path) {
         Ok(text) => TopicFile::from_text(&text).is_ok_and(|file| file.id != id || file.state != TopicState::Live),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::{Broker, TopicConfig};
+
+    #[test]
+    fn topic_that_is_deleted_in_the_middle_of_a_listing_is_not_reported() {
+        let (dir, disk): (_, Arc<dyn Disk>) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::default()));
+        let (broker, is_first) = (Broker::open(dir.path()).unwrap(), Cell::new(true));
+        broker.create_topic("brief", 2, TopicConfig::new()).unwrap();
+        let list = || {
+            let mut entries = list_data_directory(&*disk, dir.path())?;
+            if is_first.replace(false) {
+                broker.delete_topic("brief")?;
+                entries.retain(|entry| entry.name != "brief.topic");
+            }
+            Ok(entries)
+        };
+        let found = verify_with_listing(&disk, dir.path(), &list).unwrap();
+        assert!(found.findings.is_empty(), "{found}");
     }
 }
