@@ -31,6 +31,13 @@ struct Section {
 }
 
 impl DelayedRuns {
+    /// Indexes `runs` in one pass.
+    pub(super) fn new(runs: OffsetRunMap<DelayedOffsetRun>) -> Self {
+        let mut delayed = DelayedRuns { runs, ..DelayedRuns::default() };
+        delayed.add_sections(Offset::MIN, Offset::MAX);
+        delayed
+    }
+
     pub(super) fn runs(&self) -> &OffsetRunMap<DelayedOffsetRun> {
         &self.runs
     }
@@ -92,10 +99,14 @@ impl DelayedRuns {
     }
 
     /// Replaces the section at `start` with as many as its runs need.
-    fn rebuild_section(&mut self, mut start: Offset) {
+    fn rebuild_section(&mut self, start: Offset) {
         let Some(old) = self.sections.remove(&start) else { return };
         self.earliest_runs.remove(&old.earliest);
         let last = self.sections.range(start..).next().map_or(Offset::MAX, |(next, _)| next - 1);
+        self.add_sections(start, last);
+    }
+
+    fn add_sections(&mut self, mut start: Offset, last: Offset) {
         loop {
             let mut runs = self.runs.runs_starting_within(start, last).map(|(first, run)| (run.due, first));
             let mut run_count = 0;
@@ -127,6 +138,9 @@ mod tests {
             let first = below(3000);
             let last = first + if below(300) == 0 { below(500) } else { below(3) };
             delayed.remove_range(first, last);
+            if step % 3000 == 2999 {
+                delayed = DelayedRuns::new(delayed.runs);
+            }
             match (below(4), delayed.earliest()) {
                 (0, Some((_, first))) => assert!(delayed.remove(first).is_some()),
                 _ => delayed.insert(first, DelayedOffsetRun { last, due: step + below(5000), delivery_count: 1 }),

@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use super::delayed::DelayedRuns;
 use super::lent::LENT;
 use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
+use crate::share::run_map::OffsetRunMap;
 use crate::share::state::annotations::AnnotationMap;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
@@ -13,7 +15,7 @@ impl InFlightRecords {
     /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
     /// `max_delay` caps the remaining delay of any record.
     pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: ClockReading, max_delay: Micros) -> Self {
-        let mut state = InFlightRecords::new(start);
+        let (mut state, mut delayed) = (InFlightRecords::new(start), OffsetRunMap::default());
         for range in ranges.iter().filter(|range| start <= range.last) {
             let (first, last, delivery_count) = (range.first.max(start), range.last, range.delivery_count);
             if state.end < first {
@@ -34,11 +36,12 @@ impl InFlightRecords {
                 (_, Some(time)) => {
                     let wait = time.saturating_sub(now.wall).saturating_mul(1000).min(due_time(max_delay));
                     let due = due_time(now.monotonic).saturating_add(wait);
-                    state.delayed.insert(first, DelayedOffsetRun { last, due, delivery_count });
+                    delayed.overwrite(first, DelayedOffsetRun { last, due, delivery_count });
                 }
             }
             state.end = last + 1;
         }
+        state.delayed = DelayedRuns::new(delayed);
         state.queue_due_retries_behind(None, now);
         state
     }

@@ -45,6 +45,10 @@ impl<T> Chunks<T> {
         if self.len == 0 { None } else { self.get(Position::FIRST) }
     }
 
+    pub(super) fn last_mut(&mut self) -> Option<&mut T> {
+        self.chunks.back_mut()?.last_mut()
+    }
+
     /// Returns the position of the first item for which `is_before` is false. It must be false for all later ones too.
     pub(super) fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> Position {
         let chunk = match self.chunks.len() {
@@ -99,6 +103,16 @@ impl<T> Chunks<T> {
             Some(items) if items.len() < items.capacity() => items.insert(at.index, item),
             _ => self.grow_and_insert(at, item),
         }
+    }
+
+    /// Appends an item while a long sequence is loaded. Only the first chunk grows in steps.
+    pub(super) fn push(&mut self, item: T) {
+        let chunk = self.chunks.len().saturating_sub(1);
+        let index = self.chunks.back_mut().map_or(0, |items| {
+            items.reserve_exact(if chunk == 0 { 0 } else { CHUNK_ITEMS_MAX.get().saturating_sub(items.len()) });
+            items.len()
+        });
+        self.insert(Position { chunk, index }, item);
     }
 
     #[cold]

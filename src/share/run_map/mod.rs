@@ -166,6 +166,30 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         }
     }
 
+    /// Sets the offsets of a run, whatever they were. It is fastest for the runs that a replay has: those after all others, and those
+    /// that replace exactly one.
+    pub(super) fn overwrite(&mut self, first: Offset, run: T) {
+        let last = run.last();
+        if self
+            .runs
+            .last_mut()
+            .is_none_or(|(_, end)| end.last() + 1 < first || end.last() < first && !end.can_merge(&run))
+        {
+            self.offset_count += last - first + 1;
+            return self.runs.push((first, run));
+        }
+        let position = self.position_from(first);
+        let has_equal_neighbor = self.runs.before_mut(position).is_some_and(|(_, other)| other.can_merge(&run))
+            || self.runs.iter_from(position).nth(1).is_some_and(|(_, other)| other.can_merge(&run));
+        match self.runs.get_mut(position) {
+            Some((start, old)) if (*start, old.last()) == (first, last) && !has_equal_neighbor => *old = run,
+            _ => {
+                self.remove_range(first, last);
+                self.insert(first, run);
+            }
+        }
+    }
+
     /// Removes and returns the run that starts at `first`.
     pub(super) fn remove(&mut self, first: Offset) -> Option<T> {
         let position = self.position_from(first);
@@ -227,10 +251,16 @@ mod tests {
                 for _ in 0..steps {
                     let (first, kind) = (below(offsets), below(3));
                     let last = first + if below(100) == 0 { below(offsets / 3) } else { below(len_max) };
-                    runs.remove_range(first, last);
+                    let is_overwritten = 0 < kind && below(2) == 0;
+                    match is_overwritten {
+                        true => runs.overwrite(first, ValueRun { last, value: kind }),
+                        false => _ = runs.remove_range(first, last),
+                    }
                     model.retain(|offset, _| *offset < first || last < *offset);
                     if 0 < kind {
-                        runs.insert(first, ValueRun { last, value: kind });
+                        if !is_overwritten {
+                            runs.insert(first, ValueRun { last, value: kind });
+                        }
                         model.extend((first..=last).map(|offset| (offset, kind)));
                     }
                     let single = model.iter().map(|(offset, kind)| (*offset, ValueRun { last: *offset, value: *kind }));

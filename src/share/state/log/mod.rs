@@ -137,7 +137,9 @@ impl ConsecutiveOffsets for StateRange {
 
 impl StoredState {
     pub(in crate::share) fn ranges(&self) -> Vec<StateRange> {
-        self.ranges.iter().map(|(first, range)| StateRange { first, ..range }).collect()
+        let mut ranges = Vec::with_capacity(self.ranges.run_count());
+        ranges.extend(self.ranges.iter().map(|(first, range)| StateRange { first, ..range }));
+        ranges
     }
 
     /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
@@ -178,8 +180,7 @@ impl StoredState {
         let waits = ranges.iter().filter_map(|range| Some(range.deliver_not_before?.saturating_sub(written_at)));
         self.max_delay_ms = waits.fold(self.max_delay_ms, Timestamp::max);
         for range in ranges {
-            self.ranges.remove_range(range.first, range.last);
-            self.ranges.insert(range.first, *range);
+            self.ranges.overwrite(range.first, *range);
             if matches!(range.state, RecordState::Acknowledged | RecordState::Archived) {
                 self.annotations.remove_range(range.first, range.last);
             }
