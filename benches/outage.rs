@@ -20,13 +20,14 @@ use std::env;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use support::{directory, is_test, percentiles, size, time};
 use thalweg::Broker;
-use thalweg::queue::{Delivery, End, JobState, Queue};
+use thalweg::queue::{Delivery, End, JobState, PushAck, Queue};
 
 /// Tells the child process the number of failing jobs and its directory.
 const CHILD: &str = "THALWEG_BENCH_OUTAGE";
@@ -106,12 +107,17 @@ impl Observed {
     /// Pushes a healthy job at each tick while `step` returns true. Returns the p50 and p99 from the time at which a push was due to its start.
     fn latencies_while(&self, queue: &Queue, step: impl Fn(u32) -> bool) -> String {
         let (start, mut ticks) = (Instant::now(), 0);
-        while step(ticks) || ticks == 0 {
-            ticks += 1;
-            sleep((TICK * ticks).saturating_sub(start.elapsed()));
-            let due = start + TICK * ticks - self.start;
-            queue.job(format!("{:JOB_BYTES$}", due.as_micros())).push().wait().unwrap();
-        }
+        thread::scope(|scope| {
+            // Another thread waits for the syncs, so that the jobs arrive at a steady rate.
+            let (sender, acks) = mpsc::channel::<PushAck>();
+            scope.spawn(move || acks.into_iter().for_each(|ack| _ = ack.wait().unwrap()));
+            while step(ticks) || ticks == 0 {
+                ticks += 1;
+                sleep((TICK * ticks).saturating_sub(start.elapsed()));
+                let due = start + TICK * ticks - self.start;
+                sender.send(queue.job(format!("{:JOB_BYTES$}", due.as_micros())).push()).unwrap();
+            }
+        });
         while self.latencies.lock().len() < ticks as usize {
             sleep(TICK);
         }
