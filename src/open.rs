@@ -44,7 +44,8 @@ impl Broker {
     /// # Errors
     ///
     /// The errors of [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
-    /// [`Replica`](crate::ErrorKind::Replica) if the replica's settings are unusable, or a missing directory cannot be restored.
+    /// [`Replica`](crate::ErrorKind::Replica) if the replica's settings are unusable, or a directory that needs a restore
+    /// does not get one.
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());

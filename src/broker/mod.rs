@@ -37,6 +37,7 @@ pub use broker::Broker;
 pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
 pub(crate) use directory::backup_export::{BackupExport, ExportGuard};
 pub(crate) use directory::backup_target::{BackupTarget, resolve_symlinks};
+pub(crate) use directory::data_directory::LOCK_RETRY_INTERVAL;
 pub(crate) use directory::image::{finish_restore, has_data, is_image_file, with_image};
 pub(crate) use directory::settings_file::store_settings;
 pub(crate) use engine::Engine;

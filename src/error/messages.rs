@@ -35,7 +35,7 @@ impl fmt::Display for ErrorKind {
             }
             ErrorKind::NotADataDirectory { directory, found } if found == "thalweg.incomplete" => write!(
                 f,
-                "{} is an incomplete backup, whose copy or restore was interrupted or still runs; repeat it, or use another backup",
+                "{} is an incomplete backup, whose copy or restore was interrupted or still runs; wait for it, repeat it, or use another backup",
                 directory.display()
             ),
             ErrorKind::NotADataDirectory { directory, found } => write!(

@@ -6,8 +6,8 @@ use uuid::Uuid;
 
 use super::claims::Chain;
 use super::format::{
-    BatchesEnd, Changes, Extent, IncrementHead, Kind, ManifestHead, ObjectId, ObjectRef, PACK_BYTES_MAX, PointEntry,
-    PointInfo, SegmentChange, decode,
+    BatchesEnd, Changes, Extent, IncrementHead, Kind, LogChange, ManifestHead, ObjectId, ObjectRef, PACK_BYTES_MAX,
+    PointEntry, PointInfo, SegmentChange, decode,
 };
 use super::separate_damage;
 use super::store::Objects;
@@ -18,20 +18,20 @@ use crate::log::LogMetadata;
 use crate::topic::{MAX_PARTITIONS, SmallFiles, check_topic_name};
 use crate::types::{Offset, TopicPartition};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     pub(super) files: SmallFiles,
     pub(super) logs: BTreeMap<TopicPartition, LogContents>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LogContents {
     pub(super) topic_id: Uuid,
     pub(super) metadata: LogMetadata,
     pub(super) segments: BTreeMap<Offset, SegmentContents>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SegmentContents {
     /// They follow each other from byte 0 to the end.
     pub(super) extents: Vec<Extent>,
@@ -41,7 +41,7 @@ pub(super) struct SegmentContents {
 
 impl Contents {
     /// Applies the changes of the point `id`. They are checked, so that no name or size in them can do harm.
-    fn apply(&mut self, id: ObjectId, changes: Changes) -> Result<()> {
+    pub(super) fn apply(&mut self, id: ObjectId, changes: Changes) -> Result<()> {
         for (name, content) in changes.files {
             if !is_image_file(&name) {
                 return Err(id.damage(format_args!("names the file {name:.100?}, which no data directory has")));
@@ -52,12 +52,18 @@ impl Contents {
             };
         }
         changes.removed_logs.iter().for_each(|partition| _ = self.logs.remove(partition));
-        for change in changes.logs {
+        for mut change in changes.logs {
             let (partition, topic_id) = (change.partition, change.topic_id);
             if check_topic_name(partition.topic()).is_err() || !(0..MAX_PARTITIONS).contains(&partition.partition()) {
                 return Err(id.damage("names an invalid partition"));
             }
-            let mut segments = self.logs.remove(&partition).map(|log| log.segments).unwrap_or_default();
+            let previous = self.logs.remove(&partition).map(|log| (log.segments, log.metadata.snapshot));
+            let (mut segments, snapshot) = previous.unwrap_or_default();
+            if let Some(((offset, kept), new)) = snapshot.zip(change.metadata.snapshot.as_mut())
+                && (new.0, new.1.is_empty()) == (offset, true)
+            {
+                new.1 = kept;
+            }
             change.removed_segments.iter().for_each(|base| _ = segments.remove(base));
             for change in change.segments {
                 if change.base < 0 || segments.entry(change.base).or_default().append(id, change).is_none() {
@@ -68,6 +74,26 @@ impl Contents {
         }
         Ok(())
     }
+
+    /// Returns the changes that lead from an empty directory to this state.
+    pub(super) fn describe(&self) -> Changes {
+        let logs = self.logs.iter().map(|(partition, LogContents { topic_id, metadata, segments })| {
+            let segments = segments.iter().map(|(base, SegmentContents { extents, end, txn_index })| SegmentChange {
+                base: *base,
+                extents: extents.clone(),
+                end: *end,
+                txn_index: (0, txn_index.clone()),
+            });
+            let (partition, topic_id, metadata) = (partition.clone(), *topic_id, metadata.clone());
+            LogChange { partition, topic_id, metadata, removed_segments: Vec::new(), segments: segments.collect() }
+        });
+        let files = self.files.iter().map(|(name, content)| (name.clone(), Some(content.clone()))).collect();
+        Changes { files, removed_logs: Vec::new(), logs: logs.collect() }
+    }
+
+    pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
+        self.logs.values().flat_map(|log| log.segments.values()).flat_map(|segment| &segment.extents)
+    }
 }
 
 impl SegmentContents {
@@ -75,8 +101,11 @@ impl SegmentContents {
         let mut len = self.end.len;
         for extent in &change.extents {
             let is_in_object = extent.position as usize + extent.len as usize <= PACK_BYTES_MAX;
-            let has_source =
-                extent.source.kind == Kind::Pack || extent.source == point && point.kind == Kind::Increment;
+            let has_source = match (extent.source.kind, point.kind) {
+                (Kind::Increment, Kind::Manifest) => extent.source < point,
+                (Kind::Increment, _) => extent.source == point,
+                (kind, _) => kind == Kind::Pack,
+            };
             len = (extent.start == len && 0 < extent.len && is_in_object && has_source).then_some(extent.end())?;
         }
         let (kept, added) = change.txn_index;
@@ -107,7 +136,7 @@ impl ChainContents {
         let (head, _) = objects.read_head::<ManifestHead>(chain.manifest)?;
         let (mut contents, mut info, mut increments) = (Contents::default(), head.info, Vec::new());
         contents.apply(chain.manifest, decode(chain.manifest, &objects.read_body(chain.manifest)?)?)?;
-        let damage = read_increments(objects, chain, head.info.nonce, |object, increment| {
+        let damage = read_increments(objects, chain.increments(), head.info.nonce, |object, increment| {
             increments.push(PointEntry::new(object, &increment.info, increment.packs));
             info = increment.info;
             contents.apply(object.id, increment.changes)
@@ -116,14 +145,14 @@ impl ChainContents {
     }
 }
 
-/// Passes the heads of a chain's increments to `visit` in order. It stops at the first that is missing or damaged, and returns that.
+/// Passes the heads of the increments `ids` to `visit` in order. It stops at the first that is missing or damaged, and returns that.
 pub(super) fn read_increments(
     objects: &Objects,
-    chain: Chain,
+    mut ids: impl Iterator<Item = ObjectId>,
     nonce: u64,
     mut visit: impl FnMut(ObjectRef, IncrementHead) -> Result<()>,
 ) -> Result<Option<(ObjectId, Error)>> {
-    let (mut ids, threads) = (chain.increments(), objects.parallelism());
+    let threads = objects.parallelism();
     loop {
         let batch: Vec<_> = ids.by_ref().take(4 * threads).collect();
         if batch.is_empty() {
@@ -147,6 +176,7 @@ pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
     let id = ObjectId { epoch: 1, number: 1, kind: Kind::Increment };
     let _ = Header::parse(id, bytes).and_then(|header| header.body(&bytes.to_vec().into()));
     let _ = (decode::<Claim>(id, bytes), decode::<ManifestHead>(id, bytes), decode::<IncrementHead>(id, bytes));
+    super::knowledge::replay_for_fuzzing(bytes);
     let mut contents = Contents::default();
     for _ in 0..2 {
         let _ = decode(id, bytes).and_then(|changes| contents.apply(id, changes));
@@ -161,7 +191,6 @@ pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
 mod tests {
     use super::*;
     use crate::log::Checkpoint;
-    use crate::replica::format::LogChange;
 
     const POINT: ObjectId = ObjectId { epoch: 1, number: 0, kind: Kind::Manifest };
 

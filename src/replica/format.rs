@@ -16,7 +16,9 @@ use crate::log::{Checkpoint, LogMetadata};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
 const MAGIC: u64 = u64::from_be_bytes(*b"thalwegR");
-const VERSION: u16 = 1;
+
+/// Version 2 has the layout of version 1. Its manifests can name increments, and its increments can keep a producer snapshot.
+const VERSION: u16 = 2;
 
 /// The length of an encoded [`Header`] with its checksum. Later versions keep this layout.
 pub(super) const HEADER_LEN: usize = 47;
@@ -97,6 +99,14 @@ impl ObjectId {
         if self.kind == Kind::Claim { format!("{:010}", self.epoch) } else { format!("{:020}", self.number) }
     }
 
+    /// Returns the id after which a listing must start in order to have this object, unless that is the first possible one.
+    pub(super) fn previous(self) -> Option<Self> {
+        match self.kind {
+            Kind::Claim => Some(ObjectId::claim(self.epoch.checked_sub(1)?)),
+            _ => Some(ObjectId { number: self.number.checked_sub(1)?, ..self }),
+        }
+    }
+
     /// Returns the error for this object, which is missing or damaged as `problem` says.
     pub(super) fn damage(self, problem: impl fmt::Display) -> Error {
         let error = replica_error(ReplicaFailure::Damaged, format!("an object of the replica {problem}"));
@@ -150,7 +160,7 @@ impl Header {
         if magic != MAGIC || crc32fast::hash(fields) != u32::from_be_bytes(*crc) {
             return Err(id.damage("has a damaged header"));
         }
-        let header = (version == VERSION).then(|| decode::<Header>(id, fields)).transpose()?;
+        let header = (1..=VERSION).contains(&version).then(|| decode::<Header>(id, fields)).transpose()?;
         let Some(header) = header.filter(|header| header.key_id == 0) else {
             let reason =
                 format!("a newer release has written this replica, in format version {version}: upgrade thalweg");
@@ -267,6 +277,7 @@ pub(super) struct ManifestHead {
     pub(super) limits: Limits,
     /// Whether nothing has changed since the previous manifest.
     pub(super) is_repetition: bool,
+    /// The objects with its segment bytes, in ascending order. Those that are not yet in a pack are in earlier increments.
     pub(super) packs: Vec<ObjectRef>,
     pub(super) previous: Option<Link>,
 }
@@ -321,6 +332,7 @@ pub(super) struct Changes {
 pub(super) struct LogChange {
     pub(super) partition: TopicPartition,
     pub(super) topic_id: Uuid,
+    /// A producer snapshot without content stands for the previous one. An open brings that up to date from the batches.
     pub(super) metadata: LogMetadata,
     pub(super) removed_segments: Vec<Offset>,
     pub(super) segments: Vec<SegmentChange>,
@@ -349,6 +361,13 @@ pub(super) struct Extent {
 impl Extent {
     pub(super) fn end(&self) -> FilePos {
         self.start.saturating_add(self.len)
+    }
+
+    /// Returns the checksum of the bytes of consecutive extents.
+    pub(super) fn combined_crc(extents: &[Extent]) -> u32 {
+        let mut crc = crc32fast::Hasher::new();
+        extents.iter().for_each(|it| crc.combine(&crc32fast::Hasher::new_with_initial_len(it.crc, it.len.into())));
+        crc.finalize()
     }
 }
 

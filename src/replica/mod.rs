@@ -24,17 +24,20 @@
 //! ```
 
 // The engine provides `with_image` and `finish_restore`, and calls `ReplicaHook`. `format` has the objects, `store` reads and writes
-// them, `claims` decides who may write, `contents` and `history` interpret points, and `writer` publishes them.
+// them, `claims` decides who may write, `contents` and `history` interpret points, and `writer` publishes them. It keeps its
+// `knowledge` of the replica as `notes` in the data directory.
 //
 // Invariants:
 // - An object is created once, after everything that it names. A crash leaves only objects that nothing names.
 // - A writer creates objects only in the epoch that it has claimed, and reads the newest point only after claiming.
-// - A pack that a manifest has dropped is never used again. So a successor reuses nothing that a stalled writer may delete.
+// - A pack or increment that a manifest has dropped is never used again. So a successor reuses nothing that a stalled writer may delete.
 
 mod claims;
 mod contents;
 mod format;
 mod history;
+mod knowledge;
+mod notes;
 mod open;
 mod reader;
 mod restore;

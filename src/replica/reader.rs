@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::path::Path;
+use std::time::Duration;
 
 use super::claims::{Identity, Newest};
 use super::history::{History, Point};
@@ -16,7 +17,8 @@ use crate::sync::{AtomicU64, Ordering};
 /// A replica, for listing, verifying and restoring its points. It works on any machine, also while a broker writes to the replica.
 ///
 /// The calls block. Except for the two that take over, they need only the permissions to read and list. Each fails with
-/// [`ErrorKind::Replica`] if the store does.
+/// [`ErrorKind::Replica`] if the store does. Once S3 has answered, they repeat a failing request for five times
+/// `replica.s3.request.timeout.ms`.
 ///
 /// ```
 /// use thalweg::replica::{Replica, RestoreOptions};
@@ -35,6 +37,8 @@ use crate::sync::{AtomicU64, Ordering};
 pub struct Replica {
     pub(super) objects: Objects,
     pub(super) host: Host,
+    /// How long a restore waits for another process that has its target.
+    pub(super) lock_timeout: Duration,
     on_progress: Box<dyn Fn(u64, u64) + Send + Sync>,
 }
 
@@ -61,7 +65,7 @@ impl Replica {
     pub(crate) fn open_on(host: Host, config: &BrokerConfig) -> Result<Self> {
         config.check()?;
         let objects = Objects::new(config, &host.store_disk, Access::Read)?;
-        Ok(Replica { objects, host, on_progress: Box::new(|_, _| {}) })
+        Ok(Replica { objects, host, lock_timeout: config.get_lock_timeout(), on_progress: Box::new(|_, _| {}) })
     }
 
     /// Calls `report` with the bytes that are done and their total, while a restore or a deep verification downloads. It may be

@@ -6,19 +6,23 @@ use std::path::{Path, PathBuf};
 
 use super::claims::{Chain, Identity, Newest};
 use super::contents::{ChainContents, Contents, LogContents};
-use super::format::{Extent, Kind, ObjectId};
+use super::format::{Epoch, Extent, Kind, ObjectId};
 use super::history::{Point, describe_time};
+use super::knowledge::{Base, Note, Snapshot};
+use super::notes::NoteFile;
 use super::reader::Replica;
 use super::threads::map_in_parallel;
 use super::{ReplicaFailure, failure_of, replica_error};
-use crate::broker::{BackgroundMode, BackupTarget, Broker, finish_restore, has_data};
+use crate::broker::{BackgroundMode, BackupTarget, Broker, LOCK_RETRY_INTERVAL, finish_restore};
+use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::encode;
 use crate::log::create_segment_copy;
 use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
-use crate::sync::Arc;
+use crate::sync::{Arc, thread};
 use crate::sys::{Disk, OpenMode, SyncPoint};
-use crate::topic::{ImageTopics, META_PROPERTIES, create_partition_copy, is_internal};
+use crate::topic::{ImageTopics, META_PROPERTIES, REPLICA_STATE_FILE, create_partition_copy, is_internal};
 use crate::types::Timestamp;
 
 /// The number of packs in memory at a time.
@@ -92,7 +96,7 @@ impl Replica {
         let target = BackupTarget::check_for_restore(&*disk, target.as_ref())?;
         let restored = self.select(options).and_then(|chain| {
             target.remove_abandoned_attempts();
-            target.fill(|dir| self.write_point(&disk, dir, chain, options))
+            target.fill(|dir| self.write_point(&disk, dir, (chain, None), options))
         });
         restored.map_err(|error| self.with_newest_intact_point(error))
     }
@@ -100,22 +104,36 @@ impl Replica {
     /// Does what [`replica_restore_if_missing`](BrokerConfig::replica_restore_if_missing) does at an open. If `target` has no data
     /// directory, it fences the replica's writer, restores a point, and makes `target` the next writer.
     ///
-    /// Returns `None` if `target` has data, or if the replica has no point.
+    /// Returns `None` if `target` has data, or if the replica has no point. While another process restores `target`, the call waits
+    /// for up to `lock.timeout.ms`, and fences nobody.
     ///
     /// # Errors
     ///
-    /// The same as [`restore`](Replica::restore). A store that fails is never taken for an empty replica.
+    /// The same as [`restore`](Replica::restore), and [`DirectoryLocked`](ErrorKind::DirectoryLocked) after that wait. A store that
+    /// fails is never taken for an empty replica, and neither is a replica that was emptied while its writer went on.
     pub fn restore_if_missing(
         &self,
         target: impl AsRef<Path>,
         options: &RestoreOptions,
     ) -> Result<Option<RestoreReport>> {
-        let (disk, identity) = ((self.host.new_disk)(), Identity::new());
-        if has_data(&*disk, target.as_ref())? {
-            return Ok(None);
+        let deadline = SystemClock.instant().checked_add(self.lock_timeout);
+        loop {
+            match self.try_restore_if_missing(target.as_ref(), options) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
+                        && deadline.is_none_or(|deadline| SystemClock.instant() < deadline) =>
+                {
+                    thread::sleep(LOCK_RETRY_INTERVAL);
+                }
+                restored => return restored.map_err(|error| self.with_newest_intact_point(error)),
+            }
         }
-        let target = BackupTarget::check_for_restore(&*disk, target.as_ref())?;
-        let newest = Newest::find(&self.objects)?;
+    }
+
+    fn try_restore_if_missing(&self, target: &Path, options: &RestoreOptions) -> Result<Option<RestoreReport>> {
+        let (disk, identity) = ((self.host.new_disk)(), Identity::new());
+        let Some(target) = BackupTarget::check_if_without_data(&*disk, target)? else { return Ok(None) };
+        let newest = self.find_newest()?;
         if newest.epoch == 0 {
             return Ok(None);
         }
@@ -123,19 +141,34 @@ impl Replica {
             self.select(options)?; // a mistyped time must not fence the writer
         }
         target.remove_abandoned_attempts();
-        let restored = target.fill(|dir| {
+        let restored = target.fill_under_lock(|dir| {
             // The claim comes first, so that the point has everything that the previous writer has flushed.
-            newest.claim_next(&self.objects, identity.writer)?;
-            let has_point = Newest::find(&self.objects)?.chain.is_some();
-            let report = has_point.then(|| self.write_point(&disk, dir, self.select(options)?, options)).transpose()?;
+            let (epoch, claim, chain) = newest.claim_next(&self.objects, identity.writer)?;
+            let write = |chain| {
+                let point = if options.at.is_some() {
+                    (self.select(options)?, None)
+                } else {
+                    (chain, Some((epoch, claim.nonce)))
+                };
+                self.write_point(&disk, dir, point, options)
+            };
+            let report = chain.map(write).transpose()?;
             identity.write(&*disk, dir).map(|()| report).map_err(|error| Identity::write_error(dir, error))
         });
-        restored.map_err(|error| self.with_newest_intact_point(error))
+        restored.map(Option::flatten)
+    }
+
+    /// Like [`Newest::find`], but fails if all that is left of the replica are the increments that followed its deletion.
+    pub(super) fn find_newest(&self) -> Result<Newest> {
+        let newest = Newest::find(&self.objects)?;
+        let problem = "has neither its claim nor its manifest, so the replica was emptied while its writer was running; \
+             start that writer, which uploads everything again, or delete all objects to start without data";
+        newest.orphan.filter(|_| newest.chain.is_none()).map_or(Ok(newest), |orphan| Err(orphan.damage(problem)))
     }
 
     fn select(&self, options: &RestoreOptions) -> Result<Chain> {
         let Some(time) = options.at else {
-            return Newest::find(&self.objects)?.chain.ok_or_else(|| self.no_point_error());
+            return self.find_newest()?.chain.ok_or_else(|| self.no_point_error());
         };
         let history = self.history()?.ok_or_else(|| self.no_point_error())?;
         history.chain_at(time)?.ok_or_else(|| {
@@ -166,15 +199,23 @@ impl Replica {
         replica_error(ReplicaFailure::Damaged, format!("{error}; nothing was restored, and {advice}"))
     }
 
+    /// With the epoch and random value of a claim, the directory gets what its writer needs to know in order to continue `chain`.
     fn write_point(
         &self,
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        chain: Chain,
+        (chain, claim): (Chain, Option<(Epoch, u64)>),
         options: &RestoreOptions,
     ) -> Result<RestoreReport> {
-        let ChainContents { info, mut contents, damage, .. } = ChainContents::read(&self.objects, chain)?;
-        damage.map_or(Ok(()), Err)?;
+        let read = ChainContents::read(&self.objects, chain)?;
+        read.damage.clone().map_or(Ok(()), Err)?;
+        let knowledge = claim.map(|_| Snapshot::of(chain, &read)).map(|snapshot| {
+            encode(&Note::Snapshot(Box::new(Snapshot {
+                base: Base { claim, is_restored: true, ..snapshot.base },
+                ..snapshot
+            })))
+        });
+        let ChainContents { info, mut contents, .. } = read;
         let topics =
             parse_topics(&contents).map_err(|problem| chain.last.damage(format_args!("is inconsistent: {problem}")))?;
         let bytes = self.write_segments(&**disk, dir, &contents)?;
@@ -201,6 +242,9 @@ impl Replica {
             }
         })?;
         let paused_queues = if options.pauses_queues { self.pause_queues(dir)? } else { Vec::new() };
+        if let Some((knowledge, path)) = knowledge.map(|it| (it, dir.join(REPLICA_STATE_FILE))) {
+            NoteFile::create(&**disk, &path, &knowledge).map_err(|error| Error::io("write", &path, error))?;
+        }
         let point = Point::new(chain.last, info.time, info.gap_records, true);
         Ok(RestoreReport { point, topics: topics.len(), bytes, paused_queues, expiring_topics })
     }

@@ -1,8 +1,9 @@
 //! The threads of a replica.
 //!
 //! - `thalweg-replica` publishes points. It waits for the store and for syncs, and no append or commit waits for it.
-//! - `thalweg-sweep` checks and deletes objects once a day, so that points continue meanwhile.
-//! - `thalweg-download` threads help one call that reads many objects, and end with it.
+//! - `thalweg-request` makes one of its requests, so that it can repeat one that gets no answer.
+//! - `thalweg-pack` uploads one pack of old bytes, and `thalweg-sweep` checks or deletes objects. Points continue meanwhile.
+//! - `thalweg-download` threads help one call that makes several requests, and end with it.
 
 use std::io;
 
@@ -36,4 +37,18 @@ pub(super) fn map_in_parallel<T: Sync, R: Send>(
     let mut results: Vec<_> = parts.into_iter().flatten().collect();
     results.sort_unstable_by_key(|(index, _)| *index);
     Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Calls both functions, at the same time if there may be several threads.
+pub(super) fn join<A: Send, B: Send>(
+    threads: usize,
+    first: impl Fn() -> Result<A> + Sync,
+    second: impl Fn() -> Result<B> + Send + Sync,
+) -> Result<(A, B)> {
+    thread::scope(|scope| {
+        let start = || thread::Builder::new().name("thalweg-download".to_owned()).spawn_scoped(scope, &second).ok();
+        let (other, first) = ((1 < threads).then(start).flatten(), first());
+        let second = other.map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).ok_or(&second);
+        Ok((first?, second.unwrap_or_else(|second| second())?))
+    })
 }

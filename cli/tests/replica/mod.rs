@@ -3,6 +3,8 @@
 #[cfg(feature = "s3")]
 mod minio;
 #[cfg(feature = "s3")]
+mod relay;
+#[cfg(feature = "s3")]
 mod s3;
 
 use std::fs;

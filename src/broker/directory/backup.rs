@@ -17,8 +17,8 @@ use crate::sys::{Disk, OpenFiles, RUNNING_MARKER_FILE, SyncPoint, is_disk_reserv
 use crate::topic::{
     BACKUP_MARKER, BackupReport, CLEAN_SHUTDOWN, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout, ExpectedTopic,
     FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, LOCK, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
-    RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP,
-    TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
+    RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_STATE_FILE, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE,
+    RESTORES_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
     parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
@@ -109,6 +109,7 @@ pub(super) fn is_backup_entry(name: &str) -> bool {
             ON_DEMAND_TOPIC_TEMP,
             WALL_CLOCK_TEMP,
             RESTORES_TEMP,
+            REPLICA_STATE_FILE,
             REPLICA_WRITER_FILE,
             REPLICA_WRITER_TEMP,
             LOCK,

@@ -10,11 +10,15 @@ use std::path::{Path, PathBuf};
 
 use super::backup::is_backup_entry;
 use super::data_directory::{ENTRIES_ALLOWED_IN_NEW_DIRECTORY, sync_parents};
-use crate::error::{Error, Result};
+use super::image::has_data;
+use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, give_to_owner_of, restrict_to_readers_of};
-use crate::topic::{BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, SOCKET};
+use crate::sys::{Disk, DiskFile, OpenMode, RealDisk, SyncPoint, give_to_owner_of, restrict_to_readers_of};
+use crate::topic::{
+    BACKUP_EXPORT_PREFIX, DataDirectoryLock, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, LOCK, META_PROPERTIES,
+    SOCKET,
+};
 
 /// A path that was found to be fit for a backup.
 #[derive(Debug)]
@@ -43,6 +47,19 @@ impl<'a> BackupTarget<'a> {
     /// Like [`check`](Self::check), for a restore. What an interrupted first open leaves counts as empty.
     pub(crate) fn check_for_restore(disk: &'a dyn Disk, path: &Path) -> Result<Self> {
         BackupTarget::check_for(disk, None, path)
+    }
+
+    /// Like [`check_for_restore`](Self::check_for_restore), but returns `None` for a data directory, and fails with `DirectoryLocked`
+    /// while another process fills `path`.
+    pub(crate) fn check_if_without_data(disk: &'a dyn Disk, path: &Path) -> Result<Option<Self>> {
+        // If another restore runs during the check, one of the two later questions reveals it.
+        let target = BackupTarget::check_for_restore(disk, path);
+        let marker = path.join(INCOMPLETE_BACKUP_MARKER);
+        let marker = disk.entry(&marker).and_then(|_| disk.open(&marker, OpenMode::Write));
+        if marker.is_ok_and(|marker| matches!(marker.as_file().try_lock(), Err(TryLockError::WouldBlock))) {
+            return Err(locked_error(path));
+        }
+        if has_data(disk, path)? { Ok(None) } else { target.map(Some) }
     }
 
     fn check_for(disk: &'a dyn Disk, data_directory: Option<&'a Path>, path: &Path) -> Result<Self> {
@@ -90,6 +107,36 @@ impl<'a> BackupTarget<'a> {
         Ok(written)
     }
 
+    /// Like [`fill`](Self::fill), but always in place, and only for one process at a time. Returns `None` if another has been first,
+    /// and fails with `DirectoryLocked` while another has the directory.
+    ///
+    /// The marker is set under the directory's lock, and then takes its place: nothing opens a directory that has it.
+    pub(crate) fn fill_under_lock<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<Option<T>> {
+        let (disk, path) = (self.disk, &self.path);
+        disk.create_dir(path).map_err(|error| Error::io("create the directory", path, error))?;
+        let lock = || {
+            let lock = DataDirectoryLock::open(path, &RealDisk::default())?;
+            lock.lock(Error::io).map(|()| lock)
+        };
+        let held = lock()?;
+        let Some(target) = BackupTarget::check_if_without_data(disk, path)? else { return Ok(None) };
+        let marker = target.lock_marker(path).map_err(|error| match error.kind() {
+            io::ErrorKind::DirectoryNotEmpty if error.get_ref().is_some() => locked_error(path),
+            _ => self.io_error(error),
+        });
+        drop(held);
+        let written = marker.and_then(|_marker| target.fill_marked(path, write)).inspect_err(|_| {
+            if self.state == TargetState::Missing
+                && let Ok(_held) = lock()
+                && disk.names(path).is_ok_and(|names| names.iter().all(|name| name == LOCK))
+            {
+                let _ = disk.remove_dir(path); // an empty directory is restored too
+            }
+        })?;
+        sync_parents(disk, &if path.is_symlink() { self.real_path() } else { path.clone() })?;
+        Ok(Some(written))
+    }
+
     /// Like [`fill`](Self::fill), for an owner of commit 58814e4d. That release replaces its target with a directory that has
     /// default permissions, so it gets a path inside the directory to fill.
     pub(crate) fn fill_through_older_release<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
@@ -134,6 +181,11 @@ impl<'a> BackupTarget<'a> {
 
     fn fill_in_place<T>(&self, dir: &Path, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let _marker = self.lock_marker(dir).map_err(|error| self.io_error(error))?;
+        self.fill_marked(dir, write)
+    }
+
+    /// Fills a directory whose marker the caller has locked.
+    fn fill_marked<T>(&self, dir: &Path, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let sync = || self.disk.sync_dir(dir, SyncPoint::Backup);
         let remove_marker = || sync().and_then(|()| self.disk.remove_file(&dir.join(INCOMPLETE_BACKUP_MARKER)));
         let build = || {
@@ -201,6 +253,10 @@ impl<'a> BackupTarget<'a> {
             }
         }
     }
+}
+
+fn locked_error(path: &Path) -> Error {
+    Error::new(ErrorKind::DirectoryLocked { directory: path.to_owned(), pid: None })
 }
 
 /// Returns a unique name that marks a directory as an incomplete backup, and fits into 255 bytes.

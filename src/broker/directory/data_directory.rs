@@ -16,9 +16,9 @@ use crate::sys::{
     BorrowMark, Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically,
 };
 use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, REPLICA_WRITER_FILE, SOCKET, TEMP_FILE_NAME,
-    encode_topic_id, identifies_data_directory, is_backup_export, is_meta_properties, read_text,
-    reject_incomplete_backup,
+    CLEAN_SHUTDOWN, DataDirectoryLock, INCOMPLETE_BACKUP_MARKER, LOCK, META_PROPERTIES, METRICS, REPLICA_WRITER_FILE,
+    SOCKET, TEMP_FILE_NAME, encode_topic_id, identifies_data_directory, is_backup_export, is_meta_properties,
+    read_text, reject_incomplete_backup,
 };
 use crate::wait::Waiter;
 
@@ -42,7 +42,7 @@ pub(in crate::broker) struct DataDirectory {
 }
 
 /// How often an open tries to lock a directory that another broker has open.
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an open waits for a borrowed directory.
 const BORROW_TIMEOUT: Duration = Duration::from_secs(120);
@@ -88,6 +88,9 @@ impl DataDirectory {
         }
         lock.lock(permission_error)?;
         let names: Vec<_> = list_entry_names(path, &*disk)?;
+        if !is_restoring && names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER) {
+            reject_incomplete_backup(&*disk, path)?; // a restore has had the lock in between
+        }
         check_writable(path, &names, &*disk)?;
         for left_by_killed_process in names.iter().filter(|name| [METRICS, SOCKET].contains(&name.as_str())) {
             let _ = disk.remove_file(&path.join(left_by_killed_process));

@@ -49,7 +49,8 @@ impl ReplicaState {
 pub struct ReplicaStats {
     /// What the writer is doing.
     pub state: ReplicaState,
-    /// How long ago the replica was last known to have everything, or zero if it has. It grows while the writer hangs.
+    /// How long ago the replica was last known to have everything, or zero if it has. It grows while the writer hangs, and
+    /// continues after a restart.
     pub lag: Duration,
     /// The bytes of batches that were appended after the newest point. Before the first point, all bytes count.
     pub lag_bytes: u64,

@@ -14,11 +14,11 @@ use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, ExpectedTopic,
     KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP,
-    RESTORES_FILE, RESTORES_TEMP, RecoveredEnds, SETTINGS, SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
-    TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic,
-    is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text,
-    read_topic_file_copy, topic_name_from_file_name,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_STATE_FILE, REPLICA_SWEEP_FILE,
+    REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP, RecoveredEnds, SETTINGS, SETTINGS_TEMP,
+    SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
+    is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -129,7 +129,9 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 16] = [
+        const KNOWN_FILE_NAMES: [&str; 18] = [
+            REPLICA_STATE_FILE,
+            REPLICA_SWEEP_FILE,
             REPLICA_WRITER_FILE,
             REPLICA_WRITER_TEMP,
             LOCK,

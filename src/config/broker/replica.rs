@@ -82,7 +82,8 @@ impl BrokerConfig {
     /// Takes the credentials for an S3-compatible [replica](crate::manual::replica) from `provider`, instead of the environment.
     ///
     /// A background thread calls it before each request, so it can return fresh credentials at any time. It may block, but should
-    /// cache what is slow to get. Its error fails the request.
+    /// cache what is slow to get. Its error fails the request, and so does a call that takes more than ten seconds, or more than
+    /// `replica.s3.request.timeout.ms`.
     ///
     /// ```
     /// use thalweg::config::{BrokerConfig, S3Credentials};

@@ -659,6 +659,9 @@ settings! {
 
         /// `replica.restore.if.missing` (not a Kafka key): whether opening a missing or empty directory takes over the replica and
         /// restores its newest point. Default false. That open fails if the store does.
+        ///
+        /// A directory that has never written to a replica, such as one that a command has created, opens only if the store shows that
+        /// the replica has no point. A restored copy is exempt.
         "replica.restore.if.missing" in "true or false";
         replica_restore_if_missing: bool = false;
         fn replica_restore_if_missing(restores: bool) = restores, get_replica_restore_if_missing;
@@ -667,6 +670,15 @@ settings! {
         /// range 1 to 2147483647.
         ///
         /// Shorter: the loss of the machine loses less. Longer: fewer requests, and fewer syncs of topics in mode `Os`.
+        ///
+        /// | load | requests per day, calculated |
+        /// |---|---:|
+        /// | idle | 48 |
+        /// | always busy | about 100,000, most of them puts |
+        /// | always busy, with an interval of 10 s | about 20,000 |
+        ///
+        /// The number of partitions does not matter. Each pack adds a put. It has what the link carries in a second, up to 16 MiB. A
+        /// consumer with automatic commits causes a point a day, because it renews its offsets.
         "replica.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         replica_interval: Duration = Duration::from_secs(1);
         fn replica_interval(interval: Duration) = in_whole_millis(interval), get_replica_interval;
@@ -712,8 +724,11 @@ settings! {
         replica_s3_instance_credentials: bool = false;
         fn replica_s3_instance_credentials(asks: bool) = asks;
 
-        /// `replica.s3.request.timeout.ms` (not a Kafka key): the time limit of one request, which carries up to 16 MiB. Default
-        /// 60000, range 1 to 2147483647.
+        /// `replica.s3.request.timeout.ms` (not a Kafka key): how long a request may make no progress. Default 60000, range 1 to
+        /// 2147483647.
+        ///
+        /// A point repeats an unanswered request after about two seconds in any case. A restore repeats a failing one for five times
+        /// this long.
         "replica.s3.request.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         replica_s3_request_timeout: Duration = Duration::from_secs(60);
         fn replica_s3_request_timeout(timeout: Duration) = in_whole_millis(timeout);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{Access, Store, TEMPORARY_SUFFIX, none_if};
+use super::{Access, Store, TEMPORARY_SUFFIX, Transfer, none_if};
 use crate::random::random_u64;
 use crate::replica::format::Kind;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -58,7 +58,7 @@ impl DirectoryStore {
 }
 
 impl Store for DirectoryStore {
-    fn create(&self, name: &str, bytes: &Bytes) -> io::Result<()> {
+    fn create(&self, name: &str, bytes: &Bytes, _: &Arc<Transfer>) -> io::Result<()> {
         self.check_root()?;
         let (path, temporary) = (self.root.join(name), format!("{name}.{:016x}{TEMPORARY_SUFFIX}", random_u64()));
         let (dir, temporary) = (path.parent().unwrap_or(&self.root), self.root.join(temporary));

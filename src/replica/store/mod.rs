@@ -1,6 +1,8 @@
 //! The places that can hold a replica, and the requests for its objects.
 
 mod directory;
+mod link;
+mod remembering;
 #[cfg(feature = "s3")]
 #[cfg_attr(not(test), allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "not simulated"))]
 mod s3;
@@ -10,9 +12,13 @@ use std::{fmt, io};
 use bytes::Bytes;
 
 use self::directory::DirectoryStore;
-use super::format::{Epoch, Header, Kind, ObjectId, ObjectRef, decode, parse_epoch};
+use self::link::{Link, Transfer, repeat_if_unanswered};
+use self::remembering::RememberingStore;
+pub(super) use self::remembering::{Answers, SaveAnswer};
+use super::format::{Epoch, HEADER_LEN, Header, Kind, ObjectId, ObjectRef, decode, parse_epoch};
 use super::{ReplicaFailure, replica_error};
 use crate::cap::Cap;
+use crate::clock::Stopwatch;
 use crate::config::{BrokerConfig, ReplicaLocation};
 use crate::error::{Error, Result};
 use crate::ipc::Wire;
@@ -35,7 +41,7 @@ const OBJECTS_PER_REQUEST: Cap<usize> = Cap::new(1000, 3);
 /// pointless until someone acts.
 trait Store: fmt::Debug + Send + Sync {
     /// Durably creates an object, or fails with `AlreadyExists` if a durable one has this name.
-    fn create(&self, name: &str, bytes: &Bytes) -> io::Result<()>;
+    fn create(&self, name: &str, bytes: &Bytes, transfer: &Arc<Transfer>) -> io::Result<()>;
 
     /// Returns the first `len_max` bytes of an object, or fails with `NotFound`.
     fn get(&self, name: &str, len_max: usize) -> io::Result<Bytes>;
@@ -80,11 +86,19 @@ pub(super) struct Listing {
     pub(super) temporary: Vec<String>,
 }
 
-/// The objects of a replica.
-#[derive(Debug)]
+/// The objects of a replica. Clones share the store and its counts.
+#[derive(Clone, Debug)]
 pub(super) struct Objects {
-    store: Box<dyn Store>,
+    store: Arc<dyn Store>,
+    state: Arc<State>,
+    /// Whether a request that gets no answer is repeated after a few seconds.
+    is_urgent: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
     url: String,
+    link: Link,
     is_stopped: AtomicBool,
     requests: AtomicU64,
     puts: AtomicU64,
@@ -95,14 +109,14 @@ impl Objects {
     /// Prepares the store of `config` without sending anything. `disk` holds it if it is a directory.
     pub(super) fn new(config: &BrokerConfig, disk: &Arc<dyn Disk>, access: Access) -> Result<Self> {
         let url = config.get_replica_url().to_owned();
-        let store: io::Result<Box<dyn Store>> = match config.get_replica_location()? {
+        let store: io::Result<Arc<dyn Store>> = match config.get_replica_location()? {
             None => return Err(Error::illegal_argument("no replica is configured: set replica.url")),
             Some(ReplicaLocation::Directory(root)) => {
-                DirectoryStore::new(disk, &root, access).map(|it| Box::new(it) as _)
+                DirectoryStore::new(disk, &root, access).map(|it| Arc::new(it) as _)
             }
             #[cfg(feature = "s3")]
             Some(ReplicaLocation::S3 { bucket, prefix }) => {
-                s3::S3Store::new(bucket, prefix, config.get_replica_s3()).map(|it| Box::new(it) as _)
+                s3::S3Store::new(bucket, prefix, config.get_replica_s3(), access).map(|it| Arc::new(it) as _)
             }
             #[cfg(not(feature = "s3"))]
             Some(ReplicaLocation::S3 { .. }) => {
@@ -110,50 +124,94 @@ impl Objects {
             }
         };
         let store = store.map_err(|error| store_error("use", &url, &error))?;
-        let [requests, puts, uploaded_bytes] = [0; 3].map(AtomicU64::new);
-        Ok(Objects { store, url, is_stopped: AtomicBool::new(false), requests, puts, uploaded_bytes })
+        Ok(Objects { store, state: Arc::new(State { url, ..State::default() }), is_urgent: false })
+    }
+
+    /// Returns a handle for the requests that a point waits for. Each of them takes a thread.
+    pub(super) fn urgent(&self) -> Self {
+        Objects { is_urgent: true, ..self.clone() }
+    }
+
+    /// Returns a handle that takes from `answers` what it can, and passes new ones to `save`. It is only for objects that no longer change.
+    pub(super) fn remembering(&self, answers: Answers, save: SaveAnswer) -> Self {
+        Objects { store: Arc::new(RememberingStore::new(&self.store, answers, save)), ..self.clone() }
     }
 
     pub(super) fn url(&self) -> &str {
-        &self.url
+        &self.state.url
     }
 
     pub(super) fn parallelism(&self) -> usize {
         self.store.parallelism()
     }
 
+    /// Returns the size of a pack that suits the speed of the last uploads.
+    pub(super) fn pack_bytes(&self) -> usize {
+        self.state.link.pack_bytes()
+    }
+
+    /// Returns whether an object of `len` bytes is much larger than what the link has lately passed.
+    pub(super) fn is_too_large(&self, len: usize) -> bool {
+        self.state.link.is_too_large(len)
+    }
+
     /// Returns the numbers of requests, of puts, and of uploaded bytes.
     pub(super) fn counts(&self) -> [u64; 3] {
-        [&self.requests, &self.puts, &self.uploaded_bytes].map(|count| count.load(Ordering::Relaxed))
+        [&self.state.requests, &self.state.puts, &self.state.uploaded_bytes].map(|count| count.load(Ordering::Relaxed))
     }
 
     /// Makes all later requests fail with `Closed`.
     pub(super) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Release);
+        self.state.is_stopped.store(true, Ordering::Release);
         self.store.cancel();
     }
 
     pub(super) fn check_not_stopped(&self) -> Result<()> {
-        if self.is_stopped.load(Ordering::Acquire) { Err(Error::new(crate::error::ErrorKind::Closed)) } else { Ok(()) }
+        let is_stopped = self.state.is_stopped.load(Ordering::Acquire);
+        if is_stopped { Err(Error::new(crate::error::ErrorKind::Closed)) } else { Ok(()) }
     }
 
-    fn request<T>(&self, operation: &str, name: &str, run: impl FnOnce(&dyn Store) -> io::Result<T>) -> Result<T> {
+    /// Makes a request that sends `len` bytes. It must be harmless to make it several times at once.
+    fn request<T: Send + 'static>(
+        &self,
+        (operation, name, len): (&str, &str, usize),
+        run: impl Fn(&dyn Store, &str, &Arc<Transfer>) -> io::Result<T> + Send + Sync + 'static,
+    ) -> Result<T> {
         self.check_not_stopped()?;
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        run(&*self.store).map_err(|error| store_error(&format!("{operation} {name} of"), &self.url, &error))
+        let (store, state, owned_name) = (Arc::clone(&self.store), Arc::clone(&self.state), name.to_owned());
+        let run = move |transfer: &Arc<Transfer>| {
+            state.requests.fetch_add(1, Ordering::Relaxed);
+            run(&*store, &owned_name, transfer)
+        };
+        let result = match self.is_urgent {
+            true => repeat_if_unanswered((self.state.link.patience(len), len), &self.state.is_stopped, Arc::new(run)),
+            false => run(&Arc::default()),
+        };
+        result.map_err(|error| store_error(&format!("{operation} {name} of"), self.url(), &error))
     }
 
     /// Returns false if the name is taken.
     fn create(&self, name: &str, bytes: &Bytes) -> Result<bool> {
-        self.request("write", name, |store| {
-            self.puts.fetch_add(1, Ordering::Relaxed);
-            Ok(none_if(io::ErrorKind::AlreadyExists, store.create(name, bytes))?.is_some())
+        let (bytes, state) = (bytes.clone(), Arc::clone(&self.state));
+        self.request(("write", name, bytes.len()), move |store, name, transfer| {
+            state.puts.fetch_add(1, Ordering::Relaxed);
+            let stopwatch = Stopwatch::start();
+            let created = none_if(io::ErrorKind::AlreadyExists, store.create(name, &bytes, transfer));
+            match &created {
+                Ok(Some(())) if !transfer.is_abandoned() => state.link.record_put(bytes.len(), stopwatch.elapsed()),
+                Err(_) if !transfer.is_abandoned() => state.link.record_failed_put(bytes.len(), stopwatch.elapsed()),
+                _ => {}
+            }
+            Ok(created?.is_some())
         })
     }
 
     fn get(&self, id: ObjectId, len_max: usize) -> Result<Option<Bytes>> {
-        let name = id.to_string();
-        self.request("read", &name, |store| none_if(io::ErrorKind::NotFound, store.get(&name, len_max)))
+        // A long download shows no progress here, and would be taken for unanswered.
+        let objects = Objects { is_urgent: self.is_urgent && len_max <= HEAD_READ_BYTES.get(), ..self.clone() };
+        objects.request(("read", &id.to_string(), 0), move |store, name, _| {
+            none_if(io::ErrorKind::NotFound, store.get(name, len_max))
+        })
     }
 
     /// Durably creates an object. After an error, the outcome is unknown, and a repetition with the same bytes settles it.
@@ -162,7 +220,7 @@ impl Objects {
         if !self.create(&id.to_string(), bytes)? && self.get(id, bytes.len() + 1)?.as_ref() != Some(bytes) {
             return Err(id.damage("was written by another process"));
         }
-        self.uploaded_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.state.uploaded_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         Ok(ObjectRef { id, len: bytes.len() as u32 })
     }
 
@@ -170,11 +228,17 @@ impl Objects {
     pub(super) fn check_create_is_exclusive(&self, epoch: Epoch) -> Result<()> {
         let name = format!("{}/probe-{:016x}{TEMPORARY_SUFFIX}", Kind::Pack.directory(epoch), random_u64());
         let bytes = Bytes::from_static(b"probe");
-        let is_overwritten = self.create(&name, &bytes)? && self.create(&name, &bytes)?;
+        self.create(&name, &bytes)?;
+        let checked = self.check_is_not_overwritten(&name, &bytes);
         let _ = self.delete(&[name]); // a sweep deletes it too
-        if is_overwritten {
+        checked
+    }
+
+    /// Fails unless the store refuses to create the object `name`, which exists with these bytes.
+    pub(super) fn check_is_not_overwritten(&self, name: &str, bytes: &Bytes) -> Result<()> {
+        if self.create(name, bytes)? {
             let cause = "it overwrites objects despite `If-None-Match`, so it cannot keep two writers apart";
-            return Err(store_error("use", &self.url, &io::Error::new(io::ErrorKind::Unsupported, cause)));
+            return Err(store_error("use", self.url(), &io::Error::new(io::ErrorKind::Unsupported, cause)));
         }
         Ok(())
     }
@@ -182,7 +246,7 @@ impl Objects {
     /// Makes an object of another writer durable, if it exists.
     pub(super) fn sync(&self, id: ObjectId) -> Result<()> {
         let directory = id.kind.directory(id.epoch);
-        self.store.sync(&directory).map_err(|error| store_error(&format!("sync {directory} of"), &self.url, &error))
+        self.store.sync(&directory).map_err(|error| store_error(&format!("sync {directory} of"), self.url(), &error))
     }
 
     pub(super) fn exists(&self, id: ObjectId) -> Result<bool> {
@@ -192,6 +256,10 @@ impl Objects {
     fn read_start(&self, id: ObjectId, len_max: usize) -> Result<(Header, Bytes)> {
         let bytes = self.get(id, len_max)?.ok_or_else(|| id.damage("is missing"))?;
         Ok((Header::parse(id, &bytes)?, bytes))
+    }
+
+    pub(super) fn read_header(&self, id: ObjectId) -> Result<Header> {
+        Ok(self.read_start(id, HEADER_LEN)?.0)
     }
 
     /// Reads and verifies the head of an object, without its body.
@@ -212,8 +280,8 @@ impl Objects {
     /// Lists the objects of one kind in an epoch, or only those whose number is above that of `after`.
     pub(super) fn list(&self, kind: Kind, epoch: Epoch, after: Option<ObjectId>) -> Result<Listing> {
         let (directory, after) = (kind.directory(epoch), after.map(ObjectId::file_name).unwrap_or_default());
-        let found = self.request("list", &directory, |store| store.list(&directory, &after))?;
-        self.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST.get()) as u64, Ordering::Relaxed);
+        let found = self.request(("list", &directory, 0), move |store, directory, _| store.list(directory, &after))?;
+        self.state.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST.get()) as u64, Ordering::Relaxed);
         let mut listing = Listing::default();
         for (name, len) in found {
             listing.objects.extend(ObjectId::parse(kind, epoch, &name).map(|id| (id, len)));
@@ -225,7 +293,7 @@ impl Objects {
 
     /// Returns the epochs that may have objects besides their claim, in ascending order.
     pub(super) fn list_epochs(&self) -> Result<Vec<Epoch>> {
-        let names = self.request("list", "the top", |store| store.list_directories())?;
+        let names = self.request(("list", "the top", 0), |store, _, _| store.list_directories())?;
         let mut epochs: Vec<_> = names.iter().filter_map(|name| parse_epoch(name)).collect();
         epochs.sort_unstable();
         Ok(epochs)
@@ -234,7 +302,8 @@ impl Objects {
     pub(super) fn delete(&self, names: &[String]) -> Result<()> {
         names
             .chunks(OBJECTS_PER_REQUEST.get())
-            .try_for_each(|names| self.request("delete", "objects", |it| it.delete(names)))
+            .map(<[_]>::to_vec)
+            .try_for_each(|names| self.request(("delete", "objects", 0), move |store, _, _| store.delete(&names)))
     }
 
     pub(super) fn remove_if_empty(&self, epoch: Epoch) {

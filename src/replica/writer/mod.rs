@@ -1,11 +1,15 @@
 //! The writer of a broker's replica, and the handle through which the application watches it.
 //!
-//! `worker` decides when to act, `session` publishes the points of one epoch, `uploads` knows what the replica has, `packing` fills
-//! packs, and `sweep` deletes. They share only [`Shared`] with the application's threads, and never lock it during I/O.
+//! `worker` decides when to act, `start` claims an epoch, and `session` publishes its points. `state` keeps what the replica has,
+//! `uploads` compares the directory with that, and `packing` fills packs. `housekeeping` merges objects beside the points, and `sweep`
+//! deletes them. They share only [`Shared`] with the application's threads, and never lock its status during I/O.
 
+mod housekeeping;
 mod packing;
 mod session;
 mod shared;
+mod start;
+mod state;
 mod sweep;
 mod uploads;
 mod worker;
@@ -28,6 +32,9 @@ use crate::wait::{Completion, OneShot};
 /// How long a close waits for a thread that was told to stop. One that hangs in a request is then left to end by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a close lets the housekeeping go on. The next process continues it.
+const HOUSEKEEPING_AT_CLOSE: Duration = Duration::from_secs(2);
+
 #[derive(Debug)]
 struct Writer {
     shared: Arc<Shared>,
@@ -45,9 +52,9 @@ enum Runner {
 }
 
 pub(super) fn start_writer(engine: &Engine, objects: Objects, mode: BackgroundMode) -> io::Result<()> {
-    let shared = Arc::new(Shared::new(&engine.topics, objects, &engine.config));
-    let worker = Worker::new(&shared, mode == BackgroundMode::Threads);
-    let runner = if mode == BackgroundMode::Threads {
+    let shared = Arc::new(Shared::new(&engine.topics, objects, &engine.config, mode == BackgroundMode::Threads));
+    let worker = Worker::new(&shared);
+    let runner = if shared.has_threads {
         let exit = Arc::<OneShot<()>>::default();
         let has_exited = Arc::clone(&exit);
         let handle = spawn("thalweg-replica", move || {
@@ -87,16 +94,17 @@ impl ReplicaHook for Writer {
         let (timeout, clock) = (self.shared.config.get_replica_close_timeout(), self.shared.clock());
         let deadline = clock.instant().checked_add(timeout);
         let flushed = self.flush(false, timeout);
-        // Otherwise nothing would ever expire in the replica of a program that runs only briefly.
-        self.shared.running_sweep().and_then(|sweep| sweep.wait_until(deadline));
+        // Otherwise nothing would ever be merged or expire in the replica of a program that runs only briefly.
+        let deadline = deadline.into_iter().chain(clock.instant().checked_add(HOUSEKEEPING_AT_CLOSE)).min();
+        self.shared.running_housekeeping().and_then(|housekeeping| housekeeping.wait_until(deadline));
         self.shared.stop();
         if let Runner::Thread { handle, exit } = &self.runner {
             let handle = handle.lock().take();
             let _ = handle.filter(|_| exit.wait_timeout(STOP_TIMEOUT).is_some()).map(JoinHandle::join); // it catches panics
         }
         close_logs();
-        let appended =
-            || replica_error(ReplicaFailure::Source, "another thread wrote to a new partition during the close");
+        let cause = "another thread wrote to a new partition during the close, or the store has lost objects";
+        let appended = || replica_error(ReplicaFailure::Source, cause);
         let flushed = flushed.and_then(|()| if self.stats().lag_bytes == 0 { Ok(()) } else { Err(appended()) });
         flushed.map_err(|error| {
             let reason =
@@ -133,7 +141,7 @@ impl Broker {
 impl ReplicaWriter {
     /// Waits until every write that was acknowledged before this call is in the replica, so that it survives the loss of the machine.
     ///
-    /// Concurrent calls share one point, which takes two requests to the store. A later takeover with a restore has those writes.
+    /// Concurrent calls share one point, which takes a put and a check of the claim. A later takeover with a restore has those writes.
     ///
     /// # Errors
     ///

@@ -1,33 +1,28 @@
 //! The points of one epoch, from its claim on.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
-use super::packing::upload_segments;
+use super::housekeeping::{Findings, Housekeeping, MANIFEST_INTERVAL};
+use super::packing::{MovedBytes, PackNames, read_moved_bytes, upload_new_bytes};
 use super::shared::{Position, Shared};
-use super::sweep::{Retention, Sweep, SweepOutcome};
+use super::start::Start;
+use super::state::State;
+use super::sweep::Retention;
 use super::uploads::Uploads;
 use crate::broker::with_image;
 use crate::error::Result;
 use crate::ipc::encode;
-use crate::replica::claims::{Chain, Identity, Newest, fenced_error};
-use crate::replica::contents::ChainContents;
+use crate::replica::claims::Identity;
 use crate::replica::format::{
-    Epoch, INCREMENTS_MAX, IncrementHead, Kind, Limits, Link, ManifestHead, ObjectId, ObjectRef, PointEntry, PointInfo,
-    SteadyTime, encode_object,
+    Changes, Epoch, INCREMENTS_MAX, IncrementHead, Kind, Limits, Link, ManifestHead, ObjectId, PointInfo, SteadyTime,
+    encode_object,
 };
-use crate::replica::separate_damage;
+use crate::replica::knowledge::{Base, Marks, Note, Snapshot, Sweep};
+use crate::sync::Arc;
 use crate::topic::{ChangeMark, DirectoryImage, topic_name_from_file_name};
-use crate::types::{Offset, Timestamp};
-
-/// The activity between two manifests.
-const MANIFEST_INTERVAL: Duration = Duration::from_secs(600);
-
-/// The ends of logs by topic id and partition.
-pub(super) type LogEnds = BTreeMap<(Uuid, i32), Offset>;
+use crate::types::Timestamp;
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -35,160 +30,65 @@ pub(super) struct Session {
     nonce: u64,
     /// The epoch and number of the next point.
     next: ObjectId,
-    base: Base,
+    uploads: Uploads,
+    pack_names: PackNames,
     /// The steady time at an uptime.
     clock: (SteadyTime, Duration),
     /// The state of the logs that the newest point has.
     mark: Option<ChangeMark>,
     needs_manifest: bool,
-    /// The point whose put has an unknown outcome. `base.uploads` already counts it, so no other point can come before it.
+    /// Whether old bytes have moved since the last manifest, so that the next one lets other objects expire.
+    has_moved_bytes: bool,
+    /// The point whose put has an unknown outcome. No other point can come before it.
     pending: Option<Pending>,
+    /// Whether the last point has taken longer than the interval.
+    is_link_full: bool,
     /// When the next sweep is worthwhile, if ever.
     sweep_wanted_at: Option<SteadyTime>,
-    /// The sweep whose limits are published.
-    sweep: Option<Sweep>,
-}
-
-/// What the next point builds on.
-#[derive(Debug, Default)]
-struct Base {
-    uploads: Uploads,
-    newest: Option<PointInfo>,
-    link: Option<Link>,
-    limits: Option<Limits>,
+    housekeeping: Housekeeping,
 }
 
 #[derive(Debug)]
 struct Pending {
     bytes: Bytes,
     info: PointInfo,
-    packs: Vec<ObjectRef>,
     position: Position,
     steady_time: SteadyTime,
     has_changes: bool,
-    /// The limits of a manifest.
-    limits: Option<Limits>,
+    head: PendingHead,
 }
 
-impl Base {
-    /// Reads as much of `chain` as is intact. The rest is uploaded again, and older points stay linked.
-    fn read(shared: &Shared, chain: Option<Chain>, writer: Uuid) -> Result<Self> {
-        let Some(chain) = chain else { return Ok(Base::default()) };
-        let report = |damage| tracing::warn!("{damage}; the next point does not need it");
-        match separate_damage(ChainContents::read(&shared.objects, chain))? {
-            Ok(ChainContents { head, mut increments, info, contents, damage }) => {
-                if let Some(damage) = damage {
-                    // Without an entry, a restore to that time would silently get the point before it.
-                    increments.extend(chain.increments().nth(increments.len()).map(|id| PointEntry::lost(id, &info)));
-                    report(damage);
-                }
-                let packs = head.packs.iter().chain(increments.iter().flat_map(|increment| &increment.packs));
-                let uploads = Uploads::of(&shared.objects, contents, packs.copied(), info.writer == writer)?;
-                let link = Link { manifest: chain.manifest, steady_time: head.steady_time, increments };
-                Ok(Base { uploads, newest: Some(info), link: Some(link), limits: Some(head.limits) })
-            }
-            Err(damage) => {
-                report(damage);
-                let steady_time = shared.topics.current_time_for_retention();
-                Ok(Base {
-                    link: Some(Link { manifest: chain.manifest, steady_time, increments: Vec::new() }),
-                    ..Base::default()
-                })
-            }
-        }
-    }
-
-    /// Fails with `Fenced` if the newest point is of this writer, but the directory is an older or diverged copy.
-    fn check_continues(&mut self, shared: &Shared, identity: Identity, ends: &LogEnds) -> Result<()> {
-        let Some(newest) = self.newest.filter(|newest| newest.writer == identity.writer) else { return Ok(()) };
-        let cause = if let Some(partition) = self.uploads.first_log_ahead_of(ends) {
-            format!("the replica has newer records in {partition}")
-        } else if identity.topic_changes < newest.topic_changes {
-            "the replica has newer topics".to_owned()
-        } else if let Some(partition) = with_image(&shared.topics, |image| self.uploads.follow(&shared.objects, image))?
-        {
-            format!("the replica has other records in {partition}")
-        } else {
-            return Ok(());
-        };
-        // Later appends and deletions can hide the difference, so the copy gives up the writer's id.
-        if let Err(error) = shared.write_identity(Identity::new()) {
-            tracing::warn!("cannot record that this directory is a stale copy: {error}");
-        }
-        Err(fenced_error(&shared.objects, &cause))
-    }
+#[derive(Debug)]
+enum PendingHead {
+    Increment(IncrementHead),
+    /// With the changes from an empty directory.
+    Manifest(ManifestHead, Changes),
 }
 
 impl Session {
-    /// Claims the next epoch, if the replica is empty or this directory continues it.
-    pub(super) fn resume(shared: &Shared, ends: &LogEnds) -> Result<Self> {
-        let layout = shared.topics.layout();
-        let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, Newest::find(&shared.objects)?);
-        let identity = match (stored, before.writer(&shared.objects)?) {
-            (Some(identity), Some(writer)) if identity.writer == writer => identity,
-            _ if before.epoch == 0 => return Session::begin_with_new_identity(shared, before),
-            (_, None) => return Err(fenced_error(&shared.objects, "its newest claim is missing or damaged")),
-            (None, _) => {
-                return Err(fenced_error(
-                    &shared.objects,
-                    "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged",
-                ));
-            }
-            (Some(_), _) => {
-                return Err(fenced_error(&shared.objects, "another directory has taken it over, or is newer"));
-            }
-        };
-        let read_base = |chain| {
-            let mut base = Base::read(shared, chain, identity.writer)?;
-            base.check_continues(shared, identity, ends).map(|()| base)
-        };
-        let base = read_base(before.chain)?; // before the claim, with which a stale copy would fence the original
-        let (epoch, claim) = before.claim_next(&shared.objects, identity.writer)?;
-        let chain = Newest::find(&shared.objects)?.chain;
-        Ok(Session::new(
-            shared,
-            identity,
-            epoch,
-            claim.nonce,
-            if chain == before.chain { base } else { read_base(chain)? },
-        ))
-    }
-
-    pub(super) fn take_over(shared: &Shared) -> Result<Self> {
-        Session::begin_with_new_identity(shared, Newest::find(&shared.objects)?)
-    }
-
-    fn begin_with_new_identity(shared: &Shared, before: Newest) -> Result<Self> {
-        // A claim of an earlier attempt may still arrive, and must then have this directory's id.
-        let layout = shared.topics.layout();
-        let unused = Identity::read(&*layout.disk, &layout.dir)?.filter(|_| before.epoch == 0);
-        let identity = unused.unwrap_or_else(Identity::new);
-        shared.write_identity(identity)?;
-        let (epoch, claim) = before.claim_next(&shared.objects, identity.writer)?;
-        let base = Base::read(shared, Newest::find(&shared.objects)?.chain, identity.writer)?;
-        Ok(Session::new(shared, identity, epoch, claim.nonce, base))
-    }
-
-    fn new(shared: &Shared, identity: Identity, epoch: Epoch, nonce: u64, mut base: Base) -> Self {
+    pub(super) fn new(shared: &Shared, state: &mut State, Start { identity, epoch, nonce, uploads }: Start) -> Self {
         let now = shared.topics.current_time_for_retention();
-        let now = base.link.as_ref().map_or(now, |link| link.steady_time.max(now));
-        base.uploads.begin_epoch(epoch);
+        let now = state.knowledge().base().link.as_ref().map_or(now, |link| link.steady_time.max(now));
         Session {
             identity,
             nonce,
             next: ObjectId { epoch, number: 0, kind: Kind::Manifest },
-            base,
+            uploads,
+            pack_names: PackNames::new(epoch),
             clock: (now, shared.clock().uptime()),
             mark: None,
             needs_manifest: true,
+            has_moved_bytes: false,
             pending: None,
+            is_link_full: false,
             sweep_wanted_at: Some(now),
-            sweep: None,
+            housekeeping: Housekeeping::new(shared, state, (epoch, nonce)),
         }
     }
 
-    pub(super) fn epoch(&self) -> Epoch {
-        self.next.epoch
+    /// Returns the epoch and the random value of the claim.
+    pub(super) fn claim(&self) -> (Epoch, u64) {
+        (self.next.epoch, self.nonce)
     }
 
     fn steady_time(&self, shared: &Shared) -> SteadyTime {
@@ -197,14 +97,25 @@ impl Session {
     }
 
     /// Publishes a point if anything has changed, or if a sweep is due. Returns whether it has.
-    pub(super) fn publish(&mut self, shared: &Shared, may_sweep: bool) -> Result<bool> {
-        let has_published = self.put_pending(shared)?;
+    pub(super) fn publish(&mut self, shared: &Arc<Shared>, state: &mut State, is_flush: bool) -> Result<bool> {
+        let has_published = self.put_pending(shared, state)?;
+        let is_busy = is_flush || self.mark != Some(shared.position().mark);
+        if is_busy && self.housekeeping.sample(shared, state.knowledge())? {
+            tracing::error!("the replica {} has lost objects; the writer uploads them again", shared.objects.url());
+            shared.forget_progress();
+            self.needs_manifest = true;
+        }
+        self.housekeeping.check(shared, state.knowledge(), is_flush);
+        self.collect(shared, state);
+        // Without threads, a round takes no time, and its manifest is this point.
+        while !shared.has_threads && self.tidy(shared, state) {}
         let (position, now, retention) = (shared.position(), self.steady_time(shared), Retention::of(&shared.config));
+        let (started, known) = (shared.clock().instant(), state.knowledge());
         let is_sweep_due = |limits: &Limits| {
-            let is_wanted = may_sweep && self.sweep.is_none() && self.sweep_wanted_at.is_some_and(|at| at <= now);
+            let is_wanted = known.marks().sweep.is_none() && self.sweep_wanted_at.is_some_and(|at| at <= now);
             is_wanted && limits.swept_at.saturating_add(retention.sweep_interval()) <= now
         };
-        let limits = match self.base.limits {
+        let limits = match known.base().limits {
             Some(limits) if !is_sweep_due(&limits) => limits,
             limits => {
                 self.needs_manifest = true;
@@ -212,36 +123,97 @@ impl Session {
             }
         };
         if self.needs_manifest || self.mark != Some(position.mark) {
-            self.pending = with_image(&shared.topics, |image| self.prepare(shared, image, position, limits))?;
+            self.pending = with_image(&shared.topics, |image| self.prepare(shared, state, image, position, limits))?;
         }
-        if self.put_pending(shared)? {
-            return Ok(true);
+        let is_new = self.put_pending(shared, state)?;
+        if !is_new {
+            self.mark = Some(position.mark);
+            shared.record_progress(position, None);
         }
-        self.mark = Some(position.mark);
-        shared.record_progress(position, None);
-        Ok(has_published)
+        let time = shared.clock().instant().saturating_duration_since(started);
+        self.is_link_full = shared.config.get_replica_interval().max(Duration::from_secs(1)) < time;
+        self.housekeeping.sweep(shared, state.knowledge());
+        Ok(has_published || is_new)
+    }
+
+    /// Waits a little for the check, and returns whether the store is known to have what the newest point needs.
+    pub(super) fn await_check(&mut self, shared: &Shared, state: &mut State) -> Result<bool> {
+        self.housekeeping.await_check();
+        self.collect(shared, state);
+        Ok(self.housekeeping.is_checked()? && state.knowledge().lost().is_empty())
+    }
+
+    /// Returns whether the pending point is too large for the link. Only a new epoch can leave it out.
+    pub(super) fn is_stuck(&self, shared: &Shared) -> bool {
+        let increment = self.pending.as_ref().filter(|pending| matches!(pending.head, PendingHead::Increment(_)));
+        increment.is_some_and(|pending| shared.objects.is_too_large(pending.bytes.len()))
+    }
+
+    /// Takes the results of the housekeeping, and continues a round. Returns whether that has started a pack.
+    pub(super) fn tidy(&mut self, shared: &Arc<Shared>, state: &mut State) -> bool {
+        if self.pending.is_some() {
+            return false;
+        }
+        self.collect(shared, state);
+        let mut findings = Findings::default();
+        if self.mark.is_some() && state.knowledge().lost().is_empty() {
+            let parts = (state, &self.uploads, &mut self.pack_names);
+            self.housekeeping.pack(shared, parts, self.is_link_full, &mut findings);
+        }
+        self.needs_manifest |= findings.has_finished_round;
+        self.has_moved_bytes |= findings.has_finished_round;
+        self.housekeeping.running_pack().is_some()
+    }
+
+    fn collect(&mut self, shared: &Shared, state: &mut State) {
+        let mut findings = Findings::default();
+        self.housekeeping.collect(shared, state, &mut findings);
+        if let Some(outcome) = findings.sweep {
+            let next = outcome.as_ref().map_or(Some(SteadyTime::MIN), |outcome| outcome.next_expiry);
+            self.sweep_wanted_at = self.sweep_wanted_at.into_iter().chain(next).min();
+            self.needs_manifest |= outcome.is_some_and(|outcome| outcome.needs_manifest);
+        }
+        findings.lost.retain(|id| state.knowledge().source(*id).is_some());
+        if let Some(first) = findings.lost.first() {
+            tracing::error!("{}; the writer uploads its bytes again", first.damage("is missing or damaged"));
+            shared.forget_progress();
+            self.needs_manifest = true;
+            state.note(shared, Note::Lost(findings.lost.into_iter().collect()));
+        }
+    }
+
+    pub(super) fn is_tidying(&self) -> bool {
+        self.housekeeping.is_busy()
+    }
+
+    pub(super) fn join_threads(&mut self) {
+        self.housekeeping.join();
     }
 
     /// Uploads the packs of the next point, and encodes it. Returns `None` if it would equal the newest one.
     fn prepare(
         &mut self,
         shared: &Shared,
+        state: &mut State,
         image: &DirectoryImage,
         position: Position,
         limits: Limits,
     ) -> Result<Option<Pending>> {
-        let (time, steady_time) = (self.next_time(shared.clock().now()), self.steady_time(shared));
-        let increments = self.base.link.as_ref().map_or(0, |link| link.increments.len());
+        let Base { newest, link, .. } = state.knowledge().base();
+        let (newest, increments) = (*newest, link.as_ref().map_or(0, |link| link.increments.len()));
+        let (time, steady_time) = (next_time(newest, shared.clock().now()), self.steady_time(shared));
         let activity = shared.config.get_replica_interval() * increments as u32;
-        // The flag stays set after a failure. An increment cannot describe bytes that have moved, or changes that were taken.
         self.needs_manifest |= INCREMENTS_MAX.get() <= increments || MANIFEST_INTERVAL <= activity;
         self.next.kind = if self.needs_manifest { Kind::Manifest } else { Kind::Increment };
-        let uploads = &mut self.base.uploads;
-        uploads.follow(&shared.objects, image)?;
-        let inline = upload_segments(&shared.objects, uploads, image, self.next)?;
-        self.needs_manifest = true;
-        let (changes, gap_records) = uploads.take_changes(image);
+        self.uploads.follow(shared, state, image)?;
+        self.replace_lost_bytes(shared, state, image)?;
+        let (inline, tails) = upload_new_bytes(shared, (state, &self.uploads, &mut self.pack_names), image, self.next)?;
+        let known = state.knowledge();
+        let (changes, gap_records) = self.uploads.changes(known, image, tails, self.needs_manifest);
         let has_changes = !(changes.files.is_empty() && changes.logs.is_empty() && changes.removed_logs.is_empty());
+        if !has_changes && !self.needs_manifest {
+            return Ok(None);
+        }
         if changes.files.iter().any(|(name, content)| content.is_some() && topic_name_from_file_name(name).is_some()) {
             let identity = Identity { topic_changes: self.identity.topic_changes.saturating_add(1), ..self.identity };
             // A point is worth more than recognizing a stale copy, so a full disk does not stop it.
@@ -250,62 +222,83 @@ impl Session {
                 Err(error) => tracing::warn!("{error}; an older copy of this directory may not be recognized as stale"),
             }
         }
-        let Identity { writer, topic_changes } = self.identity;
-        let gap_records = self.base.newest.map_or(0, |_| gap_records);
+        let (Identity { writer, topic_changes }, has_changes) = (self.identity, has_changes || self.has_moved_bytes);
+        let gap_records = newest.map_or(0, |_| gap_records);
         let info = PointInfo { time, gap_records, writer, nonce: self.nonce, topic_changes };
-        let (bytes, packs, limits) = if self.next.kind == Kind::Manifest {
-            let (all, previous) = (uploads.describe_all(), self.base.link.clone());
-            let (packs, is_repetition) = (uploads.packs_of(&all), !has_changes && increments == 0);
-            let head = ManifestHead { info, steady_time, limits, is_repetition, packs, previous };
-            uploads.retain_packs(|pack| head.packs.binary_search(&pack).is_ok());
-            (encode_object(self.next, &head, &encode(&all))?, head.packs, Some(limits))
+        let (bytes, head) = if self.needs_manifest {
+            let mut contents = known.contents().clone();
+            contents.apply(self.next, changes)?;
+            let (packs, previous) = (known.sources_of(contents.extents()), known.base().link.clone());
+            let is_repetition = !has_changes && increments == 0;
+            let (head, all) =
+                (ManifestHead { info, steady_time, limits, is_repetition, packs, previous }, contents.describe());
+            (encode_object(self.next, &head, &encode(&all))?, PendingHead::Manifest(head, all))
         } else {
-            let head = IncrementHead { info, packs: uploads.packs_of(&changes), changes };
-            (encode_object(self.next, &head, &inline)?, head.packs, None)
+            let extents = changes.logs.iter().flat_map(|log| &log.segments).flat_map(|segment| &segment.extents);
+            let head = IncrementHead { info, packs: known.sources_of(extents), changes };
+            (encode_object(self.next, &head, &inline)?, PendingHead::Increment(head))
         };
-        self.needs_manifest = false;
-        let pending = Pending { bytes, info, packs, position, steady_time, has_changes, limits };
-        Ok((has_changes || limits.is_some()).then_some(pending))
+        Ok(Some(Pending { bytes, info, position, steady_time, has_changes, head }))
     }
 
-    /// Gives points of the same millisecond different times, so that a restore can select each.
-    fn next_time(&self, now: Timestamp) -> Timestamp {
-        let previous = self.base.newest.map(|newest| newest.time);
-        previous
-            .filter(|previous| (0..1000).contains(&previous.saturating_sub(now)))
-            .map_or(now, |it| it.saturating_add(1))
-    }
-
-    fn put_pending(&mut self, shared: &Shared) -> Result<bool> {
-        let put = self.pending.as_ref().map(|pending| shared.objects.put(self.next, &pending.bytes)).transpose()?;
-        let Some((object, pending)) = put.zip(self.pending.take()) else { return Ok(false) };
-        let Pending { info, packs, position, steady_time, has_changes, limits, .. } = pending;
-        (self.next.number, self.mark, self.base.newest) = (self.next.number + 1, Some(position.mark), Some(info));
-        self.sweep_wanted_at = has_changes.then_some(steady_time).or(self.sweep_wanted_at);
-        if let Some(limits) = limits {
-            self.base.link = Some(Link { manifest: object.id, steady_time, increments: Vec::new() });
-            if self.base.limits.replace(limits).is_some_and(|previous| previous.swept_at != limits.swept_at) {
-                self.sweep = Some(Sweep { manifest: object.id, next_pack: self.base.uploads.next_pack() });
-                self.sweep_wanted_at = None;
-            }
-        } else if let Some(link) = &mut self.base.link {
-            link.increments.push(PointEntry::new(object, &info, packs));
+    /// Uploads again what the store has lost. The next point waits for that, because it could not be restored otherwise.
+    fn replace_lost_bytes(&mut self, shared: &Shared, state: &mut State, image: &DirectoryImage) -> Result<()> {
+        let lost = state.knowledge().lost().clone();
+        if lost.is_empty() {
+            return Ok(());
         }
+        let staged = state.knowledge().staged().iter();
+        let staged = staged.filter(|(_, staged)| staged.extents.iter().any(|it| lost.contains(&it.source)));
+        Vec::from_iter(staged.map(|(name, _)| name.clone()))
+            .into_iter()
+            .for_each(|it| state.note(shared, Note::Unstaged(it)));
+        while let Some(MovedBytes { id, object, moves }) =
+            read_moved_bytes(shared, (state.knowledge(), &self.uploads, &mut self.pack_names), image, &lost, &mut None)?
+        {
+            state.note(shared, Note::Moved(shared.urgent_objects.put(id, &object)?, moves));
+            self.has_moved_bytes = true;
+        }
+        Ok(())
+    }
+
+    fn put_pending(&mut self, shared: &Shared, state: &mut State) -> Result<bool> {
+        let put =
+            self.pending.as_ref().map(|pending| shared.urgent_objects.put(self.next, &pending.bytes)).transpose()?;
+        let Some((object, pending)) = put.zip(self.pending.take()) else { return Ok(false) };
+        let Pending { info, position, steady_time, has_changes, head, .. } = pending;
+        (self.next.number, self.mark) = (self.next.number + 1, Some(position.mark));
+        self.sweep_wanted_at = has_changes.then_some(steady_time).or(self.sweep_wanted_at);
+        self.uploads.mark_published();
         shared.record_progress(position, Some((info.time, info.gap_records)));
-        Ok(true)
+        let note = match head {
+            PendingHead::Increment(head) => Note::Increment(object, Box::new(head)),
+            PendingHead::Manifest(ManifestHead { limits, packs, .. }, contents) => {
+                (self.needs_manifest, self.has_moved_bytes) = (false, false);
+                let link = Some(Link { manifest: object.id, steady_time, increments: Vec::new() });
+                let (claim, last, newest) = (Some(self.claim()), Some(object.id), Some(info));
+                let base = Base { claim, last, newest, link, limits: Some(limits), is_restored: false };
+                let marks = self.marks_after_manifest(state, object.id, limits);
+                Note::Snapshot(Box::new(Snapshot { base, contents, sources: packs, marks, ..Snapshot::default() }))
+            }
+        };
+        state.record(shared, note).map(|()| true)
     }
 
-    pub(super) fn take_sweep(&mut self) -> Option<Sweep> {
-        self.sweep.take()
+    /// New limits begin a sweep. They also begin a round, or an idle writer would keep deleted records in its increments for ever.
+    fn marks_after_manifest(&mut self, state: &State, manifest: ObjectId, limits: Limits) -> Marks {
+        let known = state.knowledge();
+        if known.base().limits.is_none_or(|previous| previous.swept_at == limits.swept_at) {
+            return known.marks();
+        }
+        self.sweep_wanted_at = None;
+        let next_pack = self.housekeeping.running_pack().unwrap_or(self.pack_names.peek());
+        Marks { sweep: Some(Sweep { manifest, next_pack, nonce: self.nonce }), round_due: Some(0), ..known.marks() }
     }
+}
 
-    /// Acts on the outcome of a sweep, which is `None` if it has failed. Fails if a new epoch is needed.
-    pub(super) fn finish_sweep(&mut self, outcome: Option<SweepOutcome>) -> Result<()> {
-        let next = outcome.as_ref().map_or(Some(SteadyTime::MIN), |outcome| outcome.next_expiry);
-        self.sweep_wanted_at = self.sweep_wanted_at.into_iter().chain(next).min();
-        let Some(outcome) = outcome else { return Ok(()) };
-        self.needs_manifest |= outcome.needs_manifest;
-        self.base.uploads.retain_packs(|pack| !outcome.lost_packs.contains(&pack.id));
-        if outcome.has_claim { Ok(()) } else { Err(ObjectId::claim(self.epoch()).damage("is missing")) }
-    }
+/// Gives points of the same millisecond different times, so that a restore can select each.
+fn next_time(newest: Option<PointInfo>, now: Timestamp) -> Timestamp {
+    let previous =
+        newest.map(|newest| newest.time).filter(|previous| (0..1000).contains(&previous.saturating_sub(now)));
+    previous.map_or(now, |it| it.saturating_add(1))
 }

@@ -1,9 +1,10 @@
 //! What the writer's thread and the application's threads share.
 
 use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::sweep::SweepResult;
 use crate::broker::{ReplicaState, ReplicaStats};
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
@@ -12,7 +13,8 @@ use crate::replica::claims::Identity;
 use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::{Arc, Mutex, Weak};
-use crate::topic::{ChangeMark, Topics};
+use crate::sys::Disk;
+use crate::topic::{ChangeMark, REPLICA_WRITER_FILE, Topics};
 use crate::types::Timestamp;
 use crate::wait::{OneShot, Waiter};
 
@@ -20,8 +22,12 @@ use crate::wait::{OneShot, Waiter};
 pub(super) struct Shared {
     pub(super) topics: Arc<Topics>,
     pub(super) objects: Objects,
+    /// The same objects, for the requests that a point waits for.
+    pub(super) urgent_objects: Objects,
     pub(super) config: BrokerConfig,
-    /// Wakes the worker for a request, and to stop.
+    /// Otherwise the caller of a simulation does all work.
+    pub(super) has_threads: bool,
+    /// Wakes the worker for a request, for the end of some housekeeping, and to stop.
     pub(super) wake: Waiter,
     status: Mutex<Status>,
     /// Held while the data directory is written, which must not happen after a close.
@@ -55,17 +61,27 @@ struct Status {
     /// The fields that are not computed on demand.
     stats: ReplicaStats,
     opened_at: Instant,
+    lag_at_open: Duration,
     /// What the replica is known to have.
     replicated: Option<Position>,
     requests: VecDeque<Request>,
     last_request_id: u64,
     /// Completes when the writer is fenced or closed. A takeover replaces it.
     fence: Arc<OneShot<Error>>,
-    sweep: Option<Arc<SweepResult>>,
+    /// Completes when the housekeeping that is running has ended.
+    housekeeping: Option<Arc<OneShot<()>>>,
     is_stopped: bool,
 }
 
 impl Status {
+    /// Returns `None` if the replica has everything at `now`.
+    fn lag(&self, now: Position) -> Option<Duration> {
+        match self.replicated {
+            Some(known) => (known.mark != now.mark).then(|| now.at.saturating_duration_since(known.at)),
+            None => Some(self.lag_at_open.saturating_add(now.at.saturating_duration_since(self.opened_at))),
+        }
+    }
+
     fn record_error(&mut self, now: Timestamp, error: &Error) {
         self.stats.last_error = Some((now, error.to_string()));
         self.stats.last_failure = failure_of(error).or(Some(ReplicaFailure::Unavailable));
@@ -73,19 +89,22 @@ impl Status {
 }
 
 impl Shared {
-    pub(super) fn new(topics: &Arc<Topics>, objects: Objects, config: &BrokerConfig) -> Self {
+    pub(super) fn new(topics: &Arc<Topics>, objects: Objects, config: &BrokerConfig, has_threads: bool) -> Self {
         let status = Mutex::new(Status {
             stats: ReplicaStats::default(),
             opened_at: topics.layout().clock.instant(),
+            lag_at_open: Duration::ZERO,
             replicated: None,
             requests: VecDeque::new(),
             last_request_id: 0,
             fence: Arc::default(),
-            sweep: None,
+            housekeeping: None,
             is_stopped: false,
         });
         let (topics, config) = (Arc::clone(topics), config.clone());
-        Shared { topics, objects, config, wake: Waiter::default(), status, directory: Mutex::default() }
+        let urgent_objects = if has_threads { objects.urgent() } else { objects.clone() };
+        let (wake, directory) = Default::default();
+        Shared { topics, objects, urgent_objects, config, has_threads, wake, status, directory }
     }
 
     pub(super) fn clock(&self) -> &dyn Clock {
@@ -100,21 +119,37 @@ impl Shared {
     pub(super) fn stats(&self) -> ReplicaStats {
         let (now, [requests, puts, uploaded_bytes]) = (self.position(), self.objects.counts());
         let status = self.status.lock();
-        let (since, lag_bytes) = match status.replicated {
-            Some(known) if known.mark == now.mark => (now.at, 0),
-            Some(known) => (known.at, now.appended_bytes.saturating_sub(known.appended_bytes)),
-            None => (status.opened_at, self.topics.disk_usage().bytes()),
+        let (lag, lag_bytes) = match (status.lag(now), status.replicated) {
+            (None, _) => (Duration::ZERO, 0),
+            (Some(lag), Some(known)) => (lag, now.appended_bytes.saturating_sub(known.appended_bytes)),
+            (Some(lag), None) => (lag, self.topics.disk_usage().bytes()),
         };
-        let lag = now.at.saturating_duration_since(since);
         ReplicaStats { lag, lag_bytes, requests, puts, uploaded_bytes, ..status.stats.clone() }
     }
 
-    pub(super) fn write_identity(&self, identity: Identity) -> Result<()> {
+    /// Returns `None` if the replica has everything.
+    pub(super) fn lag(&self) -> Option<Duration> {
+        let now = self.position();
+        self.status.lock().lag(now)
+    }
+
+    pub(super) fn set_lag_at_open(&self, lag: Duration) {
+        self.status.lock().lag_at_open = lag;
+    }
+
+    /// Lets `write` change the file `name` of the data directory, unless the broker has closed.
+    pub(super) fn write_file<T>(&self, name: &str, write: impl FnOnce(&dyn Disk, &Path) -> io::Result<T>) -> Result<T> {
         let (_directory, layout) = (self.directory.lock(), self.topics.layout());
         self.objects.check_not_stopped()?;
-        let written =
-            layout.disk_space_reserve.retry_io_releasing_up_to_half(|| identity.write(&*layout.disk, &layout.dir));
-        written.map_err(|error| Identity::write_error(&layout.dir, error))
+        let path = layout.dir.join(name);
+        write(&*layout.disk, &path).map_err(|error| Error::io("write", &path, error))
+    }
+
+    pub(super) fn write_identity(&self, identity: Identity) -> Result<()> {
+        let layout = self.topics.layout();
+        self.write_file(REPLICA_WRITER_FILE, |disk, _| {
+            layout.disk_space_reserve.retry_io_releasing_up_to_half(|| identity.write(disk, &layout.dir))
+        })
     }
 
     pub(super) fn add_request(&self, takes_over: bool) -> Arc<OneShot<Result<()>>> {
@@ -167,6 +202,11 @@ impl Shared {
         }
     }
 
+    /// Records that the replica may lack anything.
+    pub(super) fn forget_progress(&self) {
+        self.status.lock().replicated = None;
+    }
+
     /// Records and logs the result of an attempt.
     pub(super) fn record_attempt(&self, result: &Result<()>) {
         let state = match result {
@@ -180,9 +220,6 @@ impl Shared {
         }
         let previous = std::mem::replace(&mut status.stats.state, state);
         result.as_ref().err().into_iter().for_each(|error| status.record_error(now, error));
-        if state == ReplicaState::Fenced {
-            status.replicated = None; // no restore finds the points of a fenced writer
-        }
         if state == ReplicaState::Running && status.fence.is_complete() {
             status.fence = Arc::default();
         }
@@ -199,23 +236,28 @@ impl Shared {
         }
     }
 
-    /// Records how many objects a sweep has found damaged, or why it has failed.
-    pub(super) fn record_sweep(&self, damaged_objects: Result<usize>) {
-        let (now, mut status) = (self.clock().now(), self.status.lock());
-        match damaged_objects {
-            Ok(count) => status.stats.damaged_objects = count as u64,
-            Err(error) => status.record_error(now, &error),
+    /// Records a failure of the housekeeping, which does not stop points.
+    pub(super) fn record_error(&self, error: &Error) {
+        let now = self.clock().now();
+        self.status.lock().record_error(now, error);
+    }
+
+    pub(super) fn record_sweep(&self, damaged_objects: usize) {
+        self.status.lock().stats.damaged_objects = damaged_objects as u64;
+    }
+
+    pub(super) fn set_tidying(&self, is_tidying: bool) {
+        let mut status = self.status.lock();
+        let ended = status.housekeeping.take_if(|_| !is_tidying);
+        if is_tidying {
+            status.housekeeping.get_or_insert_default();
         }
-        status.sweep = None;
+        drop(status);
+        ended.inspect(|ended| ended.complete(()));
     }
 
-    pub(super) fn begin_sweep(&self) -> Arc<SweepResult> {
-        Arc::clone(self.status.lock().sweep.insert(Arc::default()))
-    }
-
-    /// Returns the sweep whose result has not been recorded.
-    pub(super) fn running_sweep(&self) -> Option<Arc<SweepResult>> {
-        self.status.lock().sweep.clone()
+    pub(super) fn running_housekeeping(&self) -> Option<Arc<OneShot<()>>> {
+        self.status.lock().housekeeping.clone()
     }
 
     pub(super) fn fence(&self) -> Arc<OneShot<Error>> {

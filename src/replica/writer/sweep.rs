@@ -1,17 +1,25 @@
-//! The daily check of a replica, and the deletion of the objects that no kept point needs.
+//! Checking the objects of a replica, and deleting those that no kept point needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::shared::Shared;
 use crate::config::BrokerConfig;
-use crate::error::{Error, Result};
-use crate::replica::claims::{Chain, check_not_fenced};
-use crate::replica::format::{Kind, Limits, ObjectId, SteadyTime};
+use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::encode;
+use crate::replica::claims::{Chain, check_claim};
+use crate::replica::format::{Epoch, Kind, Limits, ObjectId, ObjectRef, SteadyTime};
 use crate::replica::history::History;
-use crate::wait::OneShot;
+use crate::replica::knowledge::Sweep;
+use crate::replica::notes::NoteFile;
+use crate::replica::store::Objects;
+use crate::replica::threads::map_in_parallel;
+use crate::replica::{ReplicaFailure, failure_of};
+use crate::sync::{Arc, Mutex};
+use crate::topic::REPLICA_SWEEP_FILE;
 
-pub(super) type SweepResult = OneShot<Result<SweepOutcome>>;
+/// The number of directories in which a start looks for missing objects. Unless it finds one, older ones are left to the sweep.
+const CHECKED_DIRECTORIES: usize = 64;
 
 /// How long points are kept, in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -44,75 +52,109 @@ impl Retention {
     }
 }
 
-/// A sweep with the limits of `manifest`. Later points need only the packs of that manifest, and those from `next_pack` on.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sweep {
-    pub(super) manifest: ObjectId,
-    pub(super) next_pack: ObjectId,
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct SweepOutcome {
     pub(super) damaged_objects: usize,
-    pub(super) lost_packs: BTreeSet<ObjectId>,
-    /// Whether the newest point is damaged.
+    /// The missing or damaged objects that can have segment bytes.
+    pub(super) lost: BTreeSet<ObjectId>,
+    /// Whether the sweep's own manifest is damaged.
     pub(super) needs_manifest: bool,
-    pub(super) has_claim: bool,
     /// When another sweep can first delete a state that no later point repeats.
     pub(super) next_expiry: Option<SteadyTime>,
 }
 
-impl Sweep {
-    pub(super) fn run(self, shared: &Shared) -> Result<SweepOutcome> {
-        let result =
-            shared.topics.flusher().sync_thread.panics.catch("the replica's sweep", || self.check_and_delete(shared));
-        let result = result.unwrap_or_else(|| Err(Error::illegal_state("the sweep has panicked")));
-        result.inspect_err(|error| {
-            tracing::warn!("the sweep of the replica has failed, and the next one does its work: {error}")
-        })
+/// Returns those of `needed` that the store lacks, or has with another length.
+pub(super) fn find_missing(objects: &Objects, needed: &[ObjectRef]) -> Result<BTreeSet<ObjectId>> {
+    let mut by_directory = BTreeMap::<_, Vec<_>>::new();
+    needed.iter().for_each(|object| by_directory.entry((object.id.epoch, object.id.kind)).or_default().push(*object));
+    let (directories, mut missing) = (Vec::from_iter(by_directory.into_iter().rev()), BTreeSet::new());
+    for directories in directories.chunks(CHECKED_DIRECTORIES) {
+        let found = map_in_parallel(directories, objects.parallelism(), |((epoch, kind), needed)| {
+            let listed = objects.list(*kind, *epoch, needed.first().and_then(|first| first.id.previous()))?.objects;
+            Ok(Vec::from_iter(
+                needed.iter().copied().filter(|it| listed.binary_search(&(it.id, it.len.into())).is_err()),
+            ))
+        })?;
+        missing.extend(found.into_iter().flatten().map(|object| object.id));
+        if missing.is_empty() {
+            break;
+        }
     }
+    Ok(missing)
+}
 
-    fn check_and_delete(self, shared: &Shared) -> Result<SweepOutcome> {
-        let (objects, epoch) = (&shared.objects, self.manifest.epoch);
-        let history = History::read(objects, Chain::ending_at(self.manifest, None))?;
-        if let Some(first) = history.damage.values().next() {
-            tracing::error!(
-                "{first}; {} objects are affected, and `thalweg replica verify` lists them",
-                history.damage.len()
-            );
-        }
-        let needed: BTreeSet<_> = history.needed().into_iter().map(|object| object.id).collect();
-        // Nothing shows which objects a damaged point needs, and an operator may be able to put it back.
-        let is_complete = history.damage.keys().all(|id| needed.contains(id));
-        let is_old = |id: &&ObjectId| **id < if id.kind == Kind::Pack { self.next_pack } else { self.manifest };
-        let unneeded: Vec<_> =
-            history.listed.keys().filter(is_old).filter(|id| is_complete && !needed.contains(id)).collect();
-        let has_claim = objects.exists(ObjectId::claim(epoch))?;
-        check_not_fenced(objects, epoch)?;
-        if has_claim {
-            objects.delete(
-                &unneeded.iter().map(ToString::to_string).chain(history.temporary.iter().cloned()).collect::<Vec<_>>(),
-            )?;
-            let in_use: BTreeSet<_> = needed.iter().map(|id| id.epoch).collect();
-            let emptied = history.epochs.iter().filter(|old| **old < epoch && !in_use.contains(old));
-            emptied.for_each(|old| objects.remove_if_empty(*old));
-        }
-        let (Retention { points, manifests }, (increments, manifest)) = (Retention::of(&shared.config), history.oldest);
-        let manifest_expiry =
-            manifest.map(|(own, next)| own.saturating_add(manifests).max(next.saturating_add(points)));
-        let expiries = increments.map(|time| time.saturating_add(points)).into_iter().chain(manifest_expiry);
-        Ok(SweepOutcome {
-            damaged_objects: history.damage.len() + usize::from(!has_claim),
-            lost_packs: history.damage.keys().copied().filter(|id| id.kind == Kind::Pack).collect(),
-            needs_manifest: !history
-                .points()
-                .any(|it| (it.epoch, it.number) == (epoch, self.manifest.number) && it.is_intact),
-            has_claim,
-            next_expiry: if is_complete {
-                expiries.min().map(|time| time.saturating_add(1))
-            } else {
-                Some(SteadyTime::MIN)
-            },
-        })
+/// Returns whether a sweep that has ended with `error` continues later.
+pub(super) fn is_interruption(error: &Error) -> bool {
+    failure_of(error) == Some(ReplicaFailure::Unavailable) || *error.kind() == ErrorKind::Closed
+}
+
+/// Runs a sweep for the writer with this claim. One that has already been interrupted keeps what it has done in a file.
+pub(super) fn run_sweep(
+    shared: &Arc<Shared>,
+    sweep: Sweep,
+    claim: (Epoch, u64),
+    is_resumed: bool,
+) -> Result<SweepOutcome> {
+    let remembering = if is_resumed { remembering_objects(shared, sweep) } else { Ok(shared.objects.clone()) };
+    let objects = remembering.unwrap_or_else(|error| {
+        tracing::warn!("{error}; the sweep of the replica starts again if this process ends before it");
+        shared.objects.clone()
+    });
+    let result = check_and_delete(shared, &objects, sweep, claim);
+    drop(objects);
+    shared.objects.check_not_stopped()?;
+    if !result.as_ref().is_err_and(is_interruption) {
+        let _ =
+            shared.write_file(REPLICA_SWEEP_FILE, |disk, path| disk.entry(path).and_then(|_| disk.remove_file(path)));
     }
+    result.inspect_err(|error| tracing::warn!("the sweep of the replica has failed, and is repeated later: {error}"))
+}
+
+fn remembering_objects(shared: &Arc<Shared>, sweep: Sweep) -> Result<Objects> {
+    crate::sync::count_rare_path("an interrupted sweep continues", || true);
+    let (answers, file) = shared.write_file(REPLICA_SWEEP_FILE, |disk, path| match NoteFile::open(disk, path)? {
+        (mut records, Some(file)) if records.first().is_some_and(|first| *first == encode(&sweep)) => {
+            Ok((records.split_off(1), file))
+        }
+        _ => Ok((Vec::new(), NoteFile::create(disk, path, &encode(&sweep))?)),
+    })?;
+    let (file, own) = (Mutex::new(file), Arc::clone(shared));
+    // An answer that cannot be saved is only asked for again.
+    let save = move |answer: &[u8]| _ = own.write_file(REPLICA_SWEEP_FILE, |_, _| file.lock().append(answer));
+    Ok(shared.objects.remembering(answers, Box::new(save)))
+}
+
+fn check_and_delete(shared: &Shared, objects: &Objects, sweep: Sweep, claim: (Epoch, u64)) -> Result<SweepOutcome> {
+    let Sweep { manifest, next_pack, .. } = sweep;
+    let history = History::read(objects, Chain::ending_at(manifest, None))?;
+    if let Some(first) = history.damage.values().next() {
+        let count = history.damage.len();
+        tracing::error!("{first}; {count} objects are affected, and `thalweg replica verify` lists them");
+    }
+    let needed: BTreeSet<_> = history.needed().into_iter().map(|object| object.id).collect();
+    // Nothing shows which objects a damaged point needs, and an operator may be able to put it back.
+    let is_complete = history.damage.keys().all(|id| needed.contains(id));
+    let is_old = |id: &&ObjectId| **id < if id.kind == Kind::Pack { next_pack } else { manifest };
+    let unneeded = history.listed.keys().filter(is_old).filter(|id| is_complete && !needed.contains(id));
+    check_claim(&shared.objects, claim.0, claim.1)?;
+    objects.delete(&unneeded.map(ToString::to_string).chain(history.temporary.iter().cloned()).collect::<Vec<_>>())?;
+    let in_use: BTreeSet<_> = needed.iter().map(|id| id.epoch).collect();
+    let emptied = history.epochs.iter().filter(|old| **old < manifest.epoch && !in_use.contains(old));
+    emptied.for_each(|old| objects.remove_if_empty(*old));
+
+    let (Retention { points, manifests }, (increments, oldest)) = (Retention::of(&shared.config), history.oldest);
+    let manifest_expiry = oldest.map(|(own, next)| own.saturating_add(manifests).max(next.saturating_add(points)));
+    let expiries = increments.map(|time| time.saturating_add(points)).into_iter().chain(manifest_expiry);
+    let is_intact =
+        history.points().any(|it| (it.epoch, it.number) == (manifest.epoch, manifest.number) && it.is_intact);
+    Ok(SweepOutcome {
+        damaged_objects: history.damage.len(),
+        lost: history.damage.keys().copied().filter(|id| id.kind != Kind::Manifest).collect(),
+        needs_manifest: !is_intact,
+        next_expiry: if is_complete {
+            expiries.min().map(|time| time.saturating_add(1))
+        } else {
+            Some(SteadyTime::MIN)
+        },
+    })
 }

@@ -1,16 +1,17 @@
-//! When the writer publishes, checks its claim, sweeps and retries.
+//! When the writer publishes, checks its claim, tidies up and retries.
 
 use std::time::{Duration, Instant};
 
-use super::session::{LogEnds, Session};
+use super::session::Session;
 use super::shared::{Requests, Shared};
+use super::start::{LogEnds, Start};
+use super::state::State;
 use crate::error::{Error, ErrorKind, Result};
-use crate::replica::claims::check_not_fenced;
-use crate::replica::threads::spawn;
+use crate::replica::claims::{check_claim, check_not_fenced};
+use crate::replica::knowledge::Knowledge;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::Arc;
-use crate::sync::thread::JoinHandle;
-use crate::wait::Completion;
+use crate::types::Timestamp;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -18,7 +19,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest backoff while a caller waits for a flush.
 const BACKOFF_MAX_FOR_FLUSH: Duration = Duration::from_secs(1);
 
-/// The times between two looks for the next claim, with and without a point in between.
+/// The times between two checks of the claim, with and without a point in between.
 const BUSY_CLAIM_CHECK: Duration = Duration::from_secs(60);
 const IDLE_CLAIM_CHECK: Duration = Duration::from_secs(3600);
 
@@ -27,6 +28,7 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     /// The ends of the logs before this process appended to them, which show whether the directory is stale.
     ends: LogEnds,
+    state: State,
     session: Option<Session>,
     fenced: Option<Error>,
     /// When the last attempt began, or when it ended if it failed.
@@ -35,38 +37,68 @@ pub(super) struct Worker {
     backoff: Duration,
     claim_checked_at: Instant,
     is_busy_since_claim_check: bool,
-    has_threads: bool,
-    sweep_thread: Option<JoinHandle<()>>,
 }
 
 impl Worker {
-    pub(super) fn new(shared: &Arc<Shared>, has_threads: bool) -> Self {
-        Worker {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        let (state, ends) = (State::load(shared), shared.topics.ends_by_topic_id());
+        shared.set_lag_at_open(lag_at_open(state.knowledge(), &ends, shared.clock().now()));
+        let mut worker = Worker {
             shared: Arc::clone(shared),
-            ends: shared.topics.ends_by_topic_id(),
+            ends,
+            state,
             session: None,
             fenced: None,
             attempted_at: None,
             backoff: Duration::ZERO,
             claim_checked_at: shared.clock().instant(),
             is_busy_since_claim_check: false,
-            has_threads,
-            sweep_thread: None,
-        }
+        };
+        worker.note_lag(true);
+        worker
     }
 
     /// Works until the broker closes.
     pub(super) fn run(mut self) {
         while self.shared.objects.check_not_stopped().is_ok() {
-            self.run_due();
+            if !self.run_due() {
+                self.tidy();
+            }
             self.shared.wake.wait_until(self.due());
         }
-        let _ = self.sweep_thread.map(JoinHandle::join); // it catches panics
+        self.session.iter_mut().for_each(Session::join_threads);
     }
 
-    pub(super) fn run_due(&mut self) {
-        if self.due().is_some_and(|due| due <= self.shared.clock().instant()) {
-            self.attempt();
+    /// Returns whether an attempt was due.
+    pub(super) fn run_due(&mut self) -> bool {
+        self.due().filter(|due| *due <= self.shared.clock().instant()).inspect(|_| self.attempt()).is_some()
+    }
+
+    /// Continues the housekeeping, unless the store is failing, and tells a close whether there is any to wait for.
+    fn tidy(&mut self) {
+        let (shared, state, is_working) = (&self.shared, &mut self.state, self.backoff.is_zero());
+        let panics = &shared.topics.flusher().sync_thread.panics;
+        let tidy = |session: &mut Session| panics.catch("replication", || session.tidy(shared, state));
+        if self.session.as_mut().filter(|_| is_working && shared.has_threads).map(tidy) == Some(None) {
+            self.end_session();
+        }
+        let is_tidying = self.session.as_ref().is_some_and(Session::is_tidying);
+        self.shared.set_tidying(is_tidying && is_working && self.shared.has_threads);
+    }
+
+    fn end_session(&mut self) {
+        if self.session.take().is_some() {
+            self.ends = self.shared.topics.ends_by_topic_id();
+        }
+    }
+
+    /// Stores the lag for the next process, if it has begun or ended, or if `has_changed`.
+    fn note_lag(&mut self, has_changed: bool) {
+        let (lag, now) = (self.shared.lag(), self.shared.clock().now());
+        if has_changed || lag.is_some() != self.state.knowledge().marks().is_behind {
+            let complete_at = now.saturating_sub(lag.unwrap_or_default().as_millis().try_into().unwrap_or(i64::MAX));
+            let change = (Some(complete_at), lag.is_some());
+            self.state.change_marks(&self.shared, |marks| (marks.complete_at, marks.is_behind) = change);
         }
     }
 
@@ -84,13 +116,17 @@ impl Worker {
     pub(super) fn attempt(&mut self) {
         let (shared, started) = (Arc::clone(&self.shared), self.shared.clock().instant());
         let (requests, panics) = (shared.requests(), &shared.topics.flusher().sync_thread.panics);
+        self.note_lag(false);
         let result = panics.catch("replication", || self.replicate(requests)).unwrap_or_else(|| {
             Err(replica_error(ReplicaFailure::Damaged, "the replica's writer has panicked, and starts a new epoch"))
         });
-        let result = result.map_err(describe_local_error);
+        let (is_checked, result) = (matches!(result, Ok(true)), result.map(drop).map_err(describe_local_error));
         let failure = result.as_ref().err().and_then(failure_of);
-        if matches!(failure, Some(ReplicaFailure::Fenced | ReplicaFailure::Damaged)) && self.session.take().is_some() {
-            self.ends = shared.topics.ends_by_topic_id();
+        if matches!(failure, Some(ReplicaFailure::Fenced | ReplicaFailure::Damaged)) {
+            shared.forget_progress(); // no restore may find its points
+            self.end_session();
+        } else if self.session.as_ref().is_some_and(|session| session.is_stuck(&shared)) {
+            self.end_session();
         }
         if failure == Some(ReplicaFailure::Fenced) {
             self.fenced = result.clone().err();
@@ -100,18 +136,22 @@ impl Worker {
             Some(_) => (Some(shared.clock().instant()), (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX)),
         };
         shared.record_attempt(&self.fenced.clone().map_or(result.clone(), Err));
+        self.note_lag(result.is_ok() && (requests.is_some() || self.state.knowledge().marks().is_behind));
+        self.tidy();
         let may_pass = matches!(failure, Some(ReplicaFailure::Unavailable | ReplicaFailure::Damaged));
-        if let Some(requests) = requests.filter(|_| !may_pass) {
+        let may_lack_objects = result.is_ok() && !(is_checked && self.state.knowledge().lost().is_empty());
+        if let Some(requests) = requests.filter(|_| !may_pass && !may_lack_objects) {
             shared.complete(requests, &result);
         }
     }
 
-    fn replicate(&mut self, requests: Option<Requests>) -> Result<()> {
+    /// Returns whether `requests` can be answered, because the store is known to have what the point needs.
+    fn replicate(&mut self, requests: Option<Requests>) -> Result<bool> {
         let shared = Arc::clone(&self.shared);
         let takes_over = requests.is_some_and(|requests| requests.takes_over);
         if let Some(session) = self.session.as_ref().filter(|_| takes_over) {
             // The writer may not have noticed yet that it is fenced.
-            match check_not_fenced(&shared.objects, session.epoch()) {
+            match check_not_fenced(&shared.urgent_objects, session.claim().0) {
                 Err(error) if is_fenced(&error) => (self.session, self.fenced) = (None, Some(error)),
                 checked => checked?,
             }
@@ -121,50 +161,47 @@ impl Worker {
             None => self.start_session(takes_over)?,
         };
         let session = self.session.insert(session);
-        if let Some(outcome) = shared.running_sweep().and_then(|sweep| sweep.try_get()) {
-            shared.record_sweep(outcome.as_ref().map(|outcome| outcome.damaged_objects).map_err(Error::clone));
-            session.finish_sweep(outcome.ok())?;
-        }
         // A writer that fails is the one that an operator replaces, so it checks its claim as often as a busy one.
-        let published = session.publish(&shared, shared.running_sweep().is_none());
+        let published = session.publish(&shared, &mut self.state, requests.is_some());
         self.is_busy_since_claim_check |= !matches!(published, Ok(false));
-        let (epoch, sweep, now) = (session.epoch(), session.take_sweep(), shared.clock().instant());
-        if let Some(sweep) = sweep {
-            let (result, shared) = (shared.begin_sweep(), Arc::clone(&shared));
-            let (unstarted, run) = (Arc::clone(&result), move || result.complete(sweep.run(&shared)));
-            match self.has_threads {
-                false => run(),
-                true => match spawn("thalweg-sweep", run) {
-                    Ok(thread) => _ = self.sweep_thread.replace(thread).map(JoinHandle::join),
-                    Err(error) => {
-                        unstarted.complete(Err(Error::illegal_state(format!("cannot start a sweep: {error}"))))
-                    }
-                },
-            }
-        }
+        let ((epoch, nonce), now) = (session.claim(), shared.clock().instant());
         // A writer that claims after this check reads the replica after that, and so finds what was just flushed.
         let is_store_down =
             published.as_ref().is_err_and(|error| failure_of(error) == Some(ReplicaFailure::Unavailable));
         let interval =
             if self.is_busy_since_claim_check && !is_store_down { BUSY_CLAIM_CHECK } else { IDLE_CLAIM_CHECK };
         if requests.is_some() || interval <= now.saturating_duration_since(self.claim_checked_at) {
-            match check_not_fenced(&shared.objects, epoch) {
+            match check_claim(&shared.urgent_objects, epoch, nonce) {
                 Ok(()) => (self.claim_checked_at, self.is_busy_since_claim_check) = (now, false),
                 Err(error) if is_fenced(&error) || published.is_ok() => return Err(error),
                 Err(_) => self.claim_checked_at = now,
             }
         }
-        published.map(drop)
+        published
+            .and_then(|_| if requests.is_some() { session.await_check(&shared, &mut self.state) } else { Ok(false) })
     }
 
     fn start_session(&mut self, takes_over: bool) -> Result<Session> {
-        let session = match self.fenced.clone().map_or_else(|| Session::resume(&self.shared, &self.ends), Err) {
-            Err(error) if takes_over && is_fenced(&error) => Session::take_over(&self.shared),
-            session => session,
+        let (shared, state) = (&self.shared, &mut self.state);
+        let start = match self.fenced.clone().map_or_else(|| Start::resume(shared, state, &self.ends), Err) {
+            Err(error) if takes_over && is_fenced(&error) => Start::take_over(shared, state),
+            start => start,
         }?;
-        (self.fenced, self.claim_checked_at) = (None, self.shared.clock().instant());
-        Ok(session)
+        (self.fenced, self.claim_checked_at) = (None, shared.clock().instant());
+        Ok(Session::new(shared, state, start))
     }
+}
+
+/// Returns for how long the replica has lacked something that the directory has at its open. A process can have been killed, or a
+/// command can have written, without a note of that, so the ends of the logs count too.
+fn lag_at_open(known: &Knowledge, ends: &LogEnds, now: Timestamp) -> Duration {
+    let logs = known.contents().logs.iter();
+    let published =
+        logs.map(|(partition, log)| ((log.topic_id, partition.partition()), log.metadata.checkpoint.log_end));
+    let with_records = |ends: &LogEnds| Vec::from_iter(ends.clone().into_iter().filter(|(_, end)| 0 < *end));
+    let is_behind = known.marks().is_behind || with_records(&published.collect()) != with_records(ends);
+    let millis = known.marks().complete_at.filter(|_| is_behind).map_or(0, |at| now.saturating_sub(at));
+    Duration::from_millis(millis.try_into().unwrap_or(0))
 }
 
 fn is_fenced(error: &Error) -> bool {

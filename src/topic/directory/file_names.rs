@@ -43,6 +43,11 @@ pub(crate) const RESTORES_FILE: &str = "thalweg.restores";
 pub(crate) const RESTORES_TEMP: &str = "thalweg.restores.tmp";
 /// The file with the id under which this directory writes to its replica. No backup or restore has it.
 pub(crate) const REPLICA_WRITER_FILE: &str = "thalweg.replica";
+/// The file with what the writer knows of its replica. No backup has it.
+pub(crate) const REPLICA_STATE_FILE: &str = "thalweg.replica.state";
+/// The file with what an interrupted sweep of the replica has read.
+pub(crate) const REPLICA_SWEEP_FILE: &str = "thalweg.replica.sweep";
+/// The temporary file for replacing any of these three.
 pub(crate) const REPLICA_WRITER_TEMP: &str = "thalweg.replica.tmp";
 /// The file that lists the partitions in which an operator has given up jobs or their outcomes.
 pub(crate) const DROPPED_JOBS_FILE: &str = "thalweg.dropped-jobs";

@@ -50,9 +50,12 @@ fn each_missing_or_damaged_object_is_reported_and_never_restored() {
                 Ok(copy) => assert_eq!(values(&copy), *newest, "{name}"),
                 Err(error) => {
                     let message = fails_as(Err::<(), _>(error), ReplicaFailure::Damaged);
-                    let time = deep.newest_intact.unwrap().time;
-                    assert!(message.contains(name) && message.ends_with(&format!("({time})")), "{message}");
-                    assert_eq!(rig.values_at(time).unwrap(), states[&time]);
+                    // Every point has the first record.
+                    let time = deep.newest_intact.map(|point| point.time);
+                    assert_eq!(time.is_none(), name.starts_with("0000000001/packs"));
+                    let advice = time.map_or("no point is intact".to_owned(), |time| format!("({time})"));
+                    assert!(message.contains(name) && message.ends_with(&advice), "{message}");
+                    time.inspect(|time| assert_eq!(rig.values_at(*time).unwrap(), states[time]));
                 }
             }
             for (time, state) in &states {
@@ -96,12 +99,12 @@ fn newer_format_is_neither_restored_nor_written_to() {
     fill(&rig);
     let mut objects = rig.objects();
     for (_, object) in objects.iter_mut().filter(|(name, _)| name.contains("0000000003")) {
-        object[9] = 2;
+        object[9] = 3;
         let crc = crc32fast::hash(&object[..43]);
         object[43..47].copy_from_slice(&crc.to_be_bytes());
     }
     write_files(&rig.path("replica"), &objects);
-    assert!(fails_as(rig.restore(&RestoreOptions::new()), ReplicaFailure::NewerFormat).contains("version 2"));
+    assert!(fails_as(rig.restore(&RestoreOptions::new()), ReplicaFailure::NewerFormat).contains("version 3"));
     fails_as(rig.replica().verify(), ReplicaFailure::NewerFormat);
     fails_as(rig.open("data").replica().unwrap().take_over(MINUTE), ReplicaFailure::NewerFormat);
     assert_eq!(rig.objects(), objects);
@@ -136,4 +139,95 @@ fn restart_of_the_writer_does_not_hide_a_lost_increment() {
     fails_as(rig.values_at(times[3]), ReplicaFailure::Damaged);
     assert_eq!(rig.replica().verify().unwrap().problems.len(), 1);
     assert_eq!(rig.newest_values(), ["a", "b", "c", "d"]);
+}
+
+/// Deletes every object, but leaves the directories, as a bucket seems to.
+fn empty_the_store(rig: &Rig) {
+    rig.objects().keys().for_each(|name| fs::remove_file(rig.path("replica").join(name)).unwrap());
+}
+
+#[test]
+fn flush_fails_until_an_emptied_replica_has_a_point_again() {
+    let rig = Rig::new();
+    fill(&rig);
+    let broker = rig.open("data");
+    flush(&broker);
+    empty_the_store(&rig);
+    send_each(&broker, ["after"]);
+    assert!(fails_as(try_flush(&broker), ReplicaFailure::Unavailable).contains("emptied"));
+    assert_ne!(broker.stats().replica.unwrap().lag_bytes, 0);
+
+    // The increment that the writer has left shows that the next machine must not start empty.
+    let next_machine = rig.disk.open_broker(rig.path("new"), rig.config().replica_restore_if_missing(true));
+    assert!(fails_as(next_machine, ReplicaFailure::Damaged).contains("emptied"));
+    publish(&broker, "last");
+    assert_eq!(rig.newest_values(), values(&broker));
+    rig.assert_intact();
+}
+
+#[test]
+fn idle_or_restarted_writer_fills_an_emptied_replica() {
+    for is_restarted in [false, true] {
+        let rig = Rig::new();
+        let mut broker = rig.open("data");
+        publish(&broker, "a");
+        empty_the_store(&rig);
+        if is_restarted {
+            rig.disk.kill_broker(broker);
+            broker = rig.open("data");
+        }
+        rig.pass(&broker, HOUR + 2 * MINUTE, 62);
+        assert_eq!(rig.newest_values(), ["a"]);
+    }
+}
+
+#[test]
+fn loss_that_one_process_has_found_is_repaired_by_the_next() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    let pack = rig.path("replica/0000000001/packs/00000000000000000000");
+    let len = fs::read(&pack).unwrap().len();
+    fs::remove_file(&pack).unwrap();
+    rig.pass(&broker, DAY + MINUTE, 1);
+    rig.store.fail(Fault::any().for_ever());
+    try_flush(&broker).unwrap_err();
+    rig.disk.kill_broker(broker);
+    rig.store.heal();
+    fs::write(pack, vec![0; len]).unwrap(); // no listing shows the loss any more
+    flush(&rig.open("data"));
+    assert_eq!(rig.newest_values(), ["a"]);
+}
+
+#[test]
+fn busy_writer_replaces_a_deleted_part_of_the_replica_within_a_minute() {
+    for part in ["packs", "0000000001/", "0000000004/manifests", "increments"] {
+        let rig = Rig::new();
+        fill(&rig);
+        let broker = rig.open("data");
+        ["x", "y"].iter().for_each(|value| _ = publish(&broker, value));
+        let names = rig.objects().into_keys().filter(|name| name.contains(part));
+        names.for_each(|name| fs::remove_file(rig.path("replica").join(name)).unwrap());
+        rig.disk.clock().advance(MINUTE);
+        publish(&broker, "z");
+        assert_eq!(rig.newest_values(), values(&broker), "{part}");
+    }
+}
+
+#[test]
+fn flush_fails_while_the_objects_cannot_be_checked() {
+    for count in 0..200 {
+        let rig = Rig::new();
+        publish(&rig.open("data"), "a");
+        fs::remove_file(rig.path("replica/0000000001/packs/00000000000000000000")).unwrap();
+        let broker = rig.open("data");
+        rig.store.fail(Fault::of(OperationKind::List).after(count).for_ever());
+        let flushed = try_flush(&broker);
+        rig.disk.kill_broker(broker);
+        rig.store.heal();
+        if flushed.is_ok() {
+            return assert_eq!(rig.newest_values(), ["a"]);
+        }
+    }
+    panic!("no flush has succeeded");
 }

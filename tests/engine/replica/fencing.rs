@@ -202,3 +202,14 @@ fn lost_claim_fences_everyone_but_its_writer() {
     assert_eq!(rig.newest_values(), ["a", "b"]);
     assert_eq!(rig.replica().points().unwrap().last().unwrap().epoch, 2);
 }
+
+#[test]
+fn predecessor_stays_fenced_if_the_claim_of_its_successor_is_lost() {
+    let rig = Rig::new();
+    rig.open("data").close().unwrap();
+    publish(&rig.open_with("new", rig.config().replica_restore_if_missing(true)), "flushed");
+    fs::remove_file(rig.path("replica/claims/0000000002")).unwrap();
+    let objects = rig.objects();
+    fails_as(try_flush(&rig.open("data")), ReplicaFailure::Fenced);
+    assert_eq!(rig.objects(), objects);
+}

@@ -4,6 +4,7 @@ mod crashes;
 mod damage;
 mod fencing;
 mod points;
+mod progress;
 mod restoring;
 mod retention;
 mod store_faults;

@@ -158,7 +158,7 @@ fn idle_day_with_a_worker_and_a_consumer_makes_no_put() {
         (after.puts - before.puts, after.requests - before.requests)
     };
     idle(10 * DAY, 4 * MINUTE);
-    assert_eq!(idle(DAY, 4 * MINUTE), (0, 24), "{:?}", rig.replica().points());
+    assert_eq!(idle(DAY, 4 * MINUTE), (0, 2 * 24), "{:?}", rig.replica().points());
     assert_eq!(broker.stats().replica.unwrap().lag, Duration::ZERO);
 }
 

@@ -129,6 +129,49 @@ fn restore_if_missing_starts_empty_only_without_a_point_and_replaces_nothing() {
     assert_eq!(values(&rig.open_with("volume", config())), ["a", "only here"]);
 }
 
+#[test]
+fn directory_that_another_program_has_created_does_not_hide_the_replica() {
+    let rig = Rig::new();
+    let config = || rig.config().replica_restore_if_missing(true);
+    Broker::borrow(rig.path("first"), |tool| tool.create_topic("t", 1, TopicConfig::new()).unwrap()).unwrap();
+    publish(&rig.open_with("first", config()), "a"); // there is no point to hide yet
+
+    Broker::borrow(rig.path("by a command"), |tool| tool.create_topic("u", 1, TopicConfig::new()).unwrap()).unwrap();
+    Broker::open(rig.path("by a script")).unwrap().create_topic("u", 1, TopicConfig::new()).unwrap();
+    for name in ["by a command", "by a script"] {
+        let before = (files_in(&rig.path(name)), rig.objects());
+        assert!(
+            fails_as(Broker::open_with(rig.path(name), config()), ReplicaFailure::Fenced).contains("move it aside")
+        );
+        assert!((files_in(&rig.path(name)), rig.objects()) == before);
+    }
+    rig.replica().take_over(rig.path("by a command")).unwrap();
+    Broker::open_with(rig.path("by a command"), config()).unwrap().close().unwrap();
+    rig.restore(&RestoreOptions::new()).unwrap().topic("u").unwrap();
+}
+
+#[test]
+fn instance_that_starts_during_a_restore_fences_nobody() {
+    for is_mount_point in [false, true] {
+        let rig = Rig::new();
+        publish(&rig.open("lost"), "a");
+        fs::create_dir_all(rig.path(if is_mount_point { "volume/new" } else { "volume" })).unwrap();
+        let (path, config) = (rig.path("volume/new"), rig.config().replica_restore_if_missing(true));
+        let (disk, held) = (rig.disk.clone(), rig.store.hold_writes());
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| disk.open_broker(&path, config.clone().lock_timeout(MINUTE)).unwrap().close());
+            held.wait_for(1);
+            let impatient = Broker::open_with(&path, config.clone()).unwrap_err();
+            assert!(matches!(impatient.kind(), ErrorKind::DirectoryLocked { .. }), "{impatient}");
+            Broker::borrow(&path, |_| ()).unwrap_err();
+            let second = scope.spawn(|| Broker::open_with(&path, config.clone().lock_timeout(MINUTE)).unwrap().close());
+            drop(held);
+            [first, second].into_iter().for_each(|instance| instance.join().unwrap().unwrap());
+        });
+        assert_eq!(rig.newest_values(), ["a"]);
+    }
+}
+
 /// `THALWEG_RENEW=1` writes the fixture. Once a release has it, it must never be written again.
 #[test]
 fn fixture_of_format_version_1_restores_and_continues() {

@@ -95,3 +95,34 @@ fn sweep_removes_orphans_and_no_stray_affects_a_restore() {
     );
     rig.assert_intact();
 }
+
+#[test]
+fn strays_with_the_names_of_later_points_affect_no_restore() {
+    let rig = Rig::new();
+    let strays = ["0000000001/increments/00000000000000000077", "0000000002/increments/00000000000000000077"];
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    write_files(&rig.path("replica"), &strays.map(|name| (name.to_owned(), b"junk".to_vec())).into());
+    assert_eq!(rig.newest_values(), ["a"]);
+    broker.close().unwrap();
+    publish(&rig.open("data"), "b");
+    assert_eq!(rig.newest_values(), ["a", "b"]);
+    assert_eq!(rig.replica().points().unwrap().last().unwrap().epoch, 3);
+}
+
+#[test]
+fn sweep_that_the_store_interrupts_does_not_wait_for_a_day() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    let orphan = rig.path("replica/0000000001/increments/00000000000000000001.abc.tmp");
+    write_files(
+        orphan.parent().unwrap(),
+        &[(orphan.file_name().unwrap().to_str().unwrap().to_owned(), vec![1])].into(),
+    );
+    rig.store.fail(Fault::of(OperationKind::List));
+    rig.pass(&broker, DAY + MINUTE, 1);
+    assert!(orphan.exists());
+    rig.pass(&broker, 15 * MINUTE, 15);
+    assert!(!orphan.exists() && !rig.path("data/thalweg.replica.sweep").exists());
+}

@@ -46,7 +46,7 @@ fn writer_recovers_from_a_failure_of_each_operation_of_either_disk() {
             assert_eq!(rig.newest_values(), ["a", "b", "c", "d"], "{count}");
             rig.assert_intact();
             if !has_failed {
-                assert!(is_local || 3 < count);
+                assert!(is_local || 2 < count);
                 break;
             }
         }
@@ -69,8 +69,10 @@ fn day_without_the_store_keeps_disk_use_bounded_and_reports_the_gap() {
         assert!(stats.bytes < 4000 && stats.pinned_bytes == 0, "{stats}");
     }
     let stats = broker.stats().replica.unwrap();
-    assert_eq!((stats.state, stats.lag.as_secs()), (ReplicaState::Failing, DAY.as_secs()));
-    assert!(144 * 300 < stats.lag_bytes && stats.requests < 1500, "{stats:?}");
+    // Each reading of the simulated clock advances it a little.
+    assert!(stats.state == ReplicaState::Failing && (DAY..DAY + 2 * SECOND).contains(&stats.lag), "{stats:?}");
+    // The writer retries once a minute, and checks its claim with two requests once an hour.
+    assert!(144 * 300 < stats.lag_bytes && stats.requests < 1440 + 2 * 24 + 36, "{stats:?}");
     rig.store.heal();
     rig.pass(&broker, MINUTE, 1);
     let (stats, start) =
@@ -115,11 +117,11 @@ fn failed_upload_keeps_its_finished_packs() {
         (["a".repeat(9 << 20), "b".repeat(21 << 20)], ProducerConfig::new().max_request_size(22 << 20));
     let producer = broker.producer(producer).unwrap();
     sent.iter().for_each(|value| _ = producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap());
-    // The first record has a pack of its own, which stays. The second lacks its last piece, so it is sent again.
+    // The failure falls into a record, whose first pieces stay too.
     rig.store.fail(Fault::of(OperationKind::Write).after(2));
     fails_as(try_flush(&broker), ReplicaFailure::Unavailable);
     flush(&broker);
-    assert_eq!(broker.stats().replica.unwrap().uploaded_bytes >> 20, 9 + 16 + 21);
+    assert_eq!(broker.stats().replica.unwrap().uploaded_bytes >> 20, 9 + 21);
     assert!(rig.newest_values() == sent);
 }
 
@@ -193,4 +195,20 @@ fn close_rejects_appends_that_its_last_point_would_lack() {
     closing.join().unwrap().unwrap();
     assert_eq!(*appended.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(rig.newest_values(), ["a"]);
+}
+
+#[test]
+fn point_that_is_too_large_for_the_store_is_sent_again_in_pieces() {
+    let rig = Rig::new();
+    let (broker, value) = (rig.open("data"), "x".repeat(900_000));
+    (0..2).for_each(|_| _ = publish(&broker, &value));
+    let before = rig.objects();
+    send_each(&broker, [&value]);
+    rig.store.fail(Fault::of(OperationKind::Write).for_ever());
+    (0..3).for_each(|_| _ = try_flush(&broker).unwrap_err());
+    rig.store.heal();
+    flush(&broker);
+    let new = rig.objects().into_iter().filter(|(name, _)| !before.contains_key(name));
+    assert!(new.map(|(_, object)| object.len()).max().unwrap() < 300_000);
+    assert_eq!(rig.newest_values().len(), 3);
 }

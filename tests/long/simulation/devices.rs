@@ -11,7 +11,6 @@ use thalweg::scheduler::thread;
 use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SyncPoint};
 
 use crate::models::faults::{Failure, Part};
-use crate::models::replica::Work;
 use crate::plan::Feature;
 use crate::process::{Phase, Process};
 use crate::random::{millis, one_in};
@@ -20,6 +19,9 @@ use crate::random::{millis, one_in};
 const RARE_COUNT_MAX: usize = 3;
 
 const STALL_TIME: Duration = Duration::from_secs(20);
+
+/// The time within which the writer must repeat a request that gets no answer.
+const REPEAT_TIME: Duration = Duration::from_secs(6);
 
 /// What is going to happen to the operations of a process.
 #[derive(Default)]
@@ -114,29 +116,46 @@ impl Observer for DiskObserver {
 
 impl Observer for StoreObserver {
     fn before(&self, attempt: Attempt<'_>) {
-        let is_writer = || std::thread::current().name() == Some("thalweg-replica");
-        let Some(process) = if_alive(&self.0).filter(|_| is_writer()) else { return };
+        let Some(process) = if_alive(&self.0) else { return };
         let folder = attempt.path.parent().and_then(Path::file_name).unwrap_or_default();
         let (is_point, link) = (folder == "increments" || folder == "manifests", process.plan.link);
-        let work = if folder == "packs" { Work::Pack } else { Work::NewData };
+        // A point may wait for the requests that the writer makes for it, and for nothing else.
+        let is_for_point = match std::thread::current().name() {
+            Some("thalweg-request") => true,
+            Some("thalweg-replica") => matches!(attempt.kind, OperationKind::Open | OperationKind::Read),
+            Some("thalweg-pack" | "thalweg-sweep") => false,
+            _ => return,
+        };
+        let delay = |time| spend(&process, is_for_point, time);
         match attempt.kind {
             OperationKind::Create => {
                 if is_point {
-                    process.models().replica.begin_point(folder == "manifests", process.now());
+                    process.models().replica.begin_point(process.now());
                 }
-                if process.phase() == Phase::Running && process.plan.has(Feature::StalledRequests) && one_in(20) {
+                let may_stall = process.phase() == Phase::Running && process.plan.has(Feature::StalledRequests);
+                if may_stall && one_in(if is_for_point { 20 } else { 2 }) {
                     process.note("* a request to the store gets no answer");
-                    spend(&process, Work::Stall, STALL_TIME);
+                    // The writer is more patient with a store whose every put has been slow.
+                    let patience = if process.plan.has(Feature::StoreFaults) { STALL_TIME } else { REPEAT_TIME };
+                    delay(patience);
+                    spend(&process, false, STALL_TIME - patience);
                 }
-                spend(&process, work, link.latency);
+                delay(link.latency);
             }
-            OperationKind::Open => spend(&process, work, link.latency),
-            OperationKind::Write => spend(&process, work, link.time_for(attempt.len)),
+            OperationKind::Open => {
+                if is_for_point && folder == "increments" {
+                    process.models().replica.on_read_of_increment(process.now());
+                }
+                delay(link.latency);
+            }
+            OperationKind::Write => delay(link.time_for(attempt.len)),
             OperationKind::Sync => {
                 let time = process.traps().store_sync_time;
-                spend(&process, Work::NewData, time);
+                delay(time);
             }
-            OperationKind::HardLink if is_point => process.models().replica.publish_point(process.now()),
+            OperationKind::HardLink if is_point && !attempt.path.exists() => {
+                process.models().replica.publish_point(process.now());
+            }
             _ => {}
         }
     }
@@ -149,10 +168,12 @@ impl Observer for StoreObserver {
 }
 
 /// Delays a request to the store, unless its process dies.
-fn spend(process: &Process, work: Work, mut time: Duration) {
+fn spend(process: &Process, is_for_point: bool, mut time: Duration) {
     while !time.is_zero() && process.phase() != Phase::Dead {
         let step = time.min(Duration::from_millis(250));
-        process.models().replica.spend(work, step, process.now());
+        if is_for_point {
+            process.models().replica.spend(step, process.now());
+        }
         thread::sleep(step);
         time -= step;
     }

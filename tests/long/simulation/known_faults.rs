@@ -23,14 +23,6 @@ known_faults! {
     ScatteredJobsAreForgottenEarly,
     /// Due records wait while the schedule's index is full of records that a wrong clock has passed, and that are not due yet.
     WrongClockFillsScheduleIndex,
-    /// The replica gets no point while a manifest uploads old bytes again.
-    ReplicaManifestDelaysPoints,
-    /// The replica gets no point until a new process has made many requests, one after another.
-    ReplicaRestartHasNoPoints,
-    /// The replica gets no point while a single request has no answer.
-    ReplicaOneStalledRequest,
-    /// The reported lag of the replica omits the time before the last open.
-    ReplicaLagRestartsAtZero,
 }
 
 impl KnownFault {

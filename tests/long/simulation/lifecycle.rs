@@ -1,6 +1,7 @@
 //! The course of a run: processes that end in random ways, and a last one in which all work must finish.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -175,6 +176,7 @@ impl Machine {
         let (mut survived, path) = (self.store.0.cut(&cut), process.new_directory("replica"));
         if 0 < cut.at && survived.write(&self.store.1, &path).unwrap() {
             self.store = (SimulatedDisk::after(&survived), path);
+            show_files(&self.store.0, &self.store.1);
         }
     }
 
@@ -265,7 +267,6 @@ impl Machine {
             self.cut_power_of_store(process);
         }
         self.mount_store();
-        // The check also shows a new disk all objects, without which its next power cut would lose them.
         if store_loses_power || one_in(plan.endings.len() + 1) {
             self.verify_replica();
         }
@@ -338,6 +339,14 @@ impl Machine {
             reach(path);
         }
         self.disk = disk;
+    }
+}
+
+/// Shows a new disk the files in `dir`. Its next power cut would lose those that nothing has opened, such as the packs of no point.
+fn show_files(disk: &SimulatedDisk, dir: &Path) {
+    let paths: BTreeSet<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    for path in paths {
+        if path.is_dir() { show_files(disk, &path) } else { disk.sync_elsewhere(&path).unwrap() }
     }
 }
 

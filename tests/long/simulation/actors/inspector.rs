@@ -66,8 +66,9 @@ impl Actors<'_> {
     fn inspect_replica(&self) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
         let lag = self.broker.replica().ok()?.stats().lag;
+        let has_clock_jumped = process.clock().has_jumped_since(crate::history::Moment::default());
         let replica = &mut Some(process.models()).filter(|_| process.phase() < Phase::Closing)?.replica;
-        replica.check_reported_lag(lag, start);
+        replica.check_reported_lag(lag, start, has_clock_jumped);
         replica.check_lag(process.now());
         Some(())
     }

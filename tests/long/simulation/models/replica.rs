@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::faults::Need;
 use super::{Environment, Restart, Span};
 use crate::history::Moment;
-use crate::known_faults::KnownFault;
 use crate::plan::Feature;
 
 /// The free time that two points may take beyond the interval and their own transfer.
@@ -19,30 +18,14 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the store has spent time on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
-    /// The object of a point, or a pack with new bytes.
-    NewData,
-    /// A pack, until the next point shows what it was for.
-    Pack,
-    /// A pack with bytes that the replica already had.
-    Housekeeping,
-    /// Any request before the first point of a process.
-    Start,
-    /// A request without an answer.
-    Stall,
-}
-
 /// A change that no point has yet.
 struct Change {
     began: Moment,
     acknowledged: Moment,
-    bytes: usize,
     /// The free time for which it has waited in earlier processes.
     in_earlier_processes: Duration,
-    /// The time that the store has spent on each kind of [`Work`] meanwhile.
-    spent: [Duration; 5],
+    /// The time that the store has spent on the requests for points meanwhile.
+    spent: Duration,
 }
 
 pub(crate) struct Replica {
@@ -62,6 +45,9 @@ pub(crate) struct Replica {
     /// When the writer's process was opened. It is `NEVER` while there is no writer.
     opened: Moment,
     last_check: Moment,
+    /// Whether the previous process has left what it knew, so that this one has to read at most the increment that was on its way.
+    knows_replica: bool,
+    increment_reads: usize,
 }
 
 impl Replica {
@@ -77,6 +63,8 @@ impl Replica {
             last_delay: Moment::default(),
             opened: Moment::NEVER,
             last_check: Moment::default(),
+            knows_replica: false,
+            increment_reads: 0,
         }
     }
 
@@ -91,17 +79,26 @@ impl Replica {
         self.opened = Moment::NEVER;
     }
 
-    pub(crate) fn on_change(&mut self, call: Span, bytes: usize) {
+    pub(crate) fn on_change(&mut self, call: Span) {
         if self.newest_point.max(self.opened) < call.start {
             let (in_earlier_processes, spent) = Default::default();
-            self.changes.push(Change { began: call.start, acknowledged: call.end, bytes, in_earlier_processes, spent });
+            self.changes.push(Change { began: call.start, acknowledged: call.end, in_earlier_processes, spent });
         }
     }
 
-    pub(crate) fn spend(&mut self, work: Work, time: Duration, now: Moment) {
+    pub(crate) fn spend(&mut self, time: Duration, now: Moment) {
         self.last_delay = now;
-        let work = if work != Work::Stall && self.newest_point < self.opened { Work::Start } else { work };
-        self.changes.iter_mut().for_each(|change| change.spent[work as usize] += time);
+        self.changes.iter_mut().for_each(|change| change.spent += time);
+    }
+
+    pub(crate) fn on_read_of_increment(&mut self, now: Moment) {
+        let is_starting = self.knows_replica && self.opened <= now && self.newest_point < self.opened;
+        self.increment_reads += usize::from(is_starting && self.failures.is_none() && self.is_directory_intact());
+        assert!(self.increment_reads <= 4, "a start reads the increments that the previous process has written");
+    }
+
+    fn is_directory_intact(&self) -> bool {
+        !self.environment.faults.disturbs(Need::Everything, Moment::default())
     }
 
     pub(crate) fn on_failure(&mut self, now: Moment) {
@@ -124,18 +121,10 @@ impl Replica {
             || self.environment.faults.disturbs(Need::Everything, since)
     }
 
-    pub(crate) fn begin_point(&mut self, is_manifest: bool, now: Moment) {
+    pub(crate) fn begin_point(&mut self, now: Moment) {
         self.next_point = now;
         // One attempt repeats the point that has failed and adds a new one. The backoff ends only if both succeed.
         self.failures.take_if(|failures| failures.end < self.published[0]);
-        // Packs before an increment have new bytes only. A generous estimate of those is deducted from the packs of a manifest.
-        let new_bytes = self.changes.iter().map(|change| 2 * change.bytes).sum::<usize>() + 2000;
-        let new_time = if is_manifest { self.environment.plan.link.time_for(new_bytes) } else { Duration::MAX };
-        for Change { spent, .. } in &mut self.changes {
-            let packs = std::mem::take(&mut spent[Work::Pack as usize]);
-            spent[Work::NewData as usize] += packs.min(new_time);
-            spent[Work::Housekeeping as usize] += packs.saturating_sub(new_time);
-        }
     }
 
     pub(crate) fn publish_point(&mut self, now: Moment) {
@@ -156,28 +145,18 @@ impl Replica {
             let backoff = (end.time - start.time).max(FIRST_BACKOFF * (1 << self.failed_requests.min(10)));
             waited = waited.min(now.free_since(end).saturating_sub(backoff));
         }
-        let [new_data, packs, housekeeping, start, stall] = change.spent;
-        let (waited, bound) = (waited.saturating_sub(new_data + packs), self.environment.plan.replica_interval + SLACK);
-        if bound < waited {
-            let symptom = format!("a change has waited {waited:.1?} for a point, not counting its transfer");
-            assert!(waited <= bound + housekeeping + start + stall, "{symptom}");
-            let causes = [
-                (housekeeping, KnownFault::ReplicaManifestDelaysPoints),
-                (start, KnownFault::ReplicaRestartHasNoPoints),
-                (stall, KnownFault::ReplicaOneStalledRequest),
-            ];
-            causes.iter().max_by_key(|(time, _)| time).unwrap().1.report(symptom);
-        }
+        let waited = waited.saturating_sub(change.spent);
+        let bound = self.environment.plan.replica_interval + SLACK;
+        assert!(waited <= bound, "a change has waited {waited:.1?} for a point, not counting its transfer");
     }
 
-    /// Checks the lag that the writer has reported in a call that began at `start`.
-    pub(crate) fn check_reported_lag(&self, reported: Duration, start: Moment) {
+    /// Checks the lag that the writer has reported in a call that began at `start`. Between processes, it follows the wall clock.
+    pub(crate) fn check_reported_lag(&self, reported: Duration, start: Moment, has_clock_jumped: bool) {
         let Some(change) = self.changes.first().filter(|change| change.acknowledged < start) else { return };
         let symptom = || format!("the replica reports a lag of {reported:?} for a change at {:?}", change.began.time);
         assert!(start.time.saturating_sub(change.acknowledged.max(self.opened).time) <= reported, "{}", symptom());
-        if reported + SLACK < start.time - change.acknowledged.time {
-            KnownFault::ReplicaLagRestartsAtZero.report(symptom());
-        }
+        let is_whole = start.time - change.acknowledged.time <= reported + SLACK;
+        assert!(is_whole || has_clock_jumped || !self.is_directory_intact(), "{}", symptom());
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
@@ -191,6 +170,8 @@ impl Replica {
                 (change.in_earlier_processes, change.spent) = Default::default();
             }
         }
-        self.opened = Moment::NEVER;
+        let has_kept_notes = !may_be_lost && !restart.is_power_cut;
+        self.knows_replica = has_kept_notes && self.opened < self.published[1] && self.is_directory_intact();
+        (self.opened, self.increment_reads) = (Moment::NEVER, 0);
     }
 }

@@ -2,28 +2,35 @@
 //!
 //! Requests run on a private runtime, so the caller can be any thread, including one of the application's runtime.
 
-use std::error::Error as StdError;
+mod failure;
+mod http;
+
 use std::time::Duration;
-use std::{fmt, io};
+use std::{env, fmt, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, S3ConditionalPut};
-use object_store::client::{HttpClient, HttpConnector};
+use object_store::aws::{
+    AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, Checksum, S3ConditionalPut,
+};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ClientOptions, CredentialProvider, GetOptions, ObjectStore, PutMode, RetryConfig};
+use object_store::{CredentialProvider, GetOptions, ListResult, ObjectStore, PutMode, PutOptions, RetryConfig};
 use tokio::runtime::Runtime;
-use tokio_rustls::rustls;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio::sync::Semaphore;
 
-use super::Store;
+use self::failure::{describe, to_io_error};
+use self::http::{Connector, Upload};
+use super::{Access, Store, Transfer};
 use crate::config::{CredentialSource, S3Settings};
 use crate::sync::Arc;
 use crate::sync::native::Mutex;
 use crate::wait::block_on;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the application's function may take to return credentials, and how many calls of it may hang.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(10);
+const CREDENTIAL_CALLS_MAX: usize = 32;
 
 pub(super) struct S3Store {
     client: AmazonS3,
@@ -33,13 +40,21 @@ pub(super) struct S3Store {
 }
 
 impl S3Store {
-    pub(super) fn new(bucket: &str, prefix: &str, settings: S3Settings<'_>) -> io::Result<Self> {
-        let builder = configure(AmazonS3Builder::from_env(), bucket, settings)?;
-        let client = builder.with_http_connector(Connector(settings.request_timeout)).build();
+    pub(super) fn new(bucket: &str, prefix: &str, settings: S3Settings<'_>, access: Access) -> io::Result<Self> {
+        let variables =
+            env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let (builder, connector) = (configure(from_variables(variables), bucket, settings)?, Connector::new()?);
+        // The services that hand out credentials get an ordinary client. That of the bucket repeats requests itself.
+        let client = builder.clone().with_http_connector(connector.clone()).build().and_then(|ordinary| {
+            let builder = builder.with_credentials(Arc::clone(ordinary.credentials()));
+            let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+            builder.with_http_connector(connector.for_bucket(settings.request_timeout, access)).build()
+        });
         let client =
             client.map_err(|error| invalid(format!("the AWS_ variables are invalid: {}", describe(&error))))?;
+        // Each further thread would keep the memory of the packs that it has downloaded.
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(2).thread_name("thalweg-s3").enable_all().build()?;
+        let runtime = runtime.worker_threads(1).thread_name("thalweg-s3").enable_all().build()?;
         Ok(S3Store { client, prefix: prefix.to_owned(), runtime: Mutex::new(Some(runtime)) })
     }
 
@@ -60,6 +75,15 @@ impl S3Store {
             _ => Err(io::Error::other("the request was cancelled")),
         }
     }
+}
+
+/// Returns a builder with the settings of the `AWS_` variables. An empty one counts as unset, because templates often leave those.
+fn from_variables(variables: impl Iterator<Item = (String, String)>) -> AmazonS3Builder {
+    let set = variables.filter(|(name, value)| name.starts_with("AWS_") && !value.trim().is_empty());
+    let known = set.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)));
+    // A bucket with Object Lock refuses a put without a checksum. The signature needs this one anyway.
+    let builder = AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256);
+    known.fold(builder, |builder, (key, value)| builder.with_config(key, value))
 }
 
 /// Applies the settings to a builder that has those of the environment. It refuses what would be unsafe by default.
@@ -84,69 +108,98 @@ fn configure(mut builder: AmazonS3Builder, bucket: &str, settings: S3Settings<'_
     if settings.credentials.is_none() && keys.any(|key| key.contains(char::is_control)) {
         return Err(invalid("a variable with credentials has a line break or another control character"));
     }
+    let is_header = |key| get(key).is_none_or(|value| is_plain(&value));
+    if !is_header(Key::Region)
+        || settings.credentials.is_none() && !(is_header(Key::AccessKeyId) && is_header(Key::Token))
+    {
+        return Err(invalid(
+            "the region, the key id or the session token has a line break, a space or a non-ASCII character",
+        ));
+    }
     // These are the cases in which `object_store` does not fall back to the metadata service.
     let has_credentials = get(Key::AccessKeyId).is_some()
         || get(Key::WebIdentityTokenFile).and(get(Key::RoleArn)).is_some()
         || get(Key::ContainerCredentialsRelativeUri).is_some()
         || get(Key::ContainerCredentialsFullUri).and(get(Key::ContainerAuthorizationTokenFile)).is_some();
     if let Some(source) = settings.credentials {
-        builder = builder.with_credentials(Arc::new(Provider(source.clone())));
+        let (source, calls) = (source.clone(), Arc::new(Semaphore::new(CREDENTIAL_CALLS_MAX)));
+        let timeout = CREDENTIALS_TIMEOUT.min(settings.request_timeout);
+        builder = builder.with_credentials(Arc::new(Provider { source, calls, timeout }));
     } else if !has_credentials && !settings.uses_instance_credentials {
         return Err(invalid(
             "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or replica.s3.instance.credentials",
         ));
     }
-    // The writer has its own backoff. These retries keep one failed request from failing a restore.
     let retry = RetryConfig { max_retries: 3, retry_timeout: 2 * settings.request_timeout, ..RetryConfig::default() };
     let builder = builder.with_bucket_name(bucket).with_allow_http(settings.allows_http).with_retry(retry);
     Ok(builder.with_conditional_put(S3ConditionalPut::ETagMatch))
 }
 
+/// Returns whether `text` can be part of a signature's header. `object_store` panics otherwise.
+fn is_plain(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
 impl Store for S3Store {
-    fn create(&self, name: &str, bytes: &Bytes) -> io::Result<()> {
-        let (path, payload) = (self.path(name), bytes.clone().into());
-        self.run(|client| async move { client.put_opts(&path, payload, PutMode::Create.into()).await.map(drop) })
+    fn create(&self, name: &str, bytes: &Bytes, transfer: &Arc<Transfer>) -> io::Result<()> {
+        let (path, payload, mut options) = (self.path(name), bytes.clone().into(), PutOptions::from(PutMode::Create));
+        options.extensions.insert(Upload { bytes: bytes.clone(), transfer: Arc::clone(transfer) });
+        self.run(|client| async move { client.put_opts(&path, payload, options).await.map(drop) })
     }
 
     fn get(&self, name: &str, len_max: usize) -> io::Result<Bytes> {
-        let (path, options) = (self.path(name), GetOptions::new().with_range(Some(0..len_max as u64)));
-        let response = self.run(|client| async move {
-            match client.get_opts(&path, options).await {
-                Err(error) if error_code(&error).as_deref() == Some("InvalidRange") => Ok(None), // it is empty
-                response => response.map(Some),
+        let mut earlier = Vec::new();
+        loop {
+            let range = earlier.len() as u64..len_max as u64;
+            let (path, options) = (self.path(name), GetOptions::new().with_range(Some(range)));
+            let read = self.run(|client| async move {
+                let response = client.get_opts(&path, options).await?;
+                Ok((response.range.clone(), response.bytes().await?))
+            });
+            let (range, part) = match read {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(earlier.into()), // it is empty
+                read => read?,
+            };
+            // A download that has broken off continues where it was.
+            let is_complete = part.is_empty() || range.end <= range.start + part.len() as u64;
+            if is_complete && earlier.is_empty() {
+                return Ok(part);
             }
-        })?;
-        let Some(response) = response else { return Ok(Bytes::new()) };
-        // The caller's thread allocates, so that its next pack reuses this memory. Each of the runtime's threads would keep its own.
-        let buffer = Vec::with_capacity(len_max.min(response.range.end.saturating_sub(response.range.start) as usize));
-        let append = |mut buffer: Vec<u8>, chunk: Bytes| {
-            buffer.extend_from_slice(&chunk);
-            std::future::ready(Ok(buffer))
-        };
-        self.run(|_| response.into_stream().try_fold(buffer, append)).map(Bytes::from)
+            earlier.extend_from_slice(&part);
+            if is_complete {
+                return Ok(earlier.into());
+            }
+        }
     }
 
     fn list(&self, directory: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let (prefix, offset) = (self.path(directory), self.path(&format!("{directory}/{after}")));
         self.run(|client| async move {
-            let objects = if prefix == offset {
-                client.list(Some(&prefix))
-            } else {
-                client.list_with_offset(Some(&prefix), &offset)
+            let offset = Some(offset).filter(|offset| *offset != prefix);
+            let listed = match &offset {
+                None => client.list(Some(&prefix)),
+                Some(offset) => client.list_with_offset(Some(&prefix), offset),
             };
-            let names = objects.try_filter_map(|object| {
-                let name = object.location.as_ref().strip_prefix(prefix.as_ref()).and_then(|it| it.strip_prefix('/'));
-                std::future::ready(Ok(name
-                    .filter(|name| !name.contains('/'))
-                    .map(|name| (name.to_owned(), object.size))))
+            let objects = match listed.try_collect::<Vec<_>>().await {
+                Err(object_store::Error::InvalidPath { .. }) => list_numbers(&client, &prefix, offset).await?.objects,
+                objects => objects?,
+            };
+            let names = objects.iter().filter_map(|object| {
+                let name = object.location.as_ref().strip_prefix(prefix.as_ref())?.strip_prefix('/')?;
+                (!name.contains('/')).then(|| (name.to_owned(), object.size))
             });
-            names.try_collect().await
+            Ok(names.collect())
         })
     }
 
     fn list_directories(&self) -> io::Result<Vec<String>> {
         let prefix = self.path("");
-        let found = self.run(|client| async move { client.list_with_delimiter(Some(&prefix)).await })?;
+        let found = self.run(|client| async move {
+            match client.list_with_delimiter(Some(&prefix)).await {
+                Err(object_store::Error::InvalidPath { .. }) => list_numbers(&client, &prefix, None).await,
+                found => found,
+            }
+        })?;
         Ok(found.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
@@ -167,6 +220,28 @@ impl Store for S3Store {
     }
 }
 
+/// Lists only the names in `directory` that start as ours do. An ordinary listing fails as a whole if another program has left a key
+/// that `object_store` rejects, such as one with two slashes in a row.
+async fn list_numbers(client: &AmazonS3, directory: &Path, after: Option<Path>) -> object_store::Result<ListResult> {
+    let prefix = format!("{directory}/000");
+    let options =
+        PaginatedListOptions { offset: after.map(String::from), delimiter: Some("/".into()), ..Default::default() };
+    let list = |page_token| {
+        client.list_paginated(
+            Some(prefix.trim_start_matches('/')),
+            PaginatedListOptions { page_token, ..options.clone() },
+        )
+    };
+    let mut all = list(None).await?;
+    while let Some(token) = all.page_token.take() {
+        let page = list(Some(token)).await?;
+        all.result.objects.extend(page.result.objects);
+        all.result.common_prefixes.extend(page.result.common_prefixes);
+        all.page_token = page.page_token;
+    }
+    Ok(all.result)
+}
+
 impl Drop for S3Store {
     fn drop(&mut self) {
         self.cancel();
@@ -179,50 +254,40 @@ impl fmt::Debug for S3Store {
     }
 }
 
-/// Builds HTTP clients. The default connector would panic unless the application has installed a TLS provider for the process.
 #[derive(Debug)]
-struct Connector(Duration);
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but compiles much faster")]
-        let provider = CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()));
-        let tls = rustls::ClientConfig::builder_with_provider(provider);
-        let tls = tls.with_safe_default_protocol_versions().map_err(generic_error)?;
-        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.with_root_certificates(roots).with_no_client_auth())
-            .https_only(!allows_http)
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(self.0);
-        client.build().map(HttpClient::new).map_err(generic_error)
-    }
+struct Provider {
+    source: CredentialSource,
+    calls: Arc<Semaphore>,
+    timeout: Duration,
 }
-
-#[derive(Debug)]
-struct Provider(CredentialSource);
 
 impl CredentialProvider for Provider {
     type Credential = AwsCredential;
 
     fn get_credential<'a: 'b, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>> {
-        let source = Arc::clone(&self.0.0);
+        let (source, calls) = (Arc::clone(&self.source.0), Arc::clone(&self.calls));
+        let call = async move {
+            let permit = calls.acquire_owned().await;
+            let keys = tokio::task::spawn_blocking(move || (source(), permit).0).await;
+            keys.unwrap_or_else(|_| Err(io::Error::other("a panic")))
+        };
         Box::pin(async move {
-            let keys = tokio::task::spawn_blocking(move || source())
-                .await
-                .unwrap_or_else(|_| Err(io::Error::other("a panic")));
-            let keys =
-                keys.map_err(|error| generic_error(format!("the provider of credentials has failed: {error}")))?;
+            let timed_out = |_| Err(io::Error::other(format!("it has timed out after {:?}", self.timeout)));
+            let keys = tokio::time::timeout(self.timeout, call).await.unwrap_or_else(timed_out);
+            let keys = keys.and_then(|keys| {
+                match is_plain(&keys.access_key_id) && keys.session_token.iter().all(|it| is_plain(it)) {
+                    true => Ok(keys),
+                    false => Err(invalid("the key id or the session token has invalid characters")),
+                }
+            });
+            let keys = keys.map_err(|error| generic_error(failure::Failure::of_provider(&error)))?;
             let (key_id, secret_key, token) = (keys.access_key_id, keys.secret_access_key, keys.session_token);
             Ok(Arc::new(AwsCredential { key_id, secret_key, token }))
         })
     }
 }
 
-fn generic_error(source: impl Into<Box<dyn StdError + Send + Sync>>) -> object_store::Error {
+fn generic_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> object_store::Error {
     object_store::Error::Generic { store: "S3", source: source.into() }
 }
 
@@ -230,54 +295,10 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
-/// Returns the code in the body of an error response, such as `NoSuchBucket`.
-fn error_code(error: &object_store::Error) -> Option<String> {
-    let text = error.to_string();
-    let code = text.split_once("<Code>")?.1.split_once("</Code>")?.0;
-    (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then(|| code.to_owned())
-}
-
-fn status_code(error: &object_store::Error) -> Option<u16> {
-    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
-}
-
-/// Describes an error without the body of its response, in which a store can repeat the key id and the session token.
-fn describe(error: &object_store::Error) -> String {
-    let Some(status) = status_code(error) else {
-        let causes = std::iter::successors(Some(error as &dyn StdError), |error| (*error).source());
-        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-        return cause.split('<').next().unwrap_or_default().to_owned();
-    };
-    let code = error_code(error).unwrap_or_default();
-    let advice = match (status, &*code) {
-        (_, "NoSuchBucket") => "the bucket does not exist",
-        (_, "RequestTimeTooSkewed") => "the clock of this machine is wrong",
-        (401 | 403, _) | (_, "InvalidToken" | "ExpiredToken" | "InvalidTokenId") => {
-            "the credentials are rejected, or lack a permission"
-        }
-        (301 | 307, _) | (_, "AuthorizationHeaderMalformed") => "the bucket may be in another region",
-        _ => "the request has failed",
-    };
-    format!("{advice} (HTTP {})", format!("{status} {code}").trim_end())
-}
-
-fn to_io_error(error: &object_store::Error) -> io::Error {
-    let code = error_code(error);
-    let kind = match (error, status_code(error), code.as_deref()) {
-        (_, _, Some("RequestTimeout" | "ConditionalRequestConflict")) | (_, Some(408 | 409 | 429), _) => {
-            io::ErrorKind::Other
-        }
-        (object_store::Error::AlreadyExists { .. }, ..) => io::ErrorKind::AlreadyExists,
-        (object_store::Error::NotFound { .. }, _, Some("NoSuchKey")) => io::ErrorKind::NotFound,
-        (_, Some(300..=499 | 501), _) => io::ErrorKind::InvalidInput,
-        _ => io::ErrorKind::Other,
-    };
-    let advice = if status_code(error).is_none() { "; check the network and the endpoint's URL" } else { "" };
-    io::Error::new(kind, describe(error) + advice)
-}
-
 #[cfg(test)]
 mod tests {
+    use object_store::ClientConfigKey;
+
     use super::*;
     use crate::config::{BrokerConfig, S3Credentials};
 
@@ -285,6 +306,8 @@ mod tests {
     fn credentials_with_a_line_break_are_refused() {
         let environment = [(Key::AccessKeyId, "id\r"), (Key::SecretAccessKey, "secret")];
         assert!(configured(&environment, BrokerConfig::new()).map(drop).unwrap_err().contains("line break"));
+        let environment = [&KEYS[..], &[(Key::Region, "eu-west-1\r")]].concat();
+        assert!(configured(&environment, BrokerConfig::new()).map(drop).unwrap_err().contains("the region"));
     }
 
     /// These tests only inspect the builder. They never build a client.
@@ -295,6 +318,18 @@ mod tests {
     }
 
     const KEYS: [(Key, &str); 2] = [(Key::AccessKeyId, "id"), (Key::SecretAccessKey, "secret")];
+
+    #[test]
+    fn empty_variables_count_as_unset() {
+        let names =
+            ["AWS_REGION", "AWS_SESSION_TOKEN", "AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_CHECKSUM_ALGORITHM"];
+        let variables = names.into_iter().map(|name| (name, "")).chain([("AWS_DEFAULT_REGION", "eu-west-1")]);
+        let builder = from_variables(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let values =
+            [Key::Region, Key::Token, Key::Endpoint, Key::AccessKeyId].map(|key| builder.get_config_value(&key));
+        assert_eq!(values, [Some("eu-west-1".to_owned()), None, None, None]);
+        assert_eq!(builder.get_config_value(&Key::Checksum).unwrap(), "sha256");
+    }
 
     #[test]
     fn metadata_service_is_used_only_on_request() {

@@ -1,0 +1,172 @@
+//! The way from what the directory knows to a claimed epoch.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use super::shared::Shared;
+use super::state::State;
+use super::uploads::Uploads;
+use crate::broker::with_image;
+use crate::error::{Error, Result};
+use crate::replica::claims::{Chain, Identity, Newest, fenced_error};
+use crate::replica::contents::{ChainContents, read_increments};
+use crate::replica::format::{Epoch, Kind, Link, ManifestHead, ObjectId};
+use crate::replica::knowledge::{Base, Knowledge, Note, Snapshot, Sweep};
+use crate::replica::separate_damage;
+use crate::types::Offset;
+
+/// The ends of logs by topic id and partition.
+pub(super) type LogEnds = BTreeMap<(Uuid, i32), Offset>;
+
+/// An epoch that has just been claimed. The state has the point that it continues.
+#[derive(Debug)]
+pub(super) struct Start {
+    pub(super) identity: Identity,
+    pub(super) epoch: Epoch,
+    pub(super) nonce: u64,
+    pub(super) uploads: Uploads,
+}
+
+impl Start {
+    /// Claims the next epoch, if the replica is empty or this directory continues it.
+    pub(super) fn resume(shared: &Shared, state: &mut State, ends: &LogEnds) -> Result<Self> {
+        let (layout, objects) = (shared.topics.layout(), &shared.urgent_objects);
+        let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, find_newest(shared, state)?);
+        let identity = match (stored, before.writer(objects)?) {
+            (Some(identity), Some(writer)) if identity.writer == writer => identity,
+            _ if before.epoch == 0 => return Start::with_new_identity(shared, state, &before),
+            (_, None) => return Err(fenced_error(objects, "its newest claim is missing or damaged")),
+            (None, _) => {
+                let cause =
+                    "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged";
+                return Err(fenced_error(objects, cause));
+            }
+            (Some(_), _) => return Err(fenced_error(objects, "another directory has taken it over, or is newer")),
+        };
+        let mut continue_from = |chain| {
+            catch_up(shared, state, chain)?;
+            let mut uploads = Uploads::new(state.knowledge(), identity);
+            check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
+        };
+        let uploads = continue_from(before.chain)?; // before the claim, with which a stale copy would fence the original
+        let (epoch, claim, chain) = before.claim_next(objects, identity.writer)?;
+        let uploads = if chain == before.chain { uploads } else { continue_from(chain)? };
+        state.note(shared, Note::Claimed(epoch, claim.nonce));
+        Ok(Start { identity, epoch, nonce: claim.nonce, uploads })
+    }
+
+    pub(super) fn take_over(shared: &Shared, state: &mut State) -> Result<Self> {
+        let before = find_newest(shared, state)?;
+        Start::with_new_identity(shared, state, &before)
+    }
+
+    fn with_new_identity(shared: &Shared, state: &mut State, before: &Newest) -> Result<Self> {
+        // A claim of an earlier attempt may still arrive, and must then have this directory's id.
+        let layout = shared.topics.layout();
+        let unused = Identity::read(&*layout.disk, &layout.dir)?.filter(|_| before.epoch == 0);
+        let identity = unused.unwrap_or_else(Identity::new);
+        shared.write_identity(identity)?;
+        let (epoch, claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
+        catch_up(shared, state, chain)?;
+        state.note(shared, Note::Claimed(epoch, claim.nonce));
+        let uploads = Uploads::new(state.knowledge(), identity);
+        Ok(Start { identity, epoch, nonce: claim.nonce, uploads })
+    }
+}
+
+/// Searches from what the directory knows, and forgets that if it is of another replica, or if its manifest is gone.
+fn find_newest(shared: &Shared, state: &mut State) -> Result<Newest> {
+    let (objects, known) = (&shared.urgent_objects, state.knowledge());
+    if let Some(landmark) = known.landmark()
+        && let Some(newest) = Newest::find_from(objects, landmark)?
+    {
+        return Ok(newest);
+    }
+    let newest = Newest::find(objects)?; // first, because a volume that is not mounted must cost no knowledge
+    if known.landmark().is_some() || known.chain().is_some() {
+        state.replace(shared, Snapshot::default());
+    }
+    Ok(newest)
+}
+
+/// Reads what is intact and not yet known of `chain`. The rest is uploaded again, and older points stay linked.
+fn catch_up(shared: &Shared, state: &mut State, chain: Option<Chain>) -> Result<()> {
+    let Some(chain) = chain else { return Ok(()) };
+    let report = |damage: Error| tracing::warn!("{damage}; the next point does not need it");
+    match separate_damage(read_chain(shared, state, chain))? {
+        Ok(damage) => damage.into_iter().for_each(report),
+        Err(damage) => {
+            report(damage);
+            let steady_time = shared.topics.current_time_for_retention();
+            let link = Some(Link { manifest: chain.manifest, steady_time, increments: Vec::new() });
+            let base = Base { last: Some(chain.last), link, ..Base::default() };
+            state.replace(shared, Snapshot { base, ..Snapshot::default() });
+        }
+    }
+    Ok(())
+}
+
+/// Notes each object as it is read, so that a process that ends meanwhile leaves less to the next. Returns why it has stopped early.
+fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option<Error>> {
+    let objects = &shared.urgent_objects;
+    if state.knowledge().chain().is_none_or(|known| known.manifest != chain.manifest) {
+        let first = Chain::ending_at(chain.manifest, None);
+        let read = ChainContents::read(objects, first)?;
+        let sweep = unfinished_sweep(state.knowledge(), chain.manifest, &read.head);
+        state.replace(shared, Snapshot::of(first, &read));
+        state.change_marks(shared, |marks| marks.sweep = sweep);
+    }
+    let Base { last, newest, link, .. } = state.knowledge().base();
+    let (last, has_gap) = (*last, link.iter().flat_map(|link| link.increments.last()).any(|it| it.object.len == 0));
+    if Some(chain.last) <= last {
+        return Ok(None);
+    }
+    let Some(nonce) = newest.filter(|_| !has_gap).map(|newest| newest.nonce) else {
+        state.note(shared, Note::Unreadable(None, chain.last));
+        return Ok(None);
+    };
+    let unknown = chain.increments().filter(|id| last < Some(*id));
+    let note = |object, head| state.record(shared, Note::Increment(object, Box::new(head)));
+    let Some((id, damage)) = read_increments(objects, unknown, nonce, note)? else { return Ok(None) };
+    state.note(shared, Note::Unreadable(Some(id), chain.last));
+    Ok(Some(damage))
+}
+
+/// Returns the sweep that is due after a manifest which the previous process has published, but has not lived to note. A sweep of a
+/// manifest that is not among the ancestors of the newest one would delete what that needs.
+fn unfinished_sweep(known: &Knowledge, manifest: ObjectId, head: &ManifestHead) -> Option<Sweep> {
+    known.chain().filter(|chain| head.previous.as_ref().is_some_and(|link| link.manifest == chain.manifest))?;
+    let next_pack = ObjectId { number: 0, kind: Kind::Pack, ..manifest };
+    let has_new_limits = known.base().limits?.swept_at != head.limits.swept_at;
+    has_new_limits.then_some(Sweep { manifest, next_pack, nonce: head.info.nonce }).or(known.marks().sweep)
+}
+
+/// Fails with `Fenced` if the newest point is of this writer, but the directory is an older or diverged copy.
+fn check_continues(
+    shared: &Shared,
+    state: &mut State,
+    uploads: &mut Uploads,
+    identity: Identity,
+    ends: &LogEnds,
+) -> Result<()> {
+    let known = state.knowledge();
+    let Some(newest) = known.base().newest.filter(|newest| newest.writer == identity.writer) else { return Ok(()) };
+    let ahead = known.contents().logs.iter().find(|(partition, log)| {
+        ends.get(&(log.topic_id, partition.partition())).is_some_and(|end| *end < log.metadata.checkpoint.log_end)
+    });
+    let cause = if let Some((partition, _)) = ahead {
+        format!("the replica has newer records in {partition}")
+    } else if identity.topic_changes < newest.topic_changes {
+        "the replica has newer topics".to_owned()
+    } else if let Some(partition) = with_image(&shared.topics, |image| uploads.follow(shared, state, image))? {
+        format!("the replica has other records in {partition}")
+    } else {
+        return Ok(());
+    };
+    // Later appends and deletions can hide the difference, so the copy gives up the writer's id.
+    if let Err(error) = shared.write_identity(Identity::new()) {
+        tracing::warn!("cannot record that this directory is a stale copy: {error}");
+    }
+    Err(fenced_error(&shared.objects, &cause))
+}
