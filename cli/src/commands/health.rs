@@ -16,6 +16,7 @@ use crate::directory::connect;
 use crate::failure::{Result, failed};
 use crate::hint::hint;
 use crate::numbers::MetricsSnapshot;
+use crate::output::notice;
 use crate::replica_status::ReplicaStatus;
 use crate::units::{age_text, parse_duration, pluralize};
 
@@ -55,11 +56,16 @@ impl Health {
         let _ = match &checked {
             Ok(None) => out.report(&json!({"healthy": true}), HEALTHY),
             Ok(Some(replica)) => {
-                out.report(&json!({"healthy": true, "replica": replica.to_json()}), format!("{HEALTHY}; {replica}"))
+                let object = json!({"healthy": true, "warning": replica.problem(), "replica": replica.to_json()});
+                out.report(&object, format!("{HEALTHY}; {replica}"))
             }
             Err(reason) => out.json(&json!({"healthy": false, "reason": reason})),
         };
         let _ = out.flush();
+        // The exit code stays 0 without --max-replica-lag, because a probe would restart the application for ever.
+        if checked.iter().flatten().any(|replica| replica.problem().is_some()) {
+            notice(format!("warning: the replica does not protect the data; {} shows why", hint("replica status")));
+        }
         checked.map(drop).or_else(failed)
     }
 

@@ -239,8 +239,13 @@ impl ReplicaCommand {
             false => replica.restore(&common.dir, options).map(Some),
         })?;
         let Some(report) = report else {
-            let cause =
-                if common.open_read_only().is_ok() { "the directory has data" } else { "the replica has no point" };
+            let has_data = common.open_read_only().is_ok();
+            let cause = if has_data { "the directory has data" } else { "the replica has no point" };
+            if has_data && !["thalweg.replica", "thalweg.restores"].iter().any(|name| common.dir.join(name).exists()) {
+                notice(
+                    "this directory has never written to a replica; if a command has created it, move it aside and restore again",
+                );
+            }
             return finish(
                 common,
                 &json!({"restored": false, "reason": cause}),

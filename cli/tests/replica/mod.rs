@@ -55,6 +55,7 @@ fn operator_flushes_restores_and_takes_over() {
     assert!(old.run_failing(&["replica", "flush"]).1.contains("taken it over"));
     assert!(old.run_failing(&["replica", "status"]).1.contains("taken it over"));
     assert!(old.text(&["health"], b"").contains("the replica is fenced"));
+    assert!(json(&old, &["health"])[0]["warning"].as_str().unwrap().contains("taken it over"));
     let metrics = Broker::connect(old.path().join("data")).unwrap().metrics().unwrap();
     for line in [
         "state{state=\"fenced\"} 1",
