@@ -3,11 +3,17 @@
 //! `cargo bench -p thalweg-benches --features s3 --bench replica`. It needs `minio`, or its path in `THALWEG_MINIO`.
 //! `THALWEG_BENCH_STORE` is the directory for the server's files. The default is `/dev/shm`, so that its writes do not reach the
 //! broker's disk. `THALWEG_BENCH_GIB` is the size of the restore, and measures nothing else.
+//! `THALWEG_BENCH_LINK=1` measures only a slow link, which takes 20 minutes.
 
 #![expect(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods, reason = "this is a benchmark")]
 
 #[path = "../cli/tests/replica/minio.rs"]
 mod minio;
+#[path = "../cli/tests/replica/relay.rs"]
+#[expect(dead_code, reason = "only the tests leave requests unanswered")]
+mod relay;
+#[path = "replica/slow_link.rs"]
+mod slow_link;
 mod support;
 
 use std::io::Write;
@@ -34,9 +40,15 @@ fn main() {
     if let Ok(gib) = std::env::var("THALWEG_BENCH_GIB") {
         return restore(&minio, gib.parse::<u64>().unwrap() << 30);
     }
+    if std::env::var_os("THALWEG_BENCH_LINK").is_some() {
+        return slow_link::measure(&minio);
+    }
     jobs(&minio);
     requests(&minio);
     restore(&minio, size(1 << 30, 1 << 20));
+    if support::is_test() {
+        slow_link::measure(&minio);
+    }
 }
 
 fn p99(mut values: Vec<f64>) -> f64 {
