@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::delivery::Delivery;
 use super::end::End;
 use super::source::Lease;
+use crate::share::attempts::Setback;
 use crate::share::{DeliveryStanding, TIMEOUT_REASON};
 use crate::sync::Arc;
 use crate::wait::Waiter;
@@ -27,7 +28,9 @@ pub enum StopCause {
 #[inline]
 pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
     match end {
-        End::Postpone(_) if has_timed_out(lease) => End::Fail(TIMEOUT_REASON.to_owned()),
+        End::Postpone(_) if Setback::Returned { has_timed_out: has_timed_out(lease) }.uses_attempt() => {
+            End::Fail(TIMEOUT_REASON.to_owned())
+        }
         End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)
             if lease.pool().gate().is_closing() && !has_timed_out(lease) =>
         {

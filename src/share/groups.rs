@@ -158,7 +158,7 @@ impl ShareGroups {
         let mut holding = self.all();
         holding.retain(|group| group.share_partitions().iter().any(|share| share.has_held_records()));
         // As for this process's own jobs, a crash counts unless it has interrupted several queues.
-        let blame = if holding.len() == 1 { super::Blame::Culprit } else { super::Blame::UnprovenAcrossOwners };
+        let blame = super::attempts::Blame::of_process(holding.len(), false);
         for share in holding.iter().flat_map(|group| group.share_partitions()) {
             share.start_grace_period(grace, (!was_closed_cleanly).then_some(blame));
         }

@@ -1,27 +1,14 @@
 //! Isolated delivery of a suspected poison record, which may crash the process, while all other groups are paused.
 //!
-//! A crash that interrupts deliveries of several groups cannot be attributed to one record, so those deliveries are
-//! exempt from the delivery limit. A record that was exempted twice is then delivered while no other group has records
-//! in flight, and a crash during that delivery counts.
-//!
-//! The other groups pause for a limited time, because the record may just be a long job. That time doubles with each
-//! further exemption, so a record that crashes the process late is still found.
-//!
-//! The same time limits the whole *search*, which starts with the first delivery of a suspect. Afterwards the remaining suspects run
-//! like other records. A crash during such a delivery is exempt too, so the next search has fewer suspects and more time.
+//! [`attempts`](super::attempts) decides which records are suspects, and for how long. The *search* starts with the first delivery of
+//! one. After it, the remaining suspects run like other records. A crash during such a delivery is exempt too, so the next search has
+//! fewer suspects and more time.
 
+use super::attempts::{Blame, search_time};
 use super::group::ShareGroup;
 use super::groups::ShareGroups;
 use super::in_flight::Micros;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-
-/// After this many crashes during a record's delivery that could also have been caused by other groups' records, the
-/// record is delivered while all other groups are paused. Another crash can then be attributed to it.
-pub(super) const CRASHES_BEFORE_ISOLATED_DELIVERY: i16 = 2;
-
-/// The initial time limit for pausing all other share groups while a suspected poison record is delivered. The limit
-/// applies twice: to the wait for those groups to finish their acquired records, and to the delivery itself.
-const INITIAL_OTHER_GROUPS_PAUSE_MICROS: Micros = 10_000_000;
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
@@ -48,7 +35,7 @@ struct Search {
 
 /// Returns the time limit for a record with `crash_count` exemptions.
 fn time_limit(crash_count: i16) -> Micros {
-    INITIAL_OTHER_GROUPS_PAUSE_MICROS << (crash_count - CRASHES_BEFORE_ISOLATED_DELIVERY).clamp(0, 20)
+    Micros::try_from(search_time(crash_count).as_micros()).unwrap_or(Micros::MAX)
 }
 
 #[derive(Debug)]
@@ -183,7 +170,7 @@ impl ShareGroups {
             1 < interrupted
                 && shares.iter().any(|share| share.state.lock().in_flight.has_interrupted_unisolated_suspect())
         };
-        if affected.len() < 2 && !affected.iter().any(has_unisolated_suspect) {
+        if Blame::of_process(affected.len(), affected.iter().any(has_unisolated_suspect)) == Blame::Culprit {
             return;
         }
         for share in affected.iter().flat_map(|group| group.share_partitions()) {

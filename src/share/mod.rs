@@ -1,6 +1,7 @@
 //! Share groups (KIP-932): members consume the same partition concurrently, and acknowledge each record individually.
 //!
 //! - [`ShareGroups`] is the registry of all groups. A [`ShareMember`] holds one member's subscription.
+//! - [`attempts`] decides what uses an attempt, when a record is dead and when it runs apart, also for queues on a cluster.
 //! - [`in_flight`] is the delivery state machine of one share-partition, without clocks, I/O or threads.
 //! - [`partition`] drives that state machine: it reads records, persists each change, and expires locks and delays.
 //! - [`state`] stores the changes in the topic `__share_group_state`, in Kafka's format.
@@ -19,6 +20,7 @@
 //! of its partition. That state is truncated when the broker opens, before anything is appended at those offsets.
 
 mod ack;
+pub(crate) mod attempts;
 mod dead_letters;
 mod description;
 mod group;
@@ -50,7 +52,7 @@ pub use description::{
     ShareTopicSummary,
 };
 pub(crate) use groups::ShareGroups;
-pub(crate) use in_flight::{Blame, DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
+pub(crate) use in_flight::{DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
 pub(crate) use member::ShareMember;
 pub(crate) use partition::{
     AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryStanding, SharePartition, StagedAcquisition,
@@ -65,7 +67,7 @@ pub(crate) use read_only::{
 };
 pub(crate) use retention::RetainedRecords;
 pub(crate) use settings::queue::StoredQueueSettings;
-pub(crate) use settings::rules::{JobLimits, retry_backoff};
+pub(crate) use settings::rules::JobLimits;
 pub(crate) use state::annotations::shorten_failure_reason;
 pub(crate) use wakeups::DeferredWakeups;
 

@@ -20,7 +20,7 @@ use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::end::End;
-use crate::share::retry_backoff;
+use crate::share::attempts::retry_backoff;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::types::Timestamp;
 use crate::wait::OneShot;

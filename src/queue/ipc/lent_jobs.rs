@@ -15,7 +15,8 @@ use crate::queue::delivery::{check_progress_len, check_result_len};
 use crate::queue::local::{LocalDelivery, WorkerPool};
 use crate::queue::source::{Lease, Pool};
 use crate::random::random_uuid;
-use crate::share::{AckAction, Blame, DeliveryStanding};
+use crate::share::attempts::Blame;
+use crate::share::{AckAction, DeliveryStanding};
 use crate::sync::{Arc, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::check_topic_name;
 use crate::wait::Waiter;
@@ -247,7 +248,7 @@ impl Drop for LentJobs {
         let (is_alone, suspects) =
             (jobs.len() == 1 && !has_other_sessions, jobs.iter().filter(|(is_suspect, _)| *is_suspect).count());
         for (is_suspect, delivery) in jobs {
-            delivery.abandon(AckAction::WorkerCrashed(Blame::of(is_alone, is_suspect, suspects)));
+            delivery.abandon(AckAction::WorkerCrashed(Blame::of_connected_worker(is_alone, is_suspect, suspects)));
         }
     }
 }

@@ -18,10 +18,8 @@ pub(in crate::share) enum StateAfterDelivery {
     Available,
     /// Available again. The delivery does not count towards the delivery limit.
     AvailableUncounted,
-    /// Available again as a suspected poison record. Without `raises_count`, the delivery count is as before the delivery.
-    Suspected {
-        raises_count: bool,
-    },
+    /// Available again as a suspected poison record.
+    Suspected,
     /// Available again after a delay. `not_before` is the wall-clock due time that the state log stores.
     Delayed {
         until: Micros,
@@ -177,9 +175,8 @@ impl InFlightRecords {
                 self.available.insert(first, AvailableOffsetRun::new(last, count - 1));
                 true
             }
-            StateAfterDelivery::Suspected { raises_count } => {
-                self.suspected_poison_records
-                    .insert(first, AvailableOffsetRun::new(last, count - i16::from(!raises_count)));
+            StateAfterDelivery::Suspected => {
+                self.suspected_poison_records.insert(first, AvailableOffsetRun::new(last, count));
                 true
             }
             StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {

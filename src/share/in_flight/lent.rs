@@ -5,35 +5,12 @@
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{DeliveryRange, InFlightRecords, LockRequest, Micros, StateAfterDelivery};
+use crate::share::attempts::{AttemptLimit, Blame, Caution, Setback};
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
 /// The stored time of a lent record's next delivery. Earlier releases read any time up to 0 as "at once".
 pub(super) const LENT: Timestamp = -2;
-
-/// The part that a job had in the crash of its worker's process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Blame {
-    /// It was the only job of the process.
-    Culprit,
-    /// It was the only job that was already suspected. A new job beside it can be the cause, but is suspected after two crashes.
-    OnlySuspect,
-    /// Another job can be the cause.
-    Unproven,
-    /// The same, but the owner has crashed too, and has forgotten the earlier interruptions.
-    UnprovenAcrossOwners,
-}
-
-impl Blame {
-    /// Judges a job that a crash has interrupted. `suspects` of the interrupted jobs were delivered as suspected poison records.
-    pub(crate) fn of(is_alone: bool, is_suspect: bool, suspects: usize) -> Self {
-        match is_suspect && suspects == 1 {
-            _ if is_alone => Blame::Culprit,
-            true => Blame::OnlySuspect,
-            false => Blame::Unproven,
-        }
-    }
-}
 
 impl AcquiredOffsetRun {
     fn is_held(&self) -> bool {
@@ -119,28 +96,20 @@ impl InFlightRecords {
     }
 
     /// Notes that a worker's crash has interrupted the acquired record of `range`, and returns its next state if it has attempts left.
-    ///
-    /// The second interruption makes it a suspect, and a group delivers one suspect at a time. Suspects of several groups can still
-    /// crash together. They get exemptions, which lead to an [isolated](crate::share::isolation) delivery.
     pub(in crate::share) fn state_after_worker_crash(
         &mut self,
         range: DeliveryRange,
         blame: Blame,
-        has_few_attempts_left: bool,
+        limit: Option<AttemptLimit>,
     ) -> StateAfterDelivery {
-        let (was_suspect, was_interrupted) = (self.is_poison_suspect(range), !self.marks.mark_interrupted(range.first));
         let delivery_count = self.acquired.find(range.first).map_or(0, |(_, run)| run.delivery_count);
-        match blame {
-            Blame::Culprit if was_suspect || was_interrupted || has_few_attempts_left => {
-                StateAfterDelivery::Suspected { raises_count: true }
-            }
-            Blame::Culprit => StateAfterDelivery::Available,
-            _ if was_suspect || blame == Blame::UnprovenAcrossOwners => {
-                self.annotations.exempt_from_delivery_limit(range.first, range.last, delivery_count);
-                StateAfterDelivery::Suspected { raises_count: true }
-            }
-            _ if was_interrupted => StateAfterDelivery::Suspected { raises_count: false },
-            _ => StateAfterDelivery::AvailableUncounted,
+        if !Setback::Crashed(blame).uses_attempt() {
+            self.annotations.exempt_from_delivery_limit(range.first, range.last, delivery_count);
+        }
+        let count = self.with_exemptions(range.first, range.last, delivery_count);
+        match count.caution_after_crash(limit.unwrap_or(AttemptLimit::new(i32::MAX))) {
+            Caution::None => StateAfterDelivery::Available,
+            Caution::Suspect | Caution::Isolated => StateAfterDelivery::Suspected,
         }
     }
 }

@@ -26,7 +26,6 @@ use std::ops::Range;
 pub(super) use self::change::{StateAfterDelivery, StateChange};
 use self::delayed::DelayedRuns;
 use self::key_order::PerKeyOrdering;
-pub(crate) use self::lent::Blame;
 pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;

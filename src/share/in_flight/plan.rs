@@ -3,7 +3,7 @@
 use super::ready::NextRecords;
 use super::runs::{AcquiredOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange, due_time};
 use super::{DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
-use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
+use crate::share::attempts::{Caution, DeliveryCount};
 use crate::share::settings::rules::GroupRules;
 use crate::types::{Offset, Timestamp};
 
@@ -69,16 +69,18 @@ impl InFlightRecords {
             else {
                 continue;
             };
-            let exemptions = self.annotations.largest_exemption_within(first, free.last).exempted_delivery_count;
-            let is_suspect = rules.requires_unbatched_delivery(free.delivery_count.saturating_sub(exemptions))
-                || CRASHES_BEFORE_ISOLATED_DELIVERY <= exemptions;
+            let count = self.with_exemptions(first, free.last, free.delivery_count);
+            let is_suspect = count.caution_after_crash(rules.delivery_limit) != Caution::None;
             let list = if is_suspect { &mut self.suspected_poison_records } else { &mut self.available };
             list.insert(first, free);
         }
         self.split_available_by_delivery_limit();
         let is_exhausted = |(first, free): &(Offset, AvailableOffsetRun)| {
-            self.delivery_limit_of(*first, rules)
-                <= self.counted_delivery_attempts(*first, free.last, free.delivery_count)
+            self.delivery_limit_of(*first, rules).is_reached(self.counted_delivery_attempts(
+                *first,
+                free.last,
+                free.delivery_count,
+            ))
         };
         let exhausted: Vec<_> =
             self.available.iter().chain(self.suspected_poison_records.iter()).filter(is_exhausted).collect();
@@ -111,7 +113,11 @@ impl InFlightRecords {
         (first, last): (Offset, Offset),
         rules: &GroupRules,
     ) -> Option<StateChange> {
-        if self.counted_delivery_attempts(first, last, plan.delivery_count) < self.delivery_limit_of(first, rules) {
+        if !self.delivery_limit_of(first, rules).is_reached(self.counted_delivery_attempts(
+            first,
+            last,
+            plan.delivery_count,
+        )) {
             return None;
         }
         self.remove_planned_offsets(plan, last + 1);
@@ -120,15 +126,12 @@ impl InFlightRecords {
 
     /// Returns how many of `delivery_count` deliveries of a range of records count towards the delivery limit.
     pub(in crate::share) fn counted_delivery_attempts(&self, first: Offset, last: Offset, delivery_count: i16) -> i16 {
-        // Deliveries that a crash interrupted can be exempt from the delivery limit, and are then subtracted. But
-        // `delivery_count` saturates at `i16::MAX`. Subtract nothing at that point, or the record might never reach the
-        // limit.
-        if delivery_count == i16::MAX {
-            delivery_count
-        } else {
-            delivery_count
-                .saturating_sub(self.annotations.largest_exemption_within(first, last).exempted_delivery_count)
-        }
+        self.with_exemptions(first, last, delivery_count).attempts()
+    }
+
+    /// Returns the deliveries of a range of records that was delivered `total` times.
+    pub(in crate::share) fn with_exemptions(&self, first: Offset, last: Offset, total: i16) -> DeliveryCount {
+        DeliveryCount { total, exempt: self.annotations.largest_exemption_within(first, last).exempted_delivery_count }
     }
 
     /// Returns the ranges of available records whose last delivery was interrupted by a crash, and still counts towards

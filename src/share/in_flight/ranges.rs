@@ -118,9 +118,7 @@ impl StateChange {
                 StateAfterDelivery::Archiving => StateRange::new(first, last, RecordState::Archiving, count),
                 StateAfterDelivery::Available => available(first, last, count, Some(0)),
                 StateAfterDelivery::AvailableUncounted => available(first, last, count - 1, Some(0)),
-                StateAfterDelivery::Suspected { raises_count } => {
-                    available(first, last, count - i16::from(!raises_count), Some(0))
-                }
+                StateAfterDelivery::Suspected => available(first, last, count, Some(0)),
                 StateAfterDelivery::Delayed { not_before, counts_as_attempt, .. } => {
                     available(first, last, count - i16::from(!counts_as_attempt), Some(not_before))
                 }

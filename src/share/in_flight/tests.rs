@@ -394,7 +394,7 @@ impl Simulation {
             2 => archived,
             3 => StateAfterDelivery::AvailableUncounted,
             4 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: false },
-            _ if limit <= held.delivery_count => archived,
+            _ if limit.is_reached(held.delivery_count) => archived,
             5 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: true },
             _ => StateAfterDelivery::Available,
         });
@@ -657,7 +657,7 @@ impl Simulation {
             }
         }
         let is_left = |(model_state, count): &(ModelState, i16)| {
-            matches!(model_state, ModelState::Available { .. }) && self.rules.delivery_limit <= *count
+            matches!(model_state, ModelState::Available { .. }) && self.rules.delivery_limit.is_reached(*count)
         };
         assert!(!self.records.values().any(is_left));
         self.pending.extend(changes);

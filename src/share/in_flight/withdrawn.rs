@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
 use super::{ClockReading, DeliveryRange, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
+use crate::share::attempts::AttemptLimit;
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::share::settings::rules::GroupRules;
 use crate::types::{Offset, Timestamp};
@@ -18,8 +19,6 @@ pub(super) struct RecordMarks {
     withdrawn: OffsetRunMap<ValueRun<bool>>,
     /// The records that were delayed without a delivery, because another job had to end first.
     deferred: BTreeSet<Offset>,
-    /// The records that the crash of a worker's process has interrupted.
-    interrupted: BTreeSet<Offset>,
     /// The delivery limits that jobs have of their own. They are read from the records before they matter.
     delivery_limits: OffsetRunMap<ValueRun<i16>>,
 }
@@ -29,26 +28,17 @@ impl RecordMarks {
         self.deferred.insert(offset);
     }
 
-    /// Returns whether this is the record's first interruption.
-    pub(super) fn mark_interrupted(&mut self, offset: Offset) -> bool {
-        self.interrupted.insert(offset)
-    }
-
     /// Drops the marks of the records from `first` to `last`.
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
         self.withdrawn.remove_range(first, last);
         self.delivery_limits.remove_range(first, last);
-        for marked in [&mut self.deferred, &mut self.interrupted] {
-            while let Some(&offset) = marked.range(first..).next().filter(|offset| **offset <= last) {
-                marked.remove(&offset);
-            }
+        while let Some(&offset) = self.deferred.range(first..).next().filter(|offset| **offset <= last) {
+            self.deferred.remove(&offset);
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.withdrawn.run_count() + self.delivery_limits.run_count() == 0
-            && self.deferred.is_empty()
-            && self.interrupted.is_empty()
+        self.withdrawn.run_count() + self.delivery_limits.run_count() == 0 && self.deferred.is_empty()
     }
 }
 
@@ -83,8 +73,9 @@ impl InFlightRecords {
         }
     }
 
-    pub(in crate::share) fn delivery_limit_of(&self, offset: Offset, rules: &GroupRules) -> i16 {
-        self.marks.delivery_limits.find(offset).map_or(rules.delivery_limit, |(_, run)| run.value)
+    pub(in crate::share) fn delivery_limit_of(&self, offset: Offset, rules: &GroupRules) -> AttemptLimit {
+        let own = self.marks.delivery_limits.find(offset);
+        own.map_or(rules.delivery_limit, |(_, run)| AttemptLimit::new(run.value.into()))
     }
 
     /// Splits the available runs, so that the records of each have one delivery limit.

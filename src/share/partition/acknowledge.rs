@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
 use crate::share::TIMEOUT_REASON;
-use crate::share::in_flight::{Blame, DeliveryRange, Micros, StateAfterDelivery, StateChange};
-use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
+use crate::share::attempts::{Blame, Setback};
+use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -137,21 +137,22 @@ impl SharePartition {
             state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
         let action = match action {
             AckAction::WorkerCrashed(blame) => AckAction::WorkerCrashed(self.settle_blame(state, range, blame, now)),
-            AckAction::ReleaseUncounted if state.in_flight.has_handler_timed_out(range.first, now) => {
+            AckAction::ReleaseUncounted
+                if Setback::Returned { has_timed_out: state.in_flight.has_handler_timed_out(range.first, now) }
+                    .uses_attempt() =>
+            {
                 AckAction::Fail(TIMEOUT_REASON.to_owned())
             }
             action => action,
         };
-        let may_be_retried = matches!(
-            action,
-            AckAction::Release
-                | AckAction::Fail(_)
-                | AckAction::RetryAfter(..)
-                | AckAction::WorkerCrashed(Blame::Culprit)
-        );
-        let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
-        let is_exhausted = may_be_retried
-            && rules.is_some_and(|rules| state.in_flight.delivery_limit_of(range.first, rules) <= attempts);
+        let uses_attempt = match action {
+            AckAction::Release | AckAction::Fail(_) | AckAction::RetryAfter(..) => Setback::Failed.uses_attempt(),
+            AckAction::WorkerCrashed(blame) => Setback::Crashed(blame).uses_attempt(),
+            _ => false,
+        };
+        let attempts = if uses_attempt { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
+        let is_exhausted = uses_attempt
+            && rules.is_some_and(|rules| state.in_flight.delivery_limit_of(range.first, rules).is_reached(attempts));
         let mut reason = None;
         let change = match action {
             AckAction::Accept => {
@@ -191,9 +192,9 @@ impl SharePartition {
             AckAction::WorkerCrashed(blame) => {
                 state.counters.released += len;
                 let text = || format!("the worker's process ended or stopped responding during attempt {attempts}");
-                reason = (blame == Blame::Culprit).then(text);
-                let has_few_attempts_left = rules.is_some_and(|rules| rules.requires_unbatched_delivery(attempts));
-                let next = state.in_flight.state_after_worker_crash(range, blame, has_few_attempts_left);
+                reason = uses_attempt.then(text);
+                let limit = rules.map(|rules| rules.delivery_limit);
+                let next = state.in_flight.state_after_worker_crash(range, blame, limit);
                 state.in_flight.end_delivery(range, |_| if is_exhausted { rejected_state } else { next })
             }
             AckAction::Reject(message) => {
@@ -215,8 +216,7 @@ impl SharePartition {
         let crash_count =
             state.in_flight.annotations().largest_exemption_within(range.first, range.last).exempted_delivery_count;
         let had_search_ended = self.group.context.poison_record_isolation.on_worker_crashed(now, crash_count);
-        let is_proven = CRASHES_BEFORE_ISOLATED_DELIVERY <= crash_count && !had_search_ended;
-        if blame == Blame::OnlySuspect && is_proven { Blame::Culprit } else { blame }
+        blame.settle(crash_count, had_search_ended)
     }
 
     /// Renews the acquisition locks of `range`, so that they expire `lock_duration` from now. Returns that time, in
@@ -282,8 +282,8 @@ impl SharePartition {
                     // another process keeps it too, so that the next broker knows of the handler.
                     if held.is_lent
                         || rules.as_ref().is_some_and(|rules| {
-                            state.in_flight.delivery_limit_of(range.first, rules)
-                                <= state.in_flight.counted_delivery_attempts_of(range)
+                            let attempts = state.in_flight.counted_delivery_attempts_of(range);
+                            state.in_flight.delivery_limit_of(range.first, rules).is_reached(attempts)
                         })
                     {
                         let elapsed = now.saturating_sub(held.acquired_at).max(1);

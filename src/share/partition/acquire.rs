@@ -8,8 +8,8 @@ use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::record::Record;
+use crate::share::attempts::needs_isolation;
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
-use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::queue::{Admission, JobLocation, KeySlots, SlotDecision, delivery_limit_of, has_job_headers};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
@@ -486,7 +486,7 @@ impl SharePartition {
     fn pause_other_groups_for_poison_record(&self, offset: Offset) -> bool {
         let exemptions =
             self.state.lock().in_flight.annotations().largest_exemption_within(offset, offset).exempted_delivery_count;
-        if exemptions < CRASHES_BEFORE_ISOLATED_DELIVERY {
+        if !needs_isolation(exemptions) {
             return true;
         }
         let (may_deliver, until) =

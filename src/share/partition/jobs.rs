@@ -69,6 +69,12 @@ impl SharePartition {
         Ok(state.in_flight.progress_of(offset, self.group.context.read_clocks()))
     }
 
+    /// Returns the deliveries of a record that was delivered `total` times.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn with_exemptions(&self, offset: Offset, total: i16) -> crate::share::attempts::DeliveryCount {
+        self.state.lock().in_flight.with_exemptions(offset, offset, total)
+    }
+
     pub(in crate::share) fn unfinished_offsets(&self) -> Result<UnfinishedOffsets> {
         let mut state = self.lock_state_if_open()?;
         self.advance_to_log_start(&mut state)?;

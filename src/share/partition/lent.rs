@@ -6,7 +6,8 @@ use super::acquire::fetch_options;
 use super::{AckAction, AcquireRequest, AcquiredRecords, SharePartition, micros};
 use crate::error::Result;
 use crate::record::Record;
-use crate::share::in_flight::{Blame, DeliveryRange, InFlightRecords, LockRequest};
+use crate::share::attempts::Blame;
+use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest};
 use crate::sync::Arc;
 use crate::types::Offset;
 

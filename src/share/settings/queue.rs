@@ -100,7 +100,7 @@ impl ShareGroups {
     }
 
     /// Returns the settings of a queue, or `None` if none are stored.
-    pub(in crate::share) fn stored_queue_config(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
+    pub(crate) fn stored_queue_config(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
         decode(name, &self.context.settings.for_group(&self.context, name)?)
     }
 }

@@ -1,17 +1,17 @@
 //! The settings of a share group, in the form that its share-partitions use.
 
-use std::hash::BuildHasher;
 use std::time::Duration;
 
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
+use crate::share::attempts::{AttemptLimit, retry_backoff};
 use crate::share::in_flight::StateAfterDelivery;
 use crate::share::queue::RateLimit;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupRules {
-    pub(in crate::share) delivery_limit: i16,
+    pub(in crate::share) delivery_limit: AttemptLimit,
     pub(in crate::share) max_record_locks: usize,
     pub(in crate::share) max_waiting_records: usize,
     pub(in crate::share) is_ordered_by_key: bool,
@@ -69,7 +69,7 @@ impl GroupRules {
 
     pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
         GroupRules {
-            delivery_limit: i16::try_from(config.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
+            delivery_limit: AttemptLimit::new(config.get_share_delivery_count_limit()),
             max_record_locks: config.get_share_partition_max_record_locks(),
             max_waiting_records: config.get_share_partition_max_waiting_records(),
             is_ordered_by_key: config.get_share_order() == ShareOrder::Key,
@@ -115,7 +115,7 @@ impl GroupRules {
     /// Returns whether a record with this delivery count must be delivered without other records. After repeated
     /// failures, this keeps one bad record from failing the records that were delivered with it.
     pub(in crate::share) fn requires_unbatched_delivery(&self, delivery_count: i16) -> bool {
-        0 < delivery_count && self.delivery_limit <= delivery_count.saturating_mul(2)
+        self.delivery_limit.is_half_reached(delivery_count)
     }
 
     /// Returns the state that a rejected or exhausted record enters.
@@ -130,16 +130,6 @@ impl GroupRules {
     pub(in crate::share) fn retry_backoff(&self, delivery_count: i16, seed: u64) -> Duration {
         retry_backoff(self.backoff, self.backoff_max, delivery_count, seed)
     }
-}
-
-/// Returns the retry backoff after `delivery_count` deliveries. `seed` selects the jitter, which spreads out records that
-/// failed together.
-pub(crate) fn retry_backoff(first: Duration, longest: Duration, delivery_count: i16, seed: u64) -> Duration {
-    let delivery_count = u32::from(delivery_count.unsigned_abs());
-    let wait = first.saturating_mul(delivery_count.saturating_pow(4)).min(longest);
-    let jitter =
-        u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(delivery_count) % 201).unwrap_or(0);
-    (wait / 1000).saturating_mul(900 + jitter)
 }
 
 #[cfg(test)]
