@@ -109,7 +109,7 @@ impl JobId {
         (self.timestamp, self.source, self.offset)
     }
 
-    pub(super) fn queue(self) -> QueueTag {
+    pub(crate) fn queue(self) -> QueueTag {
         self.queue
     }
 

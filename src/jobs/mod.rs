@@ -27,6 +27,8 @@ mod headers;
 mod id;
 mod listing;
 mod lost;
+#[cfg(feature = "kafka")]
+mod options;
 mod push_ack;
 #[cfg(feature = "cron")]
 mod recurring;
@@ -45,6 +47,8 @@ pub use id::JobId;
 pub(crate) use id::QueueTag;
 pub(crate) use listing::{ListedJob, list_scheduled, list_unfinished};
 pub(crate) use lost::{keep_losses_for_jobs, record_dropped_jobs};
+#[cfg(feature = "kafka")]
+pub(crate) use options::{JobOptions, count_job_options};
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
 pub(crate) use recurring::Payload;

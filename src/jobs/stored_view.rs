@@ -34,6 +34,8 @@ pub(crate) struct StoredQueueView {
     lost: Arc<LostJobs>,
     read_at: Timestamp,
     queue: StoredQueue,
+    #[cfg(feature = "kafka")]
+    settings: Result<Option<crate::config::ShareConsumerConfig>>,
     skips_aborted_jobs: bool,
     /// The partition of `__thalweg_jobs`, if it exists.
     store: Option<Arc<Partition>>,
@@ -100,7 +102,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
         let (store, loaded) = store.as_mut().map_err(|error| error.clone())?;
         let settings = all_settings.as_ref().map_err(Error::clone).and_then(|all| all.of(name));
         let limits = settings.clone().map(|settings| JobLimits::new(&settings.unwrap_or_default()));
-        let dead_letters = settings.and_then(|settings| {
+        let dead_letters = settings.clone().and_then(|settings| {
             let letters =
                 settings.and_then(|settings| settings.get_dead_letter_topic()).unwrap_or_else(|| format!("dlq.{name}"));
             let partitions: Result<_> =
@@ -114,6 +116,8 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
             queue: loaded.queues.remove(&topic_id).unwrap_or_else(|| StoredQueue::new(topic_id)),
+            #[cfg(feature = "kafka")]
+            settings,
             skips_aborted_jobs: limits.as_ref().is_ok_and(|limits| limits.skips_aborted_jobs),
             store: store.clone(),
             partitions: Vec::new(),
@@ -350,6 +354,21 @@ impl QueueView for StoredQueueView {
         ids.iter()
             .filter_map(|id| self.scheduled.get(id))
             .try_for_each(|(_, position)| read_entry_at(position, &mut *visit))
+    }
+
+    #[cfg(feature = "kafka")]
+    fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
+        self.settings.clone()
+    }
+
+    #[cfg(feature = "kafka")]
+    fn key_window_count(&self) -> u64 {
+        self.queue.state.key_window_count()
+    }
+
+    #[cfg(feature = "kafka")]
+    fn jobs_with_stored_success(&self) -> Vec<JobId> {
+        self.queue.state.jobs_with_stored_success()
     }
 
     #[cfg(feature = "cron")]

@@ -58,6 +58,18 @@ pub(crate) trait QueueView {
     /// Visits the records of those scheduled jobs that are still in the schedule, in any order.
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()>;
 
+    /// Returns the stored settings, or `None` if the queue has none.
+    #[cfg(feature = "kafka")]
+    fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>>;
+
+    /// Returns the number of finished jobs that hold a unique key.
+    #[cfg(feature = "kafka")]
+    fn key_window_count(&self) -> u64;
+
+    /// Returns the jobs whose success is in the job store, which include all that have a result.
+    #[cfg(feature = "kafka")]
+    fn jobs_with_stored_success(&self) -> Vec<JobId>;
+
     #[cfg(feature = "cron")]
     fn recurring_jobs(&self) -> Vec<RecurringJob>;
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
+use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, ResourceSpecifier};
 use rdkafka::client::{Client, ClientContext, DefaultClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -15,7 +15,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
 use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
-use super::native::{NativeError, describe_group_settings, describe_topic, list_offsets};
+use super::native::{NativeError, create_topic, describe_group_settings, describe_topic, list_offsets};
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
@@ -254,6 +254,12 @@ impl ClusterAdmin {
         }
     }
 
+    /// Returns a topic's settings without retrying, or `None` if the cluster does not disclose them.
+    pub(super) fn disclosed_topic_config(&self, name: &str) -> ClusterResult<Option<TopicConfig>> {
+        let entries = self.describe_topic_config_once(name)?;
+        (!entries.is_empty()).then(|| Self::parse_topic_config(&entries)).transpose()
+    }
+
     fn parse_topic_config(entries_by_key: &HashMap<String, String>) -> ClusterResult<TopicConfig> {
         const COPIED_TOPIC_CONFIG_KEYS: [&str; 6] = [
             "cleanup.policy",
@@ -377,23 +383,38 @@ impl ClusterAdmin {
         partition_count: i32,
         settings: &[(&str, &str)],
     ) -> ClusterResult<bool> {
-        let topic = NewTopic::new(name, partition_count, TopicReplication::Fixed(-1));
-        let topic = settings.iter().fold(topic, |topic, (key, value)| topic.set(key, value));
+        let operation = format!("create topic {name} on the cluster");
+        let is_new = match create_topic(self.admin.inner(), name, partition_count, settings, REQUEST_TIMEOUT) {
+            Ok(()) => true,
+            Err(NativeError { code: RDKafkaErrorCode::TopicAlreadyExists, .. }) => false,
+            // Negative codes are those of librdkafka, for which the state of the connection says more.
+            Err(NativeError { code, .. }) if is_transient(code) && (code as i32) < 0 => {
+                return Err(self.classify_error(&operation, &KafkaError::AdminOp(code)));
+            }
+            Err(NativeError { code, text }) => {
+                let (error, reason) =
+                    (KafkaError::AdminOp(code), format!("{code}: {}", text.replace(char::is_control, " ")));
+                return Err(classify(
+                    &operation,
+                    &error,
+                    Some(reason).filter(|reason| !reason.contains(&format!("({text})"))),
+                ));
+            }
+        };
+        self.wait_for_topic(name);
+        Ok(is_new)
+    }
+
+    /// Raises the partition count of a topic to `count`.
+    pub(super) fn add_partitions(&self, name: &str, count: i32) -> ClusterResult<()> {
         let options =
             AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
-        let created = crate::wait::block_on(self.admin.create_topics([&topic], &options));
-        match created.map_err(|error| self.classify_error("create a topic", &error))?.pop() {
-            None | Some(Ok(_)) => {
-                self.wait_for_topic(name);
-                Ok(true)
-            }
-            Some(Err((_, RDKafkaErrorCode::TopicAlreadyExists))) => {
-                self.wait_for_topic(name);
-                Ok(false)
-            }
-            Some(Err((_, code))) => {
-                Err(classify(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None))
-            }
+        let (operation, request) =
+            (format!("add partitions to topic {name}"), NewPartitions::new(name, count.unsigned_abs() as usize));
+        let added = crate::wait::block_on(self.admin.create_partitions([&request], &options));
+        match added.map_err(|error| self.classify_error(&operation, &error))?.pop() {
+            None | Some(Ok(_)) => Ok(()),
+            Some(Err((_, code))) => Err(classify(&operation, &KafkaError::AdminOp(code), None)),
         }
     }
 

@@ -21,4 +21,4 @@ mod native;
 mod threads;
 
 pub use client::{Cluster, ClusterConfig};
-pub use mirror::{Mirror, MirrorConfig, MirrorStats};
+pub use mirror::{MigrationNotice, Mirror, MirrorConfig, MirrorStats};

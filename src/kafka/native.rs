@@ -1,4 +1,5 @@
-//! Bindings to librdkafka's share consumer and to its requests for topic ids and group settings, which the rdkafka crate does not wrap.
+//! Bindings that the rdkafka crate lacks: the share consumer, topic ids, group settings, commits with a timeout, and the reason why a
+//! topic was refused.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
@@ -95,6 +96,99 @@ impl Drop for NativeShareConsumer {
         if let Err(error) = unsafe { take_error(ffi::rd_kafka_share_destroy(self.0.as_ptr())) } {
             tracing::warn!("cannot close a share consumer: {}", error.text);
         }
+    }
+}
+
+/// A commit whose response has not been read. It must be dropped before its client.
+pub(super) struct PendingCommit(NonNull<ffi::rd_kafka_queue_t>);
+
+// SAFETY: the queues of librdkafka are thread-safe.
+unsafe impl Send for PendingCommit {}
+
+impl PendingCommit {
+    /// Sends a commit. librdkafka's synchronous one waits for as long as the cluster is silent.
+    pub(super) fn start<C: ClientContext>(
+        client: &Client<C>,
+        offsets: &TopicPartitionList,
+    ) -> Result<Self, NativeError> {
+        // SAFETY: the client is alive, and librdkafka copies the list. The request has its own reference to the queue.
+        unsafe {
+            let queue = NonNull::new(ffi::rd_kafka_queue_new(client.native_ptr()));
+            let commit = PendingCommit(queue.ok_or(RDKafkaErrorCode::CriticalSystemResource)?);
+            let code = ffi::rd_kafka_commit_queue(
+                client.native_ptr(),
+                offsets.ptr(),
+                commit.0.as_ptr(),
+                None,
+                ptr::null_mut(),
+            );
+            check_code(code).map(|()| commit)
+        }
+    }
+
+    /// Waits up to `timeout` for the response, which is an error if any partition was refused.
+    pub(super) fn wait(&self, timeout: Duration) -> Option<Result<(), NativeError>> {
+        // SAFETY: the queue is alive. The event owns its list, which is null or has `cnt` elements, and is destroyed once.
+        unsafe {
+            let event = NonNull::new(ffi::rd_kafka_queue_poll(self.0.as_ptr(), millis(timeout)))?.as_ptr();
+            let result = check_code(ffi::rd_kafka_event_error(event)).and_then(|()| {
+                let Some(list) = ffi::rd_kafka_event_topic_partition_list(event).as_ref() else { return Ok(()) };
+                (0..usize::try_from(list.cnt).unwrap_or(0)).try_for_each(|at| check_code((*list.elems.add(at)).err))
+            });
+            ffi::rd_kafka_event_destroy(event);
+            Some(result)
+        }
+    }
+}
+
+impl Drop for PendingCommit {
+    fn drop(&mut self) {
+        // SAFETY: the queue and its client are alive, and nothing uses this reference afterwards.
+        unsafe { ffi::rd_kafka_queue_destroy(self.0.as_ptr()) }
+    }
+}
+
+/// Creates a topic with the cluster's default replication factor. An error has the broker's explanation.
+pub(super) fn create_topic<C: ClientContext>(
+    client: &Client<C>,
+    name: &str,
+    partitions: i32,
+    settings: &[(&str, &str)],
+    timeout: Duration,
+) -> Result<(), NativeError> {
+    let mut text = [0; 256];
+    // SAFETY: the client outlives the queue, librdkafka copies the strings, the topic and the options, and each object is destroyed
+    // once. A poll without a timeout returns the request's event, which owns the results and their texts.
+    unsafe {
+        let mut topic =
+            ffi::rd_kafka_NewTopic_new(c_string(name).as_ptr(), partitions, -1, text.as_mut_ptr(), text.len());
+        if topic.is_null() {
+            return Err(NativeError { code: RDKafkaErrorCode::InvalidPartitions, text: to_string(text.as_ptr()) });
+        }
+        for (key, value) in settings {
+            ffi::rd_kafka_NewTopic_set_config(topic, c_string(key).as_ptr(), c_string(value).as_ptr());
+        }
+        let options =
+            ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        ffi::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
+        ffi::rd_kafka_AdminOptions_set_operation_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
+        let queue = ffi::rd_kafka_queue_new(client.native_ptr());
+        ffi::rd_kafka_CreateTopics(client.native_ptr(), &raw mut topic, 1, options, queue);
+        ffi::rd_kafka_AdminOptions_destroy(options);
+        ffi::rd_kafka_NewTopic_destroy(topic);
+        let event = ffi::rd_kafka_queue_poll(queue, -1);
+        let result =
+            explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
+                let mut count = 0;
+                let results = ffi::rd_kafka_CreateTopics_result_topics(event, &raw mut count);
+                if count == 0 || (*results).is_null() {
+                    return Err(RDKafkaErrorCode::BadMessage.into());
+                }
+                explain(ffi::rd_kafka_topic_result_error(*results), ffi::rd_kafka_topic_result_error_string(*results))
+            });
+        ffi::rd_kafka_event_destroy(event);
+        ffi::rd_kafka_queue_destroy(queue);
+        result
     }
 }
 

@@ -4,17 +4,17 @@ use std::fmt;
 use std::time::Duration;
 
 use super::calls::{PushJob, tracker_for_push};
-use super::cluster::{delayed_record, job_id_of, scheduled_job_id_of, unsupported};
-use super::queue::{Backend, ClusterBackend, Queue};
+#[cfg(feature = "kafka")]
+use super::cluster::PushOptions;
+use super::queue::{Backend, Queue};
 use crate::client_types::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
-use crate::jobs::{KeyMode, NewJob, PushAck, Pushed};
+use crate::jobs::{KeyMode, NewJob, PushAck};
 use crate::share::{ATTEMPTS_HEADER, Priority};
 use crate::sync::{Arc, Ordering};
 use crate::types::{IntoTimestamp, Timestamp};
-use crate::wait::Reply;
 
 /// The name of the header with a W3C trace context.
 pub(super) const TRACEPARENT_HEADER: &str = "traceparent";
@@ -151,11 +151,15 @@ impl<'a> JobBuilder<'a> {
     /// the job is appended. So do a [`Queue::push_all`] that follows it, and a push that finds 1024 others deferred.
     /// The push does not wait for further space, even if `store.full.policy` is `block`.
     ///
+    /// On a cluster, a push is deferred in the same way while 32 MiB of jobs are on their way. If there is no room for a minute, it fails
+    /// with [`BufferExhausted`](ErrorKind::BufferExhausted) or [`Timeout`](ErrorKind::Timeout).
+    ///
     /// # Errors
     ///
     /// The acknowledgement reports all errors. After these, no job was stored:
     ///
     /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or oversized key, a reserved header, a negative time, or attempts out of range.
+    ///   On a cluster, also for a delay that reaches the retention of the retry topic.
     /// - [`IllegalState`](ErrorKind::IllegalState) for a new key if the queue holds `queue.unique.max.keys` keys.
     /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for a priority if the queue's name has more than 233 characters.
     /// - [`Serialization`](ErrorKind::Serialization) or [`RecordTooLarge`](ErrorKind::RecordTooLarge).
@@ -195,13 +199,16 @@ impl<'a> JobBuilder<'a> {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
                 PushAck::from_reply(client.start_stamped(request))
             }
-            Backend::Cluster(_) if priority != Priority::Normal => PushAck::new(Err(unsupported("priorities"))),
-            Backend::Cluster(_) if key.is_some() => PushAck::new(Err(unsupported("unique and replaceable jobs"))),
-            Backend::Cluster(_) if max_attempts.is_some() => {
-                PushAck::new(Err(unsupported("the attempts of a single job")))
+            #[cfg(feature = "kafka")]
+            Backend::Cluster(cluster) => {
+                let options = PushOptions {
+                    due_at,
+                    priority,
+                    has_job_key: key.is_some(),
+                    has_own_attempts: max_attempts.is_some(),
+                };
+                cluster.push(record, options).map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply)
             }
-            Backend::Cluster(cluster) => push_to_cluster(queue, cluster, &record, due_at)
-                .map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply),
         }
     }
 }
@@ -224,24 +231,6 @@ fn new_job<'a>(
 ) -> NewJob<'a> {
     let key = key.map(|(key, mode)| (key.as_slice(), *mode));
     NewJob { record: record.as_record(), priority, due_at, key, stamp: None }
-}
-
-fn push_to_cluster(
-    queue: &Queue,
-    cluster: &ClusterBackend,
-    record: &OwnedRecord,
-    due_at: Option<Timestamp>,
-) -> Result<Reply<Pushed>> {
-    let record = ProducerRecord { topic: queue.name(), ..record.as_record() };
-    let delayed = due_at.map(|at| delayed_record(&cluster.topics, cluster.max_job_bytes, &record, at)).transpose()?;
-    let id = delayed.as_ref().map(|(id, _)| scheduled_job_id_of(queue.name(), *id));
-    let sent = queue.producer().try_send(delayed.as_ref().map_or(record, |(_, delayed)| delayed.as_record()));
-    let (reply, slot) = Reply::pending();
-    sent.map_err(|refused| refused.error)?.on_complete(move |sent| {
-        let id = sent.map(|sent| id.unwrap_or_else(|| job_id_of(&sent.partition, sent.offset, sent.timestamp)));
-        slot.complete(id.map(|id| Pushed { id, is_duplicate: false }));
-    });
-    Ok(reply)
 }
 
 /// Prints the options, but not the payload.

@@ -6,6 +6,7 @@ use super::calls::{
     AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, PurgeQueue, SetPaused,
     list_jobs, tracker,
 };
+#[cfg(feature = "kafka")]
 use super::cluster::{job_id_of, scheduled_job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
@@ -13,7 +14,7 @@ use crate::broker::Broker;
 use crate::client_types::RecordMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::jobs::{JobCompletion, JobId, JobStatus, ListedJob};
 use crate::schedule::ScheduledId;
 use crate::share::Priority;
@@ -80,7 +81,7 @@ impl Queue {
     /// Returns the status of a job. The time does not depend on the backlog, and the call does not wait for a sync.
     ///
     /// There are two exceptions. The first time that a queue needs the id of a scheduled job, the call indexes its jobs. And it waits
-    /// for the result of a handler that has succeeded after losing its job.
+    /// for the result of a handler that has succeeded after losing its job. [On a cluster](crate::manual::cluster#queues), it makes requests.
     ///
     /// ```
     /// use thalweg::queue::JobStatus;
@@ -104,6 +105,10 @@ impl Queue {
     /// - [`Closed`](ErrorKind::Closed), or an error from reading the job's state.
     /// - The error of an [unavailable partition](crate::manual::engine#missing-job-state) that the answer depends on.
     pub fn status(&self, id: impl Into<JobId>) -> Result<JobStatus> {
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(cluster) = self.backend() {
+            return cluster.status(id.into());
+        }
         self.call("the status of a job", GetJobStatus { queue: self.shared_name(), id: id.into() })
     }
 
@@ -115,7 +120,8 @@ impl Queue {
         match self.backend() {
             Backend::Local(engine) => call.serve(engine),
             Backend::Ipc(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
-            Backend::Cluster(_) => JobCompletion::new(Err(unsupported("waiting for a job")), call.id),
+            #[cfg(feature = "kafka")]
+            Backend::Cluster(cluster) => cluster.finished(call.id),
         }
     }
 
@@ -145,7 +151,9 @@ impl Queue {
         let id = id.into();
         let engine = match self.backend() {
             Backend::Local(engine) if engine.linger_timer.has_thread() => engine,
-            Backend::Local(_) | Backend::Cluster(_) => return self.cancel(id),
+            Backend::Local(_) => return self.cancel(id),
+            #[cfg(feature = "kafka")]
+            Backend::Cluster(_) => return self.cancel(id),
             Backend::Ipc(client) => {
                 return CompletionFuture::new(client.start(&CancelJob { queue: self.shared_name(), id })).await;
             }
@@ -165,10 +173,13 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was sent to another topic, or with `acks=0`. Also the
     /// errors of [`status`](Queue::status).
     pub fn job_id(&self, sent: &RecordMetadata) -> Result<JobId> {
-        if matches!(self.backend(), Backend::Cluster(_)) {
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(_) = self.backend() {
             let is_of_queue = sent.partition.topic() == self.name() && 0 <= sent.offset;
             let id = is_of_queue.then(|| job_id_of(&sent.partition, sent.offset, sent.timestamp));
-            return id.ok_or_else(|| Error::illegal_argument("the record was sent to another topic, or with acks=0"));
+            return id.ok_or_else(|| {
+                crate::error::Error::illegal_argument("the record was sent to another topic, or with acks=0")
+            });
         }
         self.call("job_id", GetIdOfSent { queue: self.shared_name(), sent: sent.clone() })
     }
@@ -202,6 +213,7 @@ impl Queue {
     /// [`status`](Queue::status).
     #[doc(hidden)]
     pub fn scheduled_job_id(&self, scheduled: ScheduledId) -> Result<JobId> {
+        #[cfg(feature = "kafka")]
         if let Backend::Cluster(_) = self.backend() {
             return Ok(scheduled_job_id_of(self.name(), scheduled));
         }
@@ -236,6 +248,7 @@ impl Queue {
         let listed = match self.backend() {
             Backend::Local(engine) => return list_jobs(&*tracker(engine, self.name())?, is_scheduled, max, convert),
             Backend::Ipc(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
+            #[cfg(feature = "kafka")]
             Backend::Cluster(_) => return Err(unsupported("listing jobs")),
         };
         let convert = |JobInfo { id, status, priority, key, value, headers }: JobInfo| {

@@ -81,7 +81,7 @@ impl DeadLetter {
     }
 
     /// Returns whether the dead letter holds a copy of its record.
-    pub(super) fn contains_original_record(&self) -> bool {
+    pub(crate) fn contains_original_record(&self) -> bool {
         let is_copied =
             |(name, _): &(String, _)| name == EMPTY_ORIGINAL_RECORD_HEADER || !name.starts_with(DEAD_LETTER_PREFIX);
         self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
@@ -90,7 +90,7 @@ impl DeadLetter {
     /// Returns whether a record with this timestamp can be the original record of this dead letter. Some dead letters
     /// do not store the original timestamp, namely those that Kafka wrote and those for corrupt records. For them, this
     /// always returns true.
-    pub(super) fn may_match_original_timestamp(&self, timestamp: Timestamp) -> bool {
+    pub(crate) fn may_match_original_timestamp(&self, timestamp: Timestamp) -> bool {
         let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
         timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
     }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+#[cfg(feature = "kafka")]
 use super::cluster::ClusterPool;
 use super::delivery::{Acquired, Delivery};
 use super::end::{End, IntoEnd, catch_job_panic};
@@ -12,7 +13,7 @@ use super::source::Pool;
 use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::wait::{CompletionFuture, Waiter};
+use crate::wait::Waiter;
 
 /// A source of records for a pool of workers. Each record is delivered to one of any number of threads and tasks, and
 /// clones share the same pool. Created by [`ShareConsumer::into_deliveries`](super::ShareConsumer::into_deliveries). It
@@ -58,7 +59,7 @@ pub struct Deliveries(pub(super) Source);
 pub(super) enum Source {
     Local(Arc<WorkerPool>),
     Ipc(Arc<IpcPool>),
-    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this pool"))]
+    #[cfg(feature = "kafka")]
     Cluster(Arc<ClusterPool>),
 }
 
@@ -70,6 +71,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => &**pool,
             Source::Ipc(pool) => &**pool,
+            #[cfg(feature = "kafka")]
             Source::Cluster(pool) => &**pool,
         }
     }
@@ -88,6 +90,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire(is_for_handler)?.map(Delivery::local)),
             Source::Ipc(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
+            #[cfg(feature = "kafka")]
             Source::Cluster(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::cluster)),
         }
     }
@@ -107,6 +110,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire_within(timeout, is_for_handler)?.map(Delivery::local)),
             Source::Ipc(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::remote)),
+            #[cfg(feature = "kafka")]
             Source::Cluster(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::cluster)),
         }
     }
@@ -124,6 +128,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_async().await?.map(Delivery::local)),
             Source::Ipc(pool) => Ok(pool.take_async(false).await?.map(Delivery::remote)),
+            #[cfg(feature = "kafka")]
             Source::Cluster(pool) => Ok(pool.take_async(false).await?.map(Delivery::cluster)),
         }
     }
@@ -133,6 +138,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_for_async_handler(idle).await?.map(Delivery::local)),
             Source::Ipc(pool) => Ok(pool.take_async(true).await?.map(Delivery::remote)),
+            #[cfg(feature = "kafka")]
             Source::Cluster(pool) => Ok(pool.take_async(true).await?.map(Delivery::cluster)),
         }
     }
@@ -195,6 +201,7 @@ impl Deliveries {
                     next = pool.exchange(&slot, job, end).map(|job| Delivery(Acquired::Local(job)))
                 }
                 (Acquired::Local(job), _) => job.end(end).detach(),
+                #[cfg(feature = "kafka")]
                 (Acquired::Cluster(job), _) => job.end(end).detach(),
                 (Acquired::Ipc(job), _) => job.end(end, false).detach(),
             }
@@ -248,8 +255,9 @@ impl Deliveries {
             pool.gate().finish_close(&waiter);
             let count = match &deliveries.0 {
                 Source::Local(pool) => pool.release_all_in_task(),
-                Source::Ipc(pool) => CompletionFuture::new(pool.start_release()).await,
-                Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
+                Source::Ipc(pool) => pool.release_all_async().await,
+                #[cfg(feature = "kafka")]
+                Source::Cluster(pool) => pool.release_all_async().await,
             };
             released = add_counts(released, count);
         }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::time::Duration;
 
+#[cfg(feature = "kafka")]
 use super::cluster::ClusterDelivery;
 use super::end::{End, IntoEnd, failure_reason};
 use super::ipc::IpcDelivery;
@@ -33,6 +34,7 @@ pub struct Delivery(pub(super) Acquired);
 pub(super) enum Acquired {
     Local(Box<LocalDelivery>),
     Ipc(Box<IpcDelivery>),
+    #[cfg(feature = "kafka")]
     Cluster(Box<ClusterDelivery>),
 }
 
@@ -45,6 +47,7 @@ impl Delivery {
         Delivery(Acquired::Ipc(Box::new(job)))
     }
 
+    #[cfg(feature = "kafka")]
     pub(super) fn cluster(job: Box<ClusterDelivery>) -> Self {
         Delivery(Acquired::Cluster(job))
     }
@@ -53,6 +56,7 @@ impl Delivery {
         match &self.0 {
             Acquired::Local(job) => &**job,
             Acquired::Ipc(job) => &**job,
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.lease(),
         }
     }
@@ -159,6 +163,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.end(end.into_end()),
             Acquired::Ipc(job) => job.end(end.into_end(), true),
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.end(end.into_end()),
         }
     }
@@ -173,6 +178,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.end_async(end).await,
             Acquired::Ipc(job) => job.end(end, true).await,
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.end(end).await,
         }
     }
@@ -182,6 +188,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.submit_async(end).await,
             Acquired::Ipc(job) => job.end(end, false),
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.end(end),
         }
     }
@@ -191,6 +198,7 @@ impl Delivery {
         match &mut self.0 {
             Acquired::Local(job) => job.release_on_drop(),
             Acquired::Ipc(job) => job.release_on_drop(),
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.release_on_drop(),
         }
     }
@@ -220,6 +228,7 @@ impl Deref for Delivery {
         match &self.0 {
             Acquired::Local(job) => job.record(),
             Acquired::Ipc(job) => job.record(),
+            #[cfg(feature = "kafka")]
             Acquired::Cluster(job) => job.record(),
         }
     }

@@ -99,7 +99,7 @@ impl JobRecord {
 }
 
 /// Copies a record into an owned [`ConsumedRecord`].
-pub(super) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
+pub(crate) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
     ConsumerRecord::new(partition, *record).into()
 }
 

@@ -201,6 +201,7 @@ mod async_workers;
 mod browser;
 mod builder;
 pub(crate) mod calls;
+#[cfg(feature = "kafka")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "clusters are not simulated")]
 mod cluster;
 mod control;
@@ -239,8 +240,9 @@ pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
 pub(crate) use cluster::{
     Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember,
-    PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, SharedRecord, TopicInfo, cluster_error,
-    delayed_record, is_retry_header, start_record_of_empty_queue,
+    Import, PartitionId, PortableJob, QueueTopics, QueueTransport, RetryTopic, ShareClient, SharedRecord, TopicInfo,
+    cluster_error, delayed_record, is_retry_header, job_id_of, record_of_new_retry_topic, retry_partitions_for,
+    start_record_of_empty_queue,
 };
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};
@@ -250,7 +252,9 @@ pub use end::{End, IntoEnd};
 pub(crate) use ipc::{LentJobs, WorkerProcesses};
 pub use job_record::JobRecord;
 #[cfg(feature = "kafka")]
-pub(crate) use job_record::owned_headers;
+pub(crate) use job_record::{owned_headers, to_consumed_record};
+#[cfg(feature = "kafka")]
+pub(crate) use peek::read_unfinished_records;
 pub use queue::{Queue, QueueConfig};
 pub use share_consumer::{AcknowledgeType, ShareConsumer};
 pub use signal::StopCause;

@@ -146,7 +146,7 @@ impl ReadOnlyBroker {
 
 /// Reads unfinished records starting at offset `from`, until `convert` has accepted `max` of them. `next_unfinished`
 /// maps an offset to the first unfinished offset at or after it.
-pub(super) fn read_unfinished_records<T>(
+pub(crate) fn read_unfinished_records<T>(
     partition: &Partition,
     next_unfinished: impl Fn(Offset) -> Offset,
     from: Offset,

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
-use super::cluster::{Backlog, EmptyCheck, QueueTopics, unsupported};
 #[cfg(feature = "kafka")]
-use super::cluster::{ClusterPool, ClusterQueue, ClusterQueueSettings};
+use super::cluster::{ClusterBackend, ClusterPool, ClusterQueueSettings, EmptyCheck, RetryTopic, unsupported};
 use super::deliveries::{Deliveries, Source, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
@@ -52,15 +51,8 @@ pub(super) enum Backend {
     Local(Arc<Engine>),
     Ipc(Arc<Client>),
     /// A Kafka cluster, which has few of these calls.
-    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this backend"))]
+    #[cfg(feature = "kafka")]
     Cluster(Arc<ClusterBackend>),
-}
-
-#[derive(Debug)]
-pub(super) struct ClusterBackend {
-    pub(super) topics: QueueTopics,
-    pub(super) max_job_bytes: usize,
-    backlog: Backlog,
 }
 
 /// The settings of a [`Queue`]. [`Broker::queue_with`] stores them with the queue.
@@ -397,22 +389,19 @@ impl Queue {
     /// Creates the handle of a queue whose topics exist on a cluster.
     #[cfg(feature = "kafka")]
     pub(crate) fn for_cluster(
-        queue: ClusterQueue,
+        retry_topic: Arc<RetryTopic>,
         settings: ClusterQueueSettings,
         producer: Producer,
         max_job_bytes: usize,
     ) -> Self {
-        let backlog = Backlog::new(queue.clone(), settings.isolation);
+        let (producer, deferred_pushes) = (Arc::new(producer), Arc::default());
+        let backend = ClusterBackend::new(&retry_topic, &settings, max_job_bytes, &producer, &deferred_pushes);
         Queue {
-            name: Arc::clone(&queue.topics.jobs),
-            producer: Arc::new(producer),
-            backend: Backend::Cluster(Arc::new(ClusterBackend {
-                topics: queue.topics.clone(),
-                max_job_bytes,
-                backlog,
-            })),
-            deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Cluster(ClusterPool::new(queue, settings))),
+            name: Arc::clone(&retry_topic.queue().topics.jobs),
+            producer,
+            backend: Backend::Cluster(Arc::new(backend)),
+            deferred_pushes,
+            deliveries: Deliveries(Source::Cluster(ClusterPool::new(retry_topic, settings))),
         }
     }
 
@@ -434,10 +423,12 @@ impl Queue {
     }
 
     /// Runs a call in the process that has the directory open. On a cluster, it fails with an error that names `feature`.
+    #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only a cluster lacks features"))]
     pub(super) fn call<C: Run<Engine>>(&self, feature: &str, call: C) -> Result<C::Response> {
         match &self.backend {
             Backend::Local(engine) => call.run(engine),
             Backend::Ipc(client) => client.call(&call),
+            #[cfg(feature = "kafka")]
             Backend::Cluster(_) => Err(unsupported(feature)),
         }
     }
@@ -445,7 +436,7 @@ impl Queue {
     fn now(&self) -> Timestamp {
         match &self.backend {
             Backend::Local(engine) => engine.clock.now(),
-            Backend::Ipc(_) | Backend::Cluster(_) => SystemClock.now(),
+            _ => SystemClock.now(),
         }
     }
 
@@ -460,11 +451,15 @@ impl Queue {
     /// Blocks until a record of the producer cannot overtake a [deferred](super::JobBuilder::push) job.
     #[inline]
     pub(crate) fn finish_deferred_pushes(&self) {
-        if 0 < self.deferred_pushes.load(Ordering::Acquire)
-            && let Backend::Local(engine) = &self.backend
-            && engine.check_not_forked().is_ok()
-        {
-            engine.deferred_appends.finish(&self.name);
+        if 0 < self.deferred_pushes.load(Ordering::Acquire) {
+            match &self.backend {
+                Backend::Local(engine) if engine.check_not_forked().is_ok() => {
+                    engine.deferred_appends.finish(&self.name)
+                }
+                #[cfg(feature = "kafka")]
+                Backend::Cluster(cluster) => cluster.finish_deferred_pushes(),
+                _ => {}
+            }
         }
     }
 
@@ -593,8 +588,9 @@ impl Queue {
     ///
     /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
+        #[cfg(feature = "kafka")]
         if let Backend::Cluster(cluster) = &self.backend {
-            let check = EmptyCheck::new(&cluster.backlog);
+            let check = cluster.empty_check();
             return self.run_on_threads(workers, || {
                 self.deliveries.work_until(&handler, EmptyCheck::INTERVAL, || check.is_empty())
             });
@@ -627,6 +623,7 @@ impl Queue {
 
     /// Acquires a job for a handler. If none is available, first does the background work that could make one available.
     pub(super) fn take_due(&self) -> Result<Option<Delivery>> {
+        #[cfg(feature = "kafka")]
         if let Backend::Cluster(_) = self.backend {
             return Err(unsupported("run_due"));
         }
@@ -728,11 +725,13 @@ impl Queue {
     }
 
     /// Counts the unfinished jobs, or at least `enough` of them.
+    #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only a cluster reads jobs to count them"))]
     fn count(&self, enough: u64) -> Result<u64> {
-        match &self.backend {
-            Backend::Cluster(cluster) => cluster.backlog.count(enough),
-            _ => self.call("counting jobs", CountJobs { queue: self.shared_name() }),
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(cluster) = &self.backend {
+            return cluster.count(enough);
         }
+        self.call("counting jobs", CountJobs { queue: self.shared_name() })
     }
 
     /// Returns whether all jobs are done.

@@ -2,9 +2,10 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::completion::Completion;
+use super::deadlines::Deadlines;
 use super::oneshot::OneShot;
 use super::waiters::Waiter;
 use crate::error::{Error, Result};
@@ -61,6 +62,11 @@ impl<T: Clone> Reply<T> {
                 return result;
             }
         }
+    }
+
+    /// Waits for the result in an async task. Returns `None` if `deadline` passes first.
+    pub(crate) async fn wait_async(&self, deadlines: &Deadlines, deadline: Instant) -> Option<Result<T>> {
+        self.result.wait_async(deadlines, Some(deadline)).await
     }
 
     /// Passes an error to `log` when it arrives, for a caller that will not read the result.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressStyle};
-use thalweg::kafka::{Mirror as LibraryMirror, MirrorConfig, MirrorStats};
+use thalweg::kafka::{MigrationNotice, Mirror as LibraryMirror, MirrorConfig, MirrorStats};
 use thalweg::{Broker, BrokerConfig, ErrorKind, TopicDescription};
 
 use crate::cli::GlobalOptions;
@@ -23,6 +23,7 @@ const PROGRESS_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 Examples:
   thalweg mirror --to kafka:9092 --topics 'app-.*'     replicate until Ctrl-C
+  thalweg mirror --preview                             list what a migration leaves behind
   thalweg mirror --to kafka:9092 --once --groups       migrate a directory to a cluster
   thalweg mirror --from kafka:9092 --once              copy a cluster's topics";
 
@@ -30,7 +31,7 @@ Examples:
 ///
 /// No application may have the directory open. A running application calls Broker::mirror instead.
 #[derive(Args, Debug)]
-#[command(after_help = EXAMPLES, group = ArgGroup::new("cluster").args(["to", "from"]).required(true))]
+#[command(after_help = EXAMPLES, group = ArgGroup::new("cluster").args(["to", "from", "preview"]).required(true).multiple(true))]
 pub(crate) struct Mirror {
     /// The cluster to replicate to. Replicated records are deleted locally once all groups have read them; see --keep
     #[arg(long, value_name = "HOST:PORT", alias = "bootstrap-server")]
@@ -44,9 +45,12 @@ pub(crate) struct Mirror {
     /// Exit when all existing records are replicated. The exit code is 1 if any were rejected and dead-lettered
     #[arg(long)]
     once: bool,
-    /// With --once: also translate the committed offsets of consumer groups, and move only the unfinished jobs of queues
+    /// With --once: also translate the committed offsets of consumer groups, and move only the unfinished jobs and the dead letters of queues
     #[arg(long, requires = "once")]
     groups: bool,
+    /// Change nothing, and list what --once --groups would leave behind of each queue. The application may be running
+    #[arg(long, alias = "dry-run", conflicts_with = "from")]
+    preview: bool,
     /// A prefix for the topic names on the target
     #[arg(long, default_value = "", value_name = "TEXT")]
     prefix: String,
@@ -84,6 +88,9 @@ impl Mirror {
         for (key, value) in properties::in_base_units(settings.collect::<Result<Vec<_>>>()?)? {
             config = config.property(&key, &value);
         }
+        if self.preview {
+            return print_preview(&common.open_read_only()?.preview_migration(&config)?, common.json);
+        }
         let stop = StopSignal::on_signals()?;
         if self.from.is_none() {
             common.open_read_only()?; // an empty directory must not become a data directory
@@ -97,6 +104,12 @@ impl Mirror {
             _ => error.into(),
         })?;
         let before = DirectorySnapshot::capture(&broker);
+        if self.groups && self.to.is_some() {
+            // The migration itself reports a queue that cannot be read.
+            for left in broker.preview_migration(&config).unwrap_or_default() {
+                notice(format_args!("thalweg: not migrated: {left}"));
+            }
+        }
         let mirror = broker.mirror(config)?;
         let mut notices = RetentionChangeReporter {
             broker: &broker,
@@ -176,6 +189,12 @@ impl Mirror {
                 notice(format_args!(
                     "replicated records are deleted locally once all consumer groups have read them; use --keep to \
                  retain them"
+                ));
+            }
+            if 0 < stats.dead_letters_migrated {
+                notice(format_args!(
+                    "moved {} with their queues",
+                    pluralize(stats.dead_letters_migrated, "dead letter")
                 ));
             }
             if self.groups {
@@ -294,11 +313,23 @@ impl RetentionChangeReporter<'_> {
     }
 }
 
+fn print_preview(notices: &[MigrationNotice], is_json: bool) -> Result<()> {
+    for left in notices {
+        let object = serde_json::json!({ "queue": left.queue, "kind": left.kind, "problem": left.problem, "advice": left.advice });
+        if is_json { writeln!(io::stdout(), "{object}") } else { writeln!(io::stdout(), "{left}") }?;
+    }
+    if notices.is_empty() {
+        notice(format_args!("the matching queues use nothing that a cluster lacks"));
+    }
+    Ok(())
+}
+
 fn print_json(stats: &MirrorStats) -> io::Result<()> {
     let object = serde_json::json!({
         "records": stats.records_mirrored(),
         "put_aside": stats.records_dead_lettered(),
         "lost": stats.lost,
+        "dead_letters": stats.dead_letters_migrated,
         "topics": stats.topics,
         "groups": stats.groups,
         "groups_ahead": stats.groups_ahead,

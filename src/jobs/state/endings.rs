@@ -161,6 +161,14 @@ impl QueueState {
         self.start_expiry();
     }
 
+    /// Returns the jobs whose success is stored, and has not expired.
+    #[cfg(feature = "kafka")]
+    pub(in crate::jobs) fn jobs_with_stored_success(&self) -> Vec<JobId> {
+        let successes =
+            self.outcomes.iter().filter(|(_, entry)| entry.kind == OutcomeKind::Done && !self.has_expired(*entry));
+        successes.map(|(id, _)| id).collect()
+    }
+
     /// Reports that the store is durable below `end`.
     pub(in crate::jobs) fn on_durable(&mut self, end: Offset) {
         if std::mem::replace(&mut self.durable_end, end) == end {

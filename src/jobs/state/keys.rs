@@ -103,6 +103,11 @@ impl QueueState {
         self.keys.holders.get(&hash).copied()
     }
 
+    #[cfg(feature = "kafka")]
+    pub(in crate::jobs) fn key_window_count(&self) -> u64 {
+        self.keys.windows.values().filter(|window| self.record.clock.now() < window.end()).count() as u64
+    }
+
     pub(super) fn window_holder(&self, hash: KeyHash) -> Option<JobId> {
         let window = self.keys.windows.get(&hash).filter(|window| self.record.clock.now() < window.end())?;
         JobId::from_parts(self.outcomes.queue(), window.0, window.2 as Source, window.1)

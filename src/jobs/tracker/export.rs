@@ -2,10 +2,11 @@
 
 use super::Tracker;
 use crate::config::IsolationLevel;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::id::JobId;
 use crate::record::Record;
 use crate::schedule::ScheduledId;
+use crate::share::attempts::DeliveryCount;
 use crate::share::{JobLocation, RecordProgress};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
@@ -15,8 +16,8 @@ use crate::types::{Offset, Timestamp};
 pub(crate) struct ExportedJob<'a> {
     pub(crate) id: JobId,
     pub(crate) record: Record<'a>,
-    /// The attempts that it has used, if it was ever delivered. One that is still running does not count.
-    pub(crate) used_attempts: Option<i16>,
+    /// `None` if it was never delivered. A delivery that is still running does not count.
+    pub(crate) deliveries: Option<DeliveryCount>,
     /// The time of the next attempt, if it waits for a retry.
     pub(crate) due_at: Option<Timestamp>,
 }
@@ -50,11 +51,15 @@ impl Tracker {
                 .fetch(offset, &FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted))?
                 .decode(true)?;
             for record in records.iter().filter(|record| record.offset() < end) {
-                let (used_attempts, due_at) = match share
+                let (total, due_at) = match share
                     .as_ref()
                     .map_or(Ok(RecordProgress::Waiting), |share| share.progress_of(record.offset()))?
                 {
-                    RecordProgress::Finished | RecordProgress::Archiving { .. } => continue,
+                    RecordProgress::Finished => continue,
+                    RecordProgress::Archiving { .. } => {
+                        let what = "the dead letter of a job has not been stored yet".to_owned();
+                        return Err(Error::new(ErrorKind::Timeout { what }).in_partition(partition.name()));
+                    }
                     RecordProgress::Waiting => (None, None),
                     RecordProgress::Acquired { attempt, .. } => (Some(attempt - 1), None),
                     RecordProgress::Retrying { attempts, due_at, .. } => (Some(attempts), Some(due_at)),
@@ -66,7 +71,9 @@ impl Tracker {
                 let has_ended = locked.final_outcome(id).is_some() || is_replaced;
                 drop(locked);
                 if !has_ended {
-                    visit(ExportedJob { id, record, used_attempts, due_at })?;
+                    let deliveries =
+                        share.as_ref().zip(total).map(|(share, total)| share.with_exemptions(record.offset(), total));
+                    visit(ExportedJob { id, record, deliveries, due_at })?;
                 }
             }
             if records.next_offset() <= offset {

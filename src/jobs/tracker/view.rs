@@ -117,6 +117,21 @@ impl QueueView for Tracker {
         Ok(())
     }
 
+    #[cfg(feature = "kafka")]
+    fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
+        self.context.shares.stored_queue_config(self.name())
+    }
+
+    #[cfg(feature = "kafka")]
+    fn key_window_count(&self) -> u64 {
+        self.lock().key_window_count()
+    }
+
+    #[cfg(feature = "kafka")]
+    fn jobs_with_stored_success(&self) -> Vec<JobId> {
+        self.lock().jobs_with_stored_success()
+    }
+
     #[cfg(feature = "cron")]
     fn recurring_jobs(&self) -> Vec<RecurringJob> {
         self.list_recurring()

@@ -21,7 +21,7 @@ use crate::kafka::failure::{ClusterFailure, config_failure};
 use crate::kafka::flush::flush;
 use crate::kafka::threads::spawn_poll_loop;
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
-use crate::queue::{QueueTopics, delayed_record, is_retry_header};
+use crate::queue::{RetryTopic, delayed_record, is_retry_header};
 use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, OnceLock, Ordering};
@@ -60,7 +60,7 @@ pub(super) enum ProducerRole {
     Application,
     /// The producer of a queue's handle, which can also schedule jobs for that queue.
     Jobs {
-        topics: QueueTopics,
+        retry_topic: Arc<RetryTopic>,
         max_job_bytes: usize,
     },
     /// The producer of a queue's retries, dead letters and state.
@@ -183,6 +183,9 @@ impl KafkaWriter {
             // The original is given up once its copy is acknowledged, whatever the cluster's properties say.
             client.remove("request.required.acks").remove("transactional.id").set("acks", "all");
             client.set("topic.metadata.propagation.max.ms", "2000"); // or a deleted topic would only cause timeouts
+            if client.get("reconnect.backoff.max.ms").is_none() {
+                client.set("reconnect.backoff.max.ms", "1000"); // reports on running jobs must arrive soon after an outage
+            }
             if is_compressed {
                 client.set("compression.type", "gzip");
             }
@@ -288,7 +291,7 @@ impl ProducerTransport for KafkaWriter {
         (out.key, out.payload, out.timestamp) = (record.key, record.value, record.timestamp);
         if !record.headers.is_empty() {
             // Workers would take these headers of a new job for its id and its attempts.
-            let is_push = matches!(&self.role, ProducerRole::Jobs { topics, .. } if record.topic == &*topics.jobs);
+            let is_push = matches!(&self.role, ProducerRole::Jobs { retry_topic, .. } if record.topic == &*retry_topic.queue().topics.jobs);
             let headers = record.headers.iter().filter(|(key, _)| !(is_push && is_retry_header(key)));
             let headers = headers.map(|(key, value)| Header { key, value: *value });
             out.headers = Some(headers.fold(OwnedHeaders::new(), OwnedHeaders::insert));
@@ -316,8 +319,8 @@ impl ProducerTransport for KafkaWriter {
 
     fn delayed_job(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<Option<(ScheduledId, OwnedRecord)>> {
         match &self.role {
-            ProducerRole::Jobs { topics, max_job_bytes } if record.topic == &*topics.jobs => {
-                delayed_record(topics, *max_job_bytes, record, at).map(Some)
+            ProducerRole::Jobs { retry_topic, max_job_bytes } if record.topic == &*retry_topic.queue().topics.jobs => {
+                delayed_record(retry_topic, *max_job_bytes, record, at).map(Some)
             }
             _ => Ok(None),
         }

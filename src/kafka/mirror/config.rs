@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::broker::Engine;
 use crate::client_types::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::Tracker;
+use crate::jobs::{QueueView, Tracker};
 use crate::kafka::admin::{REQUIRED_SETTINGS, check_addresses};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
@@ -167,6 +167,10 @@ impl MirrorConfig {
         if self.moves_queues {
             // `local_queues` reports the error.
             topics.retain(|topic| matches!(engine.jobs.tracker_of_topic(topic.name()), Ok(None)));
+            // The unhandled letters move with their queues.
+            let letters =
+                self.local_queues(engine)?.iter().map(|queue| queue.dead_letter_topic()).collect::<Result<Vec<_>>>()?;
+            topics.retain(|topic| letters.iter().all(|name| **name != **topic.name()));
         }
         Ok(topics)
     }
@@ -190,6 +194,14 @@ impl MirrorConfig {
     /// Fails if a topic to replicate is unreadable. [`local_topics`](Self::local_topics) omits it, so that the others continue.
     pub(super) fn check_topics_readable(&self, engine: &Engine) -> Result<()> {
         engine.topics.check_readable(self.topic_filter()?)
+    }
+
+    /// Returns whether a topic is replicated to the cluster. Fails for the other direction.
+    pub(super) fn outbound_filter(&self) -> Result<impl Fn(&str) -> bool> {
+        if self.is_from_cluster {
+            return Err(Error::illegal_argument("only a migration to a cluster has a preview: use MirrorConfig::new"));
+        }
+        self.topic_filter()
     }
 
     fn topic_filter(&self) -> Result<impl Fn(&str) -> bool> {

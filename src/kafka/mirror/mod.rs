@@ -12,6 +12,7 @@ mod backlog;
 mod config;
 mod groups;
 mod inbound;
+mod preview;
 mod queues_from_cluster;
 mod queues_to_cluster;
 mod rejected;
@@ -21,4 +22,5 @@ mod session;
 mod source;
 
 pub use config::MirrorConfig;
+pub use preview::MigrationNotice;
 pub use runner::{Mirror, MirrorStats};

@@ -70,7 +70,7 @@ pub(super) fn move_queues_from_cluster(
             if on_moved(count) { Ok(()) } else { Err(Error::new(ErrorKind::Closed)) }
         };
         let (mut pushes, resume_at) = (Vec::new(), |source| stored.get(&key(source)).copied().unwrap_or(0));
-        let read = Backlog::new(cluster.queue_named(source), IsolationLevel::ReadCommitted).for_each(
+        let read = Backlog::new(cluster.queue_named(source), Some(IsolationLevel::ReadCommitted)).for_each(
             resume_at,
             |source, offset, job| {
                 let record = ProducerRecord::forward(&name, &job.record).without_job_headers();

@@ -7,6 +7,7 @@ use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
 use super::groups;
 use super::inbound::InboundSession;
+use super::preview::preview;
 use super::queues_from_cluster::move_queues_from_cluster;
 use super::queues_to_cluster::move_queues_to_cluster;
 use super::rejected::{RejectionTracker, write_dead_letter};
@@ -136,7 +137,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 ///
 /// | direction | jobs | dead letters | after an interruption |
 /// |---|---|---|---|
-/// | to a cluster | keep their ids, attempts and due times. Priorities, unique keys, pauses and recurrence are dropped | stay in the directory | workers that do not use `read_committed` can run up to 10,000 jobs twice |
+/// | to a cluster | keep their ids, attempts and due times. [`Broker::preview_migration`] lists what is dropped, and the run logs it | move with their queues, unless they were redriven or discarded | the next run sends only the jobs that have not arrived |
 /// | to a directory | keep only their due times. Upgrade a queue of release 0.1.2 first, and use a directory without jobs | are copied if `--topics` matches, even handled ones. With `--prefix`, they go to `dlq.<prefix><queue>` | up to 1,000 jobs can run twice |
 ///
 /// A migration fails while an open transaction hides jobs. A repeated migration to a cluster moves only new jobs. It fails if the target's
@@ -179,6 +180,8 @@ pub struct MirrorStats {
     pub put_aside: u64,
     /// The number of offsets that were deleted before they could be replicated.
     pub lost: u64,
+    /// The number of dead letters that have moved to the cluster with their queues.
+    pub dead_letters_migrated: u64,
     /// The number of topics that match the pattern.
     pub topics: u64,
     /// The number of consumer groups whose committed offsets were translated.
@@ -336,6 +339,11 @@ impl Mirror {
         let Some(mut rejections) = self.rejections_and_run_lock.try_lock() else {
             return Err(Error::illegal_state("the mirror is already running on another thread"));
         };
+        if self.config_for(mode).moves_queues && !self.config.is_from_cluster {
+            // The migration itself reports a queue that cannot be read.
+            let notices = preview(&self.engine, &self.config).unwrap_or_default();
+            notices.iter().for_each(|notice| tracing::warn!("the migration leaves something behind: {notice}"));
+        }
         self.mark_progress(); // starts the retry timeout
         let outcome = self.run_sessions(mode, &mut rejections);
         *self.waker.lock() = None;
@@ -444,7 +452,13 @@ impl Mirror {
         }
         drop(session);
         if config.moves_queues {
-            let queues = move_queues_to_cluster(&self.engine, &config, &self.id, &|count| self.on_jobs_moved(count));
+            let queues = move_queues_to_cluster(&self.engine, &config, &self.id, &|jobs, letters| {
+                if 0 < letters {
+                    self.mark_progress();
+                    self.update_stats(|stats| stats.dead_letters_migrated += letters);
+                }
+                self.on_jobs_moved(jobs)
+            });
             let queues = queues.map_err(ClusterFailure::of)?;
             self.update_stats(|stats| stats.topics += queues);
         }

@@ -14,7 +14,6 @@ use uuid::Uuid;
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use super::inbound::RESUME_OFFSET_HEADER;
-use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::kafka::admin::{ClusterAdmin, ErrorCollector, REQUEST_TIMEOUT};
@@ -236,14 +235,6 @@ impl OutboundSession {
             out.headers = Some(all);
         }
         self.enqueue_and_count(out)
-    }
-
-    /// Sends a record like [`send`](OutboundSession::send).
-    pub(super) fn send_owned(&mut self, record: &OwnedRecord, partition: i32) -> ClusterResult<()> {
-        let mut out = BaseRecord::with_opaque_to(&record.topic, self.records_sent_in_transaction).partition(partition);
-        (out.key, out.payload, out.timestamp) = (record.key.as_deref(), record.value.as_deref(), record.timestamp);
-        let headers = record.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
-        self.enqueue_and_count(out.headers(headers.fold(OwnedHeaders::new(), OwnedHeaders::insert)))
     }
 
     fn enqueue_and_count(&mut self, record: BaseRecord<'_, [u8], [u8], usize>) -> ClusterResult<()> {

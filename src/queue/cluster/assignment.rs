@@ -1,6 +1,7 @@
 //! The partitions that the group has assigned to a member: filling their windows, and committing their progress.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::progress::Mark;
 use super::reader::{QueueReader, SEEK_DISTANCE};
@@ -12,7 +13,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::record::RecordFingerprint;
 use crate::sync::Arc;
-use crate::types::{ConsumedRecord, Offset, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 #[derive(Debug, Default)]
 pub(super) struct Assignment(BTreeMap<PartitionId, AssignedPartition>);
@@ -37,12 +38,13 @@ impl Assignment {
         reader: &mut QueueReader,
         names: &[TopicPartition],
         is_held: impl Fn(Position) -> bool,
+        grace: Duration,
     ) -> Result<Self> {
         let commits = reader.fetcher().committed(names)?;
         reader.catch_up()?; // the previous owner has written its reports before its last commit
         let open = |(name, commit): (&TopicPartition, _)| {
             let (id, progress) = (reader.id_of(name), reader.progress(name, commit)?);
-            let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant());
+            let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant(), grace);
             let name = name.clone();
             Ok((id, AssignedPartition { name, window, is_fetching: false, expected: None, was_corrupt: false }))
         };
@@ -110,13 +112,18 @@ impl Assignment {
         self.0.values().any(|partition| partition.window.due_jobs(now).next().is_some())
     }
 
-    pub(super) fn overstaying_jobs(&self) -> Vec<Arc<Job>> {
+    pub(super) fn overstaying_jobs(&self, renewal_age: Option<Timestamp>) -> Vec<(Arc<Job>, Mark)> {
         let now = SystemClock.now();
-        self.0.values().flat_map(|partition| partition.window.overstaying_jobs(now)).cloned().collect()
+        let jobs = self.0.values().flat_map(|partition| partition.window.overstaying_jobs(now, renewal_age));
+        jobs.map(|(job, mark)| (Arc::clone(job), mark)).collect()
     }
 
-    /// Commits the partitions that have changed. Returns whether there were any.
-    pub(super) fn commit(&mut self, group: &mut dyn GroupMember) -> Result<bool> {
+    pub(super) fn end_grace(&mut self, state: &QueueState) {
+        self.0.values_mut().for_each(|partition| partition.window.end_grace(state));
+    }
+
+    /// Commits the partitions that have changed.
+    pub(super) fn commit(&mut self, group: &mut dyn GroupMember) -> Result<()> {
         let changed = self.0.iter().filter(|(_, partition)| partition.window.needs_commit());
         let commits: Vec<_> =
             changed.map(|(id, partition)| (partition.name.clone(), partition.window.progress().encode(*id))).collect();
@@ -124,7 +131,7 @@ impl Assignment {
             group.commit(&commits)?;
             self.0.values_mut().for_each(|partition| partition.window.on_committed());
         }
-        Ok(!commits.is_empty())
+        Ok(())
     }
 
     /// Returns the changes that copy the committed progress to the state topic, and delete the reports that it covers.

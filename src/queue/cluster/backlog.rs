@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::job::{PortableJob, is_probe};
-use super::member::WARNING_INTERVAL;
-use super::progress::Progress;
+use super::outage::OutageLog;
+use super::progress::{Mark, Progress};
 use super::reader::QueueReader;
 use super::state::{Report, UpgradePhase};
-use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
+use super::topics::{ClusterQueue, PartitionId, partitions_of};
 use super::transport::{Boundary, cluster_error};
 use super::upgrade::offsets_of_share_group;
 use crate::clock::{Clock, SystemClock};
@@ -26,30 +26,44 @@ const RECORD_BYTES_MIN: usize = 1 << 10;
 
 pub(crate) struct Backlog {
     queue: ClusterQueue,
-    isolation: IsolationLevel,
+    /// `None` for the stored level.
+    isolation: Option<IsolationLevel>,
     /// The reader of the last call, if that has succeeded.
     reader: Mutex<Option<QueueReader>>,
 }
 
-struct PartitionBacklog {
-    name: TopicPartition,
-    progress: Progress,
+pub(super) struct PartitionBacklog {
+    pub(super) id: PartitionId,
+    pub(super) name: TopicPartition,
+    pub(super) progress: Progress,
     /// The offsets that can be read.
-    extent: Range<Offset>,
+    pub(super) extent: Range<Offset>,
     /// The number of further offsets that an open transaction hides.
-    hidden: u64,
+    pub(super) hidden: u64,
+}
+
+impl PartitionBacklog {
+    /// Returns the mark of a record, or `None` if it is finished or deleted.
+    pub(super) fn mark_of(&self, offset: Offset) -> Option<Mark> {
+        let is_unfinished = self.extent.start <= offset && self.progress.next_unfinished(offset) == offset;
+        is_unfinished.then(|| self.progress.marks().get(&offset).copied().unwrap_or_default())
+    }
 }
 
 impl Backlog {
-    pub(crate) fn new(queue: ClusterQueue, isolation: IsolationLevel) -> Self {
+    pub(crate) fn new(queue: ClusterQueue, isolation: Option<IsolationLevel>) -> Self {
         Backlog { queue, isolation, reader: Mutex::default() }
     }
 
+    pub(super) fn queue(&self) -> &ClusterQueue {
+        &self.queue
+    }
+
     /// Counts the unfinished jobs, except those that are scheduled for later. It may stop once it has found `enough`.
-    pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
+    pub(super) fn count(&self, enough: u64) -> Result<u64> {
         self.with_partitions(|reader, partitions| {
             let (mut count, now) = (0, SystemClock.now());
-            for PartitionBacklog { name, progress, extent, hidden } in &partitions {
+            for PartitionBacklog { name, progress, extent, hidden, .. } in &partitions {
                 count += hidden;
                 let is_retry = self.queue.topics.is_retry(name);
                 let mut from = progress.next_unfinished(extent.start);
@@ -89,12 +103,11 @@ impl Backlog {
         mut visit: impl FnMut(PartitionId, Offset, PortableJob) -> Result<()>,
     ) -> Result<()> {
         self.with_partitions(|reader, partitions| {
-            partitions.into_iter().try_for_each(|PartitionBacklog { name, progress, extent, hidden }| {
+            partitions.into_iter().try_for_each(|PartitionBacklog { id, name, progress, extent, hidden }| {
                 if 0 < hidden {
                     return Err(cluster_error(format!("an open transaction hides jobs in {name}"), true));
                 }
                 reader.check_not_truncated(&name, &extent, &progress)?;
-                let id = reader.id_of(&name);
                 reader.scan(&name, progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end, |record| {
                     let record = record.map_err(|(_, error)| error)?;
                     let offset = record.offset;
@@ -107,38 +120,49 @@ impl Backlog {
         })
     }
 
-    fn with_partitions<T>(&self, read: impl FnOnce(&mut QueueReader, Vec<PartitionBacklog>) -> Result<T>) -> Result<T> {
+    pub(super) fn with_partitions<T>(
+        &self,
+        read: impl FnOnce(&mut QueueReader, Vec<PartitionBacklog>) -> Result<T>,
+    ) -> Result<T> {
         self.queue.transport.check_open()?;
         let mut cached = self.reader.lock();
         let mut reader = match cached.take() {
             Some(reader) if !reader.is_outdated()? => reader,
             _ => QueueReader::for_scans(&self.queue, self.isolation)?,
         };
-        let partitions = read_partitions(&mut reader, self.isolation)?;
+        let partitions = read_partitions(&mut reader)?;
         read(&mut reader, partitions).inspect(|_| *cached = Some(reader))
     }
 }
 
 /// Reads what is finished before it reads the ends of the logs. A job that moves meanwhile can count twice, but is never missed.
-fn read_partitions(reader: &mut QueueReader, isolation: IsolationLevel) -> Result<Vec<PartitionBacklog>> {
+fn read_partitions(reader: &mut QueueReader) -> Result<Vec<PartitionBacklog>> {
     let ClusterQueue { topics, transport } = reader.queue().clone();
-    let mut names = partitions_of(&topics.jobs, transport.describe(&topics.jobs)?.partitions);
-    names.extend(partitions_of(&topics.retry, QueueTopics::RETRY_PARTITIONS));
+    let list_partitions = || -> Result<Vec<TopicPartition>> {
+        let [jobs, retry] = [&topics.jobs, &topics.retry]
+            .map(|name| transport.describe(name).map(|it| partitions_of(name, it.partitions)));
+        Ok([jobs?, retry?].concat())
+    };
+    let names = list_partitions()?;
     reader.catch_up()?; // before the commits, because a report is deleted once a commit covers it
     check_upgrade(reader)?;
     let commits = reader.fetcher().committed(&names)?;
+    if list_partitions()? != names {
+        return read_partitions(reader); // a job may have moved to a new partition
+    }
     let extents = reader.extents(&names)?;
-    let limits = match isolation {
+    let limits = match reader.isolation() {
         IsolationLevel::ReadCommitted => transport.list_offsets(&names, Boundary::LastStable)?,
         _ => vec![Offset::MAX; names.len()],
     };
     let backlog = |((name, commit), (Range { start, end }, limit)): (_, (Range<Offset>, Offset))| {
         let mut progress = reader.progress(&name, commit)?;
-        let reports = reader.state().reports_of(reader.id_of(&name), 0..Offset::MAX);
+        let id = reader.id_of(&name);
+        let reports = reader.state().reports_of(id, 0..Offset::MAX);
         for (offset, _) in reports.filter(|(_, report)| *report == Report::Finished) {
             progress.finish(offset);
         }
-        Ok(PartitionBacklog { name, progress, extent: start..end.min(limit), hidden: end.abs_diff(end.min(limit)) })
+        Ok(PartitionBacklog { id, name, progress, extent: start..end.min(limit), hidden: end.abs_diff(end.min(limit)) })
     };
     names.into_iter().zip(commits).zip(extents.into_iter().zip(limits)).map(backlog).collect()
 }
@@ -169,15 +193,15 @@ pub(in crate::queue) struct EmptyCheck<'a> {
     backlog: &'a Backlog,
     /// The time of the next request, or `None` once the queue was empty.
     next_request: Mutex<Option<Instant>>,
-    next_warning: Mutex<Instant>,
+    outage: Mutex<OutageLog>,
 }
 
 impl<'a> EmptyCheck<'a> {
     pub(in crate::queue) const INTERVAL: Duration = Duration::from_millis(100);
 
-    pub(in crate::queue) fn new(backlog: &'a Backlog) -> Self {
-        let now = SystemClock.instant();
-        EmptyCheck { backlog, next_request: Mutex::new(Some(now)), next_warning: Mutex::new(now) }
+    pub(super) fn new(backlog: &'a Backlog) -> Self {
+        let outage = Mutex::new(OutageLog::new(&backlog.queue.topics.jobs, "the check for an empty queue"));
+        EmptyCheck { backlog, next_request: Mutex::new(Some(SystemClock.instant())), outage }
     }
 
     pub(in crate::queue) fn is_empty(&self) -> Result<bool> {
@@ -185,22 +209,17 @@ impl<'a> EmptyCheck<'a> {
         if next_request.is_none_or(|time| SystemClock.instant() < time) {
             return Ok(next_request.is_none());
         }
+        let began_at = SystemClock.instant();
         let (is_empty, now) = (self.backlog.count(1).map(|count| count == 0), SystemClock.instant());
         *next_request = (!matches!(is_empty, Ok(true))).then_some(now + Self::INTERVAL);
         drop(next_request);
         match is_empty {
             // An outage must not end the workers.
             Err(error) if error.is_retriable() => {
-                if *self.next_warning.lock() <= now {
-                    *self.next_warning.lock() = now + WARNING_INTERVAL;
-                    tracing::warn!(
-                        queue = &*self.backlog.queue.topics.jobs,
-                        "cannot tell yet whether the queue is empty: {error}"
-                    );
-                }
+                self.outage.lock().on_error(&error, began_at, now);
                 Ok(false)
             }
-            is_empty => is_empty,
+            is_empty => is_empty.inspect(|_| self.outage.lock().on_response(now)),
         }
     }
 }

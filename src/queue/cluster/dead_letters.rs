@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use super::job::PortableJob;
 use super::reader::QueueReader;
-use super::state::{StateChange, push_range};
+use super::retry_topic::RetryTopic;
+use super::state::{HANDLED_LETTERS_MAX, Handling, StateChange, push_range};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
 use super::writer::Writer;
 use crate::client_types::{OwnedRecord, ProducerRecord};
@@ -15,8 +16,7 @@ use crate::share::DEAD_LETTER_PREFIX;
 use crate::topic::none_if_unknown;
 use crate::types::Offset;
 
-/// The number of letters, and their size in bytes, at which a batch is handled.
-const BATCH_LETTERS: usize = 1000;
+/// The size of the letters at which a batch is handled, in bytes.
 const BATCH_BYTES: usize = 8 << 20;
 
 impl ClusterQueue {
@@ -39,9 +39,13 @@ impl ClusterQueue {
             )));
         }
         transport.describe(target)?;
-        let max_job_bytes = (target == &*topics.jobs).then(|| transport.max_message_bytes(target)).transpose()?;
-        let mut reader = None;
-        let (sent, missing) = self.handle_letters(filter, |dead| {
+        let config = (target == &*topics.jobs).then(|| transport.topic_config(target)).transpose()?;
+        let (mut reader, retry) = (None, RetryTopic::new(self));
+        if config.is_some() {
+            let _ = retry.refresh(); // only a job that is too large for its topic needs the retry topic
+        }
+        let handling = if config.is_some() { Handling::Redriven } else { Handling::Removed };
+        let (sent, missing) = self.handle_letters(filter, handling, |dead| {
             let (id, mut record) = if dead.contains_original_record() {
                 (dead.job_id(), dead.letter)
             } else if let Some(job) = self.read_original(&mut reader, &dead)? {
@@ -51,9 +55,9 @@ impl ClusterQueue {
             };
             record.timestamp = SystemClock.now();
             record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
-            Ok(Some(match id.zip(max_job_bytes) {
-                Some((id, limit)) => {
-                    PortableJob { record, id, used_attempts: None, due_at: None }.arrival(topics, limit)
+            Ok(Some(match id.zip(config.as_ref()) {
+                Some((id, config)) => {
+                    PortableJob { record, id, deliveries: None, due_at: None }.arrival(&retry, config)
                 }
                 None => OwnedRecord::from(&ProducerRecord::forward(target, &record)),
             }))
@@ -81,13 +85,15 @@ impl ClusterQueue {
     }
 
     pub(crate) fn discard(&self, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
-        self.handle_letters(filter, |_| Ok(None)).map(|(_, discarded)| discarded)
+        self.handle_letters(filter, Handling::Removed, |_| Ok(None)).map(|(_, discarded)| discarded)
     }
 
-    /// Handles the letters that `filter` selects. Returns the numbers of those with and without a `successor`.
+    /// Handles the letters that `filter` selects. Returns the numbers of those with and without a `successor`. `handling` applies to
+    /// the former.
     fn handle_letters(
         &self,
         filter: &dyn Fn(&DeadLetter) -> bool,
+        handling: Handling,
         mut successor: impl FnMut(DeadLetter) -> Result<Option<OwnedRecord>>,
     ) -> Result<(usize, usize)> {
         let (mut writer, mut batch, mut bytes) = (Writer::new(self)?, Vec::new(), 0);
@@ -104,13 +110,13 @@ impl ClusterQueue {
                     (_, Err(error)) => _ = first_error.get_or_insert(error),
                 }
             }
-            if BATCH_LETTERS <= batch.len() || BATCH_BYTES <= bytes {
+            if HANDLED_LETTERS_MAX <= batch.len() || BATCH_BYTES <= bytes {
                 bytes = 0;
-                write_batch(&mut writer, &std::mem::take(&mut batch), &mut first_error)?;
+                write_batch(&mut writer, &std::mem::take(&mut batch), handling, &mut first_error)?;
             }
             Ok(ControlFlow::Continue(()))
         });
-        scanned.and(write_batch(&mut writer, &batch, &mut first_error))?;
+        scanned.and(write_batch(&mut writer, &batch, handling, &mut first_error))?;
         first_error.map_or(Ok(counts), Err)
     }
 
@@ -156,12 +162,13 @@ impl ClusterQueue {
 fn write_batch(
     writer: &mut Writer,
     batch: &[(PartitionId, Offset, Option<OwnedRecord>)],
+    handling: Handling,
     first_error: &mut Option<Error>,
 ) -> Result<()> {
     let mut results =
         writer.write(&Vec::from_iter(batch.iter().filter_map(|(.., record)| record.as_ref()))).into_iter();
     let mut changes = Vec::new();
-    for letters in batch.chunk_by(|a, b| a.0 == b.0) {
+    for letters in batch.chunk_by(|a, b| a.0 == b.0 && a.2.is_some() == b.2.is_some()) {
         let mut ranges = Vec::new();
         for (_, offset, record) in letters {
             match record.as_ref().and_then(|_| results.next()) {
@@ -169,7 +176,9 @@ fn write_batch(
                 Some(Ok(())) | None => push_range(&mut ranges, *offset..offset + 1),
             }
         }
-        changes.extend(letters.iter().zip(ranges).map(|((id, ..), range)| StateChange::Handled(*id, range)));
+        changes.extend(letters.iter().zip(ranges).map(|((id, _, record), range)| {
+            StateChange::Handled(*id, range, if record.is_some() { handling } else { Handling::Removed })
+        }));
     }
     writer.write_state(&changes)
 }

@@ -1,4 +1,4 @@
-//! The delay classes, which are the partitions of the retry topic.
+//! The delay classes, which are the partitions of a [lane](super::retry_topic) of the retry topic.
 //!
 //! A member sees only the first jobs of a partition, so none of them may hide a job that is due earlier. A job therefore enters the
 //! highest class whose *stay* it outlasts. After that stay it moves on, if jobs may be waiting behind it. Those were stored later,
@@ -9,9 +9,9 @@ use crate::types::Timestamp;
 /// The stays are 1 s, 4 s, 16 s and so on, up to 18 hours. This is part of the stored format.
 pub(super) const DELAY_CLASSES: i32 = 10;
 
-/// Returns the stay of a class in milliseconds.
-pub(super) fn stay_of(class: i32) -> Timestamp {
-    1000 << (2 * (class.clamp(1, DELAY_CLASSES - 1) - 1))
+/// Returns the stay in a partition, in milliseconds.
+pub(super) fn stay_of(partition: i32) -> Timestamp {
+    1000 << (2 * ((partition % DELAY_CLASSES).max(1) - 1))
 }
 
 /// Returns the class for a job that is due in `delay` milliseconds.

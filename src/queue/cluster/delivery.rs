@@ -90,7 +90,7 @@ impl Lease for ClusterLease {
     }
 
     fn delivery_count(&self) -> i16 {
-        self.attempt.number
+        self.attempt.count.total
     }
 
     fn set_progress(&self, _: String) -> Result<()> {

@@ -7,23 +7,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use super::assignment::{Assignment, CorruptRecord};
-use super::isolation::{Caution, Permit};
-use super::job::dead_letter_of_corrupt;
+use super::isolation::{Isolation, Permit};
 use super::progress::Stage;
 use super::reporter::Reporter;
+use super::retry_topic::RetryTopic;
 use super::settings::ClusterQueueSettings;
 use super::state::Report;
-use super::topics::{Position, QueueTopics};
+use super::successor::{Form, Successor};
+use super::topics::Position;
 use super::window::Job;
 use super::writer::Writer;
-use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::end::End;
-use crate::share::attempts::retry_backoff;
-use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::share::attempts::{Blame, Caution, DeliveryCount, Setback, retry_backoff};
+use crate::sync::Arc;
 use crate::types::Timestamp;
-use crate::wait::OneShot;
+use crate::wait::{OneShot, Waiter};
 
 /// How long the acknowledgement of a job waits for an unreachable cluster. The member keeps trying afterwards.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,17 +32,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) job: Arc<Job>,
-    /// The number of this attempt, starting at 1.
-    pub(super) number: i16,
+    /// The job's deliveries, including this one.
+    pub(super) count: DeliveryCount,
+    /// The number of earlier crashes of the job's record, which tells its deliveries apart.
     crashes: i16,
-    /// Set once by the worker. If the member reads it late, a crash only uses no attempt.
-    is_started: AtomicBool,
-}
-
-impl Attempt {
-    pub(super) fn start(&self) {
-        self.is_started.store(true, Ordering::Relaxed);
-    }
 }
 
 type EndReply = Arc<OneShot<Result<()>>>;
@@ -56,39 +49,20 @@ pub(super) struct Ending {
     pub(super) reply: Option<EndReply>,
 }
 
-struct RunningJob {
-    attempt: Arc<Attempt>,
-    permit: Permit,
-    stage: Stage,
-    /// Whether a crash alone would make the job dead. It is reset once another job has had to start beside it.
-    may_be_alone: bool,
-    /// Whether the cluster may have the stage `Alone`.
-    was_alone: bool,
-}
-
-impl RunningJob {
-    fn update_stage(&mut self) {
-        let is_started = self.attempt.is_started.load(Ordering::Relaxed);
-        // A suspect may end its process before the next commit, so its claim must count.
-        let is_alone =
-            self.may_be_alone && (is_started || self.permit.is_for_suspect()) && self.permit.claim_to_be_alone();
-        self.may_be_alone &= is_alone || !self.was_alone;
-        self.was_alone |= is_alone;
-        self.stage = match is_alone {
-            true => Stage::Alone,
-            false if is_started => Stage::Started,
-            false => Stage::Claimed,
-        };
-    }
+/// What the next owner must know about a delivery if this process crashes.
+#[derive(Clone, Copy)]
+struct InFlight {
+    crashes: i16,
+    uses_attempt: bool,
 }
 
 struct EndedJob {
     /// The copy or the dead letter, until the cluster has it.
-    successor: Option<OwnedRecord>,
+    successor: Option<Successor>,
     reply: Option<EndReply>,
     ended_at: Instant,
-    /// The number of crashes before its delivery, if a worker has had the job.
-    crashes: Option<i16>,
+    /// The delivery, if a worker has had the job.
+    delivery: Option<InFlight>,
 }
 
 impl EndedJob {
@@ -112,17 +86,37 @@ impl Drop for EndedJob {
 }
 
 pub(super) struct HeldJobs {
-    topics: QueueTopics,
+    retry: Arc<RetryTopic>,
     settings: ClusterQueueSettings,
-    running: HashMap<Position, RunningJob, foldhash::fast::RandomState>,
+    isolation: Isolation,
+    /// What a crash means for the running jobs, as of the last [`update_stages`](Self::update_stages).
+    blame: Blame,
+    running: HashMap<Position, (Arc<Attempt>, Permit), foldhash::fast::RandomState>,
     ended: BTreeMap<Position, EndedJob>,
-    /// The permits of jobs that have ended, but are still on record as alone.
-    lingering: Vec<Permit>,
+    /// The jobs that are back in their windows, but that the cluster may still have as running, with their crashes. If the partition is
+    /// lost before a commit corrects that, they must not use an attempt.
+    returned: BTreeMap<Position, i16>,
 }
 
 impl HeldJobs {
-    pub(super) fn new(topics: QueueTopics, settings: ClusterQueueSettings) -> Self {
-        HeldJobs { topics, settings, running: HashMap::default(), ended: BTreeMap::new(), lingering: Vec::new() }
+    pub(super) fn new(retry: Arc<RetryTopic>, settings: ClusterQueueSettings, waiter: &Arc<Waiter>) -> Self {
+        HeldJobs {
+            isolation: Isolation::join(&retry.queue().topics.jobs, waiter),
+            retry,
+            settings,
+            blame: Blame::Unproven,
+            running: HashMap::default(),
+            ended: BTreeMap::new(),
+            returned: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn settings(&self) -> &ClusterQueueSettings {
+        &self.settings
+    }
+
+    pub(super) fn set_settings(&mut self, settings: ClusterQueueSettings) {
+        self.settings = settings;
     }
 
     pub(super) fn contains(&self, position: Position) -> bool {
@@ -134,115 +128,128 @@ impl HeldJobs {
     }
 
     /// Claims jobs for up to `workers`. They must not start before the next commit has succeeded.
-    pub(super) fn claim(&mut self, assignment: &mut Assignment, workers: usize) -> Vec<Arc<Attempt>> {
-        let (mut claimed, max_attempts, now) = (Vec::new(), self.settings.max_attempts, SystemClock.instant());
+    pub(super) fn claim(&mut self, assignment: &mut Assignment, mut workers: usize) -> Vec<Arc<Attempt>> {
+        let (mut claimed, limit, now) = (Vec::new(), self.settings.limit, SystemClock.instant());
         for (job, mark) in assignment.candidates(workers) {
-            let (position, failures) = (job.position, job.failures());
+            let (position, crashes) = (job.position, mark.crashes.all);
+            let count = job.deliveries(mark).unwrap_or_default();
             let Some(window) = assignment.window(position.0) else { continue };
-            if mark.stage == Stage::CrashedAlone && max_attempts <= failures.saturating_add(mark.crashes.all) {
+            if limit.is_reached(count.attempts()) {
                 window.take(position.1);
-                self.push(position, self.dead_letter(&job, max_attempts, "the worker stopped, or lost its connection"));
-                break; // a further crash before the dead letter is committed would repeat it
+                let reason = match crashes {
+                    0 => "the job has no attempts left under the queue's limit".to_owned(),
+                    _ => {
+                        format!("the worker's process ended or stopped responding during attempt {}", count.attempts())
+                    }
+                };
+                self.push(position, self.dead_letter(job, count, reason));
+                workers = 0; // a further crash before the dead letter is committed would repeat it
+                continue;
             }
-            if claimed.len() == workers {
+            if workers <= claimed.len() {
                 break;
             }
-            let Some(permit) = Permit::request(position, Caution::for_job(failures, mark.crashes, max_attempts), now)
-            else {
-                continue;
-            };
+            let caution = if 0 < crashes { count.caution_after_crash(limit) } else { Caution::None };
+            let Some(permit) = self.isolation.request(caution, count.exempt, now) else { continue };
             window.take(position.1);
-            window.set_stage(position.1, Stage::Claimed, true);
-            // Only a crash that is attributed to the job can use its last attempt.
-            let used = failures.saturating_add(mark.crashes.started).min(max_attempts - 1).max(failures);
-            let attempt = Arc::new(Attempt {
-                job,
-                number: used.saturating_add(1),
-                crashes: mark.crashes.all,
-                is_started: AtomicBool::new(false),
-            });
-            let may_be_alone = max_attempts - 1 <= failures.saturating_add(mark.crashes.all);
-            let job = RunningJob {
-                attempt: Arc::clone(&attempt),
-                permit,
-                stage: Stage::Claimed,
-                may_be_alone,
-                was_alone: false,
-            };
-            self.running.insert(position, job);
+            let count = DeliveryCount { total: count.total.saturating_add(1), ..count };
+            let attempt = Arc::new(Attempt { job, count, crashes });
+            self.returned.remove(&position);
+            self.running.insert(position, (Arc::clone(&attempt), permit));
             claimed.push(attempt);
         }
         claimed
     }
 
     pub(super) fn end(&mut self, assignment: &mut Assignment, Ending { attempt, outcome, reply }: Ending) {
-        let (job, number, position) = (&attempt.job, attempt.number, attempt.job.position);
-        let permit = self.running.remove(&position).filter(|job| job.was_alone).map(|job| job.permit);
-        // A record that may be committed as alone must be finished, or a failed commit would bury its job.
-        let is_put_back = outcome.is_none() && permit.is_none();
-        self.lingering.extend(permit);
-        if let Some(window) = assignment.window(position.0) {
-            if is_put_back {
-                return window.put_back(Arc::clone(job));
-            }
-            window.set_stage(position.1, Stage::Waiting, true); // a crash can no longer be its fault
+        let (job, count, position, now) = (&attempt.job, attempt.count, attempt.job.position, SystemClock.instant());
+        if let Some((_, permit)) = self.running.remove(&position) {
+            self.isolation.release(permit, now);
         }
-        let copy = |used_attempts, due_at| Some(job.content.copy(&self.topics, Some(used_attempts), due_at));
+        if let (None, Some(window)) = (&outcome, assignment.window(position.0)) {
+            self.returned.insert(position, attempt.crashes);
+            return window.put_back(Arc::clone(job));
+        }
+        let uses_attempt = !matches!(outcome, None | Some(End::Postpone(_)));
+        let count = DeliveryCount { total: count.total - i16::from(!uses_attempt), ..count };
+        let copy =
+            |due_at, failure| Some(Successor::Copy { job: Arc::clone(job), count: Some(count), due_at, failure });
         let after = |delay: Duration| {
             SystemClock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
         };
+        let may_retry = !self.settings.limit.is_reached(count.attempts());
         let successor = match outcome {
-            None => copy(number - 1, job.runnable_at),
+            None => copy(job.runnable_at, None),
             Some(End::Accept) => None,
-            Some(End::Postpone(delay)) => copy(number - 1, after(delay)),
-            Some(End::Fail(_)) if number < self.settings.max_attempts => {
+            Some(End::Postpone(delay)) => copy(after(delay), None),
+            Some(End::Fail(reason)) if may_retry => {
                 let (first, longest) = self.settings.backoff;
-                copy(number, after(retry_backoff(first, longest, number, position.1.unsigned_abs())))
+                copy(after(retry_backoff(first, longest, count.attempts(), position.1.unsigned_abs())), Some(reason))
             }
-            Some(End::RetryAfter(delay, _)) if number < self.settings.max_attempts => copy(number, after(delay)),
+            Some(End::RetryAfter(delay, reason)) if may_retry => copy(after(delay), Some(reason)),
             Some(End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)) => {
-                self.dead_letter(job, number, &reason)
+                self.dead_letter(Arc::clone(job), count, reason)
             }
         };
-        let crashes = Some(attempt.crashes);
-        self.ended.insert(position, EndedJob { successor, reply, ended_at: SystemClock.instant(), crashes });
+        let delivery = Some(InFlight { crashes: attempt.crashes, uses_attempt });
+        self.ended.insert(position, EndedJob { successor, reply, ended_at: now, delivery });
     }
 
     pub(super) fn end_corrupt(&mut self, (position, record, reason): CorruptRecord) {
         tracing::error!(partition = %record.partition, offset = record.offset, reason, "a job cannot be read");
-        let topic = self.settings.dead_letter_topic.as_ref();
-        self.push(position, topic.map(|topic| dead_letter_of_corrupt(&record, &self.topics.jobs, topic, &reason)));
+        let letter = Successor::Corrupt { position: record, reason: format!("the record cannot be read: {reason}") };
+        self.push(position, self.settings.dead_letter_topic.is_some().then_some(letter));
     }
 
-    /// Moves the delayed jobs whose stay is over to their next class.
+    /// Copies the waiting jobs that must move to their next class, or that the retention would soon delete.
     pub(super) fn move_overstaying_jobs(&mut self, assignment: &mut Assignment) {
-        for job in assignment.overstaying_jobs() {
+        for (job, mark) in assignment.overstaying_jobs(self.retry.renewal_age()) {
             let Some(window) = assignment.window(job.position.0) else { continue };
             window.take(job.position.1);
-            self.push(job.position, Some(job.content.copy(&self.topics, job.content.used_attempts, job.runnable_at)));
+            let (count, due_at) = (job.deliveries(mark), job.runnable_at);
+            self.push(job.position, Some(Successor::Copy { job, count, due_at, failure: None }));
         }
     }
 
-    fn push(&mut self, position: Position, successor: Option<OwnedRecord>) {
+    fn push(&mut self, position: Position, successor: Option<Successor>) {
+        self.returned.remove(&position);
         self.ended
-            .insert(position, EndedJob { successor, reply: None, ended_at: SystemClock.instant(), crashes: None });
+            .insert(position, EndedJob { successor, reply: None, ended_at: SystemClock.instant(), delivery: None });
     }
 
-    fn dead_letter(&self, job: &Job, used_attempts: i16, reason: &str) -> Option<OwnedRecord> {
-        let queue = &*self.topics.jobs;
+    fn dead_letter(&self, job: Arc<Job>, count: DeliveryCount, reason: String) -> Option<Successor> {
+        let (queue, used_attempts) = (&*self.retry.queue().topics.jobs, count.attempts());
         tracing::error!(queue, job.id = %job.content.id, used_attempts, reason, "a job is dead");
-        Some(job.content.dead_letter(queue, self.settings.dead_letter_topic.as_ref()?, used_attempts, reason))
+        self.settings.dead_letter_topic.is_some().then_some(Successor::DeadLetter { job, count, reason })
     }
 
     pub(super) fn write_successors(&mut self, writer: &mut Writer) -> Result<()> {
-        let results = writer.write(&Vec::from_iter(self.ended.values().filter_map(|job| job.successor.as_ref())));
-        for (job, result) in self.ended.values_mut().filter(|job| job.successor.is_some()).zip(&results) {
-            match result {
-                Ok(()) => job.successor = None,
-                Err(error) => job.on_error(error),
+        let (mut errors, letters) = (BTreeMap::<Position, Error>::new(), self.settings.dead_letter_topic.as_deref());
+        for form in Form::ALL {
+            let is_too_large = |error: &Error| matches!(error.kind(), ErrorKind::RecordTooLarge { .. });
+            let pending = self.ended.iter().filter(|(position, _)| errors.get(position).is_none_or(is_too_large));
+            let (positions, records): (Vec<Position>, Vec<_>) = pending
+                .filter_map(|(position, job)| {
+                    Some((*position, job.successor.as_ref()?.record(form, &self.retry, letters)?))
+                })
+                .unzip();
+            for (position, result) in positions.into_iter().zip(writer.write(&Vec::from_iter(&records))) {
+                match result {
+                    Ok(()) => {
+                        errors.remove(&position);
+                        self.ended
+                            .get_mut(&position)
+                            .and_then(|job| job.successor.take())
+                            .inspect(|it| it.on_stored(form));
+                    }
+                    Err(error) => _ = errors.insert(position, error),
+                }
             }
         }
-        results.into_iter().collect()
+        for (position, error) in &errors {
+            self.ended.get_mut(position).into_iter().for_each(|job| job.on_error(error));
+        }
+        errors.into_values().next().map_or(Ok(()), Err)
     }
 
     /// Finishes the records that need no further successor. Returns those that the next commit covers, and those that need a report.
@@ -261,45 +268,56 @@ impl HeldJobs {
         }
     }
 
-    /// Copies the stages of the running jobs into their windows. Unless `is_urgent`, that causes no commit by itself.
-    pub(super) fn update_stages(&mut self, assignment: &mut Assignment, is_urgent: bool) {
-        for (&(id, offset), job) in &mut self.running {
-            job.update_stage();
-            let Some(window) = assignment.window(id) else { continue };
-            window.set_stage(offset, job.stage, is_urgent || job.was_alone);
+    /// Notes that the cluster has the windows of `assignment`.
+    pub(super) fn on_committed(&mut self, assignment: &Assignment) {
+        self.returned.retain(|(id, _), _| !assignment.contains(*id));
+    }
+
+    /// Writes into the windows what a crash would mean for each job. The next commit of a claimed job is the record of its delivery.
+    pub(super) fn update_stages(&mut self, assignment: &mut Assignment) {
+        self.blame = self.isolation.blame(SystemClock.instant());
+        for ((id, offset), InFlight { uses_attempt, .. }) in self.in_flight() {
+            assignment.window(id).into_iter().for_each(|window| window.set_stage(offset, Stage::running(uses_attempt)));
+        }
+        for (&(id, offset), &crashes) in &self.returned {
+            assignment.window(id).into_iter().for_each(|window| window.exempt(offset, crashes));
         }
     }
 
-    /// Lets other jobs start, after the cluster has stored that a job is no longer alone. Returns whether there was such a job.
-    pub(super) fn on_stages_stored(&mut self) -> bool {
-        let mut has_retracted = !std::mem::take(&mut self.lingering).is_empty();
-        for job in self.running.values_mut().filter(|job| job.was_alone && job.stage != Stage::Alone) {
-            job.permit.on_retracted();
-            (job.was_alone, has_retracted) = (false, true);
-        }
-        has_retracted
+    /// Notes that the cluster has the stages and the reports.
+    pub(super) fn on_stages_stored(&mut self) {
+        self.returned.clear();
+        self.isolation.on_stored(self.blame);
     }
 
-    /// Tells the next owners of the partitions to wait for the running jobs.
-    pub(super) fn mark_as_elsewhere(&self, assignment: &mut Assignment) {
-        for ((id, offset), _) in self.reports() {
-            let Some(window) = assignment.window(id) else { continue };
-            window.set_stage(offset, Stage::Elsewhere, true);
+    /// Tells the next owners of the partitions to wait for the running jobs, and reports on those.
+    pub(super) fn hand_over(&self, assignment: &mut Assignment, reporter: &mut Reporter) -> Result<()> {
+        for ((id, offset), _) in self.in_flight() {
+            assignment.window(id).into_iter().for_each(|window| window.set_stage(offset, Stage::Elsewhere));
         }
+        reporter.set(self.in_flight().map(report_of).collect(), |_| false)
     }
 
-    /// Reports on the running jobs outside `assignment`.
+    /// Reports on the jobs outside `assignment`.
     pub(super) fn report(&self, assignment: &Assignment, reporter: &mut Reporter) -> Result<()> {
-        let outside = self.reports().filter(|((id, _), _)| !assignment.contains(*id));
-        reporter.set(outside.collect(), |(id, _)| assignment.contains(id))
+        let returned =
+            self.returned.iter().map(|(position, &crashes)| (*position, InFlight { crashes, uses_attempt: false }));
+        let outside = self.in_flight().chain(returned).filter(|((id, _), _)| !assignment.contains(*id));
+        reporter.set(outside.map(report_of).collect(), |(id, _)| assignment.contains(id))
     }
 
     /// A job whose successor is not written yet counts as running, because another member would repeat it.
-    fn reports(&self) -> impl Iterator<Item = (Position, Report)> {
-        let running =
-            self.running.iter().map(|(position, job)| (*position, job.attempt.crashes, job.stage == Stage::Alone));
+    fn in_flight(&self) -> impl Iterator<Item = (Position, InFlight)> {
+        let uses_attempt = Setback::Crashed(self.blame).uses_attempt();
+        let running = self
+            .running
+            .iter()
+            .map(move |(position, (attempt, _))| (*position, InFlight { crashes: attempt.crashes, uses_attempt }));
         let ending = self.ended.iter().filter(|(_, job)| job.successor.is_some());
-        let ending = ending.filter_map(|(position, job)| Some((*position, job.crashes?, false)));
-        running.chain(ending).map(|(position, crashes, is_alone)| (position, Report::Running { crashes, is_alone }))
+        running.chain(ending.filter_map(|(position, job)| Some((*position, job.delivery?))))
     }
+}
+
+fn report_of((position, InFlight { crashes, uses_attempt }): (Position, InFlight)) -> (Position, Report) {
+    (position, Report::Running { crashes, uses_attempt })
 }

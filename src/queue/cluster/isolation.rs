@@ -1,191 +1,289 @@
-//! Which jobs may run together, so that a crash can be attributed to one of them.
+//! Which jobs may run together, and whether a crash would be attributed to them. The rules are in [`attempts`](crate::share::attempts).
 //!
-//! A crash ends the jobs of all queues, so this state belongs to the process.
+//! A crash ends the jobs of all queues, so this state belongs to the process. Nobody can ask it afterwards, so each claim stores what a
+//! crash would mean. While a queue is *on record* as the only busy one, the jobs of other queues wait until it has retracted that.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::progress::Crashes;
-use super::topics::Position;
+use crate::share::attempts::{Blame, Caution, search_time};
+use crate::sync::Arc;
+use crate::wait::Waiter;
 
-/// How long other jobs first pause before a last attempt, and again during it.
-const PAUSE: Duration = Duration::from_secs(10);
-
-/// How long a pause outlasts the last request of a job that has not started.
+/// How long a request to start a job has an effect. It keeps queues that take turns from retracting for each job.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(1);
 
-/// How long other jobs wait until a job is no longer on record as alone. Its cluster may be unreachable.
+/// How long other queues wait for a retraction. The cluster may be unreachable.
 const RETRACTION_TIME: Duration = Duration::from_secs(5);
 
-static PROCESS: Mutex<RunningJobs> = Mutex::new(RunningJobs { count: 0, has_suspect: false, pause: None, alone: None });
+/// The time without a suspect after which the next one starts a new search.
+const SEARCH_GAP: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caution {
-    None,
-    /// The job runs only while no other suspect does.
-    Suspect,
-    /// The job is a suspect, and all others pause for up to this time.
-    LastAttempt(Duration),
-}
+static PROCESS: Mutex<Process> = Mutex::new(Process::new());
 
-impl Caution {
-    pub(super) fn for_job(failures: i16, crashes: Crashes, max_attempts: i16) -> Self {
-        let (deliveries, max_attempts) = (i32::from(failures) + i32::from(crashes.all), i32::from(max_attempts));
-        match u32::try_from(deliveries + 1 - max_attempts) {
-            _ if crashes.all == 0 => Caution::None,
-            // The pauses double until they are long enough for the job to crash alone.
-            Ok(excess) => Caution::LastAttempt(PAUSE * (1 << excess.min(20))),
-            Err(_) if max_attempts <= 2 * deliveries => Caution::Suspect,
-            Err(_) => Caution::None,
-        }
-    }
+type MemberNumber = u64;
+
+#[derive(Debug)]
+struct Process {
+    members: BTreeMap<MemberNumber, MemberJobs>,
+    /// Until this time, the process counts as busy with several queues.
+    shared_until: Option<Instant>,
+    pause: Option<Pause>,
+    search: Option<Search>,
 }
 
 #[derive(Debug, Default)]
-struct RunningJobs {
-    count: usize,
-    has_suspect: bool,
-    pause: Option<Pause>,
-    /// Set while the cluster may have it on record that a job is alone.
-    alone: Option<Alone>,
-}
-
-#[derive(Debug)]
-struct Alone {
-    job: Position,
-    /// When another job first asked to start.
+struct MemberJobs {
+    queue: Arc<str>,
+    waiter: Arc<Waiter>,
+    running: usize,
+    /// The suspects that run apart, and those that run like other jobs because their search has ended.
+    suspects: usize,
+    unisolated: usize,
+    /// Whether the cluster may have it on record that a crash is attributed to this member's jobs.
+    is_on_record: bool,
+    /// When another queue first waited for a retraction.
     contested_at: Option<Instant>,
 }
 
+/// A pause of all queues but one.
 #[derive(Debug)]
 struct Pause {
-    job: Position,
+    queue: Arc<str>,
     since: Instant,
     until: Instant,
 }
 
-impl RunningJobs {
-    fn admit(&mut self, job: Position, caution: Caution, now: Instant) -> bool {
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    started_at: Instant,
+    last_used: Instant,
+}
+
+/// How a job was admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Admission {
+    As(Caution),
+    Unisolated,
+}
+
+impl Process {
+    const fn new() -> Self {
+        Process { members: BTreeMap::new(), shared_until: None, pause: None, search: None }
+    }
+
+    fn has_other_busy_queue(&self, queue: &str) -> bool {
+        self.members.values().any(|member| *member.queue != *queue && 0 < member.running)
+    }
+
+    fn admit(&mut self, number: MemberNumber, caution: Caution, exempt: i16, now: Instant) -> Option<Admission> {
+        let queue = Arc::clone(&self.members.get(&number)?.queue);
         self.pause.take_if(|pause| pause.until <= now);
-        if self.pause.as_ref().is_some_and(|pause| pause.job != job) || caution != Caution::None && self.has_suspect {
-            return false;
+        if self.pause.as_ref().is_some_and(|pause| pause.queue != queue) {
+            return None;
         }
-        if self.alone.as_mut().is_some_and(|alone| now < *alone.contested_at.get_or_insert(now) + RETRACTION_TIME) {
-            return false;
+        let admission = match caution {
+            Caution::None => Admission::As(caution),
+            _ => self.admit_suspect(&queue, caution, search_time(exempt), now)?,
+        };
+        let mut must_wait = false;
+        for other in self.members.values_mut().filter(|other| other.queue != queue && other.is_on_record) {
+            if other.contested_at.is_none() {
+                other.waiter.wake();
+            }
+            must_wait |= now < *other.contested_at.get_or_insert(now) + RETRACTION_TIME;
         }
-        if let Caution::LastAttempt(limit) = caution {
-            let pause = self.pause.get_or_insert(Pause { job, since: now, until: now });
-            let must_wait = 0 < self.count && now < pause.since + limit;
-            pause.until = now + if must_wait { REQUEST_LIFETIME } else { limit };
-            if must_wait {
-                return false;
+        if must_wait || self.has_other_busy_queue(&queue) {
+            self.shared_until = Some(now + REQUEST_LIFETIME);
+        }
+        let member = self.members.get_mut(&number).filter(|_| !must_wait)?;
+        member.running += 1;
+        match admission {
+            Admission::As(Caution::None) => {}
+            Admission::Unisolated => member.unisolated += 1,
+            Admission::As(_) => {
+                member.suspects += 1;
+                self.search.get_or_insert(Search { started_at: now, last_used: now });
             }
         }
-        self.has_suspect |= caution != Caution::None;
-        self.count += 1;
-        true
+        Some(admission)
     }
 
-    /// Returns whether `job` may be, or stay, on record as alone.
-    fn claim_to_be_alone(&mut self, job: Position) -> bool {
-        self.count == 1 && self.alone.get_or_insert(Alone { job, contested_at: None }).contested_at.is_none()
+    fn admit_suspect(
+        &mut self,
+        queue: &Arc<str>,
+        caution: Caution,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<Admission> {
+        let is_in_use = self.members.values().any(|member| 0 < member.suspects + member.unisolated);
+        self.search.take_if(|search| !is_in_use && search.last_used + SEARCH_GAP <= now);
+        self.search.iter_mut().for_each(|search| search.last_used = now);
+        let end = self.search.map_or(now, |search| search.started_at) + limit;
+        if end <= now {
+            return Some(Admission::Unisolated);
+        }
+        if self.members.values().any(|member| member.queue == *queue && 0 < member.suspects) {
+            return None;
+        }
+        if caution == Caution::Isolated {
+            let is_busy = self.has_other_busy_queue(queue);
+            let pause = self.pause.get_or_insert_with(|| Pause { queue: Arc::clone(queue), since: now, until: now });
+            let must_wait = is_busy && now < pause.since + limit;
+            pause.until = if must_wait { now + REQUEST_LIFETIME } else { end };
+            if must_wait {
+                return None;
+            }
+        }
+        Some(Admission::As(caution))
     }
 
-    fn retract(&mut self, job: Position) {
-        self.alone.take_if(|alone| alone.job == job);
+    fn release(&mut self, number: MemberNumber, admission: Admission, now: Instant) {
+        let Some(member) = self.members.get_mut(&number) else { return };
+        member.running -= 1;
+        match admission {
+            Admission::As(Caution::None) => return,
+            Admission::As(_) => member.suspects -= 1,
+            Admission::Unisolated => member.unisolated -= 1,
+        }
+        self.pause.take_if(|pause| admission == Admission::As(Caution::Isolated) && pause.queue == member.queue);
+        self.search.iter_mut().for_each(|search| search.last_used = now);
     }
 
-    fn release(&mut self, caution: Caution) {
-        self.count -= 1;
-        if caution != Caution::None {
-            (self.has_suspect, self.pause) = (false, None);
+    fn blame(&mut self, number: MemberNumber, now: Instant) -> Blame {
+        let Some(member) = self.members.get(&number) else { return Blame::Unproven };
+        let has_pause = self.pause.as_ref().is_some_and(|pause| pause.queue == member.queue && now < pause.until);
+        let is_shared = self.has_other_busy_queue(&member.queue) || !has_pause && Some(now) < self.shared_until;
+        let blame = Blame::of_process(1 + usize::from(is_shared), 0 < member.unisolated && 1 < member.running);
+        if let Some(member) = self.members.get_mut(&number) {
+            member.is_on_record |= blame == Blame::Culprit && 0 < member.running;
+        }
+        blame
+    }
+
+    fn on_stored(&mut self, number: MemberNumber, blame: Blame) {
+        let Some(member) = self.members.get_mut(&number) else { return };
+        if blame != Blame::Culprit || member.running == 0 {
+            member.is_on_record = false;
+            if member.contested_at.take().is_some() {
+                self.members.values().for_each(|member| member.waiter.wake());
+            }
         }
     }
 }
+
+/// A member's place among the queues of its process.
+#[derive(Debug)]
+pub(super) struct Isolation(MemberNumber);
 
 /// The permission to run one job.
 #[derive(Debug)]
-pub(super) struct Permit {
-    job: Position,
-    caution: Caution,
+pub(super) struct Permit(Admission);
+
+impl Isolation {
+    /// Registers a member, whose thread waits on `waiter`.
+    pub(super) fn join(queue: &Arc<str>, waiter: &Arc<Waiter>) -> Self {
+        let members = &mut PROCESS.lock().members;
+        let number = members.last_key_value().map_or(0, |(last, _)| last + 1);
+        members.insert(
+            number,
+            MemberJobs { queue: Arc::clone(queue), waiter: Arc::clone(waiter), ..MemberJobs::default() },
+        );
+        Isolation(number)
+    }
+
+    /// Asks to start a job that has had this number of `exempt` crashes.
+    pub(super) fn request(&self, caution: Caution, exempt: i16, now: Instant) -> Option<Permit> {
+        PROCESS.lock().admit(self.0, caution, exempt, now).map(Permit)
+    }
+
+    pub(super) fn release(&self, permit: Permit, now: Instant) {
+        PROCESS.lock().release(self.0, permit.0, now);
+    }
+
+    /// Returns the blame that the member must store for its running jobs.
+    pub(super) fn blame(&self, now: Instant) -> Blame {
+        PROCESS.lock().blame(self.0, now)
+    }
+
+    /// Notes that the cluster has stored `blame` for all running jobs.
+    pub(super) fn on_stored(&self, blame: Blame) {
+        PROCESS.lock().on_stored(self.0, blame);
+    }
 }
 
-impl Permit {
-    pub(super) fn request(job: Position, caution: Caution, now: Instant) -> Option<Self> {
-        PROCESS.lock().admit(job, caution, now).then(|| Permit { job, caution })
-    }
-
-    /// Returns whether the job may be stored as alone. No other job then starts until that is [retracted](Permit::on_retracted).
-    pub(super) fn claim_to_be_alone(&self) -> bool {
-        PROCESS.lock().claim_to_be_alone(self.job)
-    }
-
-    pub(super) fn on_retracted(&self) {
-        PROCESS.lock().retract(self.job);
-    }
-
-    pub(super) fn is_for_suspect(&self) -> bool {
-        self.caution != Caution::None
-    }
-}
-
-impl Drop for Permit {
+impl Drop for Isolation {
     fn drop(&mut self) {
-        let mut process = PROCESS.lock();
-        process.retract(self.job);
-        process.release(self.caution);
+        PROCESS.lock().members.remove(&self.0);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::topics::PartitionId;
     use super::*;
     use crate::clock::{Clock, SystemClock};
 
-    const ID: PartitionId = PartitionId { tag: 0, number: 0 };
-    const LAST: Caution = Caution::LastAttempt(PAUSE);
+    const PLAIN: Admission = Admission::As(Caution::None);
 
-    #[test]
-    fn caution_grows_with_crashes_but_not_with_failures_alone() {
-        let caution = |(failures, all)| Caution::for_job(failures, Crashes { all, started: 0 }, 5);
-        let expected = [Caution::None, Caution::None, Caution::Suspect, LAST, LAST, Caution::LastAttempt(2 * PAUSE)];
-        assert_eq!([(4, 0), (0, 2), (0, 3), (0, 4), (3, 1), (0, 5)].map(caution), expected);
+    /// Returns a process with the members 0 and 1 of different queues, and a function that gives a time in seconds.
+    fn two_queues() -> (Process, impl Fn(u64) -> Instant) {
+        let (mut process, start) = (Process::new(), SystemClock.instant());
+        let member = |queue: &str| MemberJobs { queue: queue.into(), ..MemberJobs::default() };
+        process.members.extend([(0, member("a")), (1, member("b"))]);
+        (process, move |seconds| start + Duration::from_secs(seconds))
     }
 
     #[test]
-    fn suspects_run_one_at_a_time_beside_other_jobs() {
-        let (mut jobs, now) = (RunningJobs::default(), SystemClock.instant());
-        let requests = [(0, Caution::Suspect), (1, Caution::Suspect), (2, LAST), (3, Caution::None)];
-        assert_eq!(
-            requests.map(|(offset, caution)| jobs.admit((ID, offset), caution, now)),
-            [true, false, false, true]
-        );
-        jobs.release(Caution::Suspect);
-        assert!(jobs.admit((ID, 1), Caution::Suspect, now));
+    fn suspects_run_one_at_a_time_beside_other_jobs_until_the_search_ends() {
+        let (mut process, at) = two_queues();
+        let admitted = [Caution::Suspect, Caution::Suspect, Caution::None].map(|it| process.admit(0, it, 0, at(0)));
+        assert_eq!(admitted, [Some(Admission::As(Caution::Suspect)), None, Some(PLAIN)]);
+        assert_eq!((process.admit(0, Caution::Suspect, 0, at(9)), process.blame(0, at(9))), (None, Blame::Culprit));
+        assert_eq!(process.admit(0, Caution::Suspect, 0, at(10)), Some(Admission::Unisolated));
+        assert_eq!(process.blame(0, at(10)), Blame::Unproven);
+
+        process.release(0, Admission::As(Caution::Suspect), at(11));
+        process.release(0, Admission::Unisolated, at(11));
+        assert_eq!(process.admit(0, Caution::Suspect, 0, at(16)), Some(Admission::As(Caution::Suspect)));
     }
 
     #[test]
-    fn no_job_starts_beside_one_that_is_on_record_as_alone() {
-        let (mut jobs, now) = (RunningJobs::default(), SystemClock.instant());
-        assert!(jobs.admit((ID, 0), Caution::None, now) && jobs.claim_to_be_alone((ID, 0)));
-        assert!(!jobs.admit((ID, 1), Caution::None, now) && !jobs.claim_to_be_alone((ID, 0)));
-        jobs.retract((ID, 0));
-        assert!(jobs.admit((ID, 1), Caution::None, now) && !jobs.claim_to_be_alone((ID, 0)));
+    fn no_job_starts_beside_a_queue_that_is_on_record_as_the_only_one() {
+        let (mut process, at) = two_queues();
+        assert_eq!((process.admit(0, Caution::None, 0, at(0)), process.blame(0, at(0))), (Some(PLAIN), Blame::Culprit));
+        assert_eq!((process.admit(1, Caution::None, 0, at(1)), process.blame(0, at(1))), (None, Blame::Unproven));
+        process.on_stored(0, Blame::Unproven);
+        assert_eq!(process.admit(1, Caution::None, 0, at(1)), Some(PLAIN));
+        assert_eq!([0, 1].map(|member| process.blame(member, at(5))), [Blame::Unproven; 2]);
+
+        process.release(1, PLAIN, at(5));
+        assert_eq!(process.blame(0, at(5)), Blame::Culprit);
+        assert_eq!([6, 10, 11].map(|now| process.admit(1, Caution::None, 0, at(now))), [None, None, Some(PLAIN)]);
     }
 
     #[test]
-    fn last_attempt_pauses_other_jobs_for_a_bounded_time() {
-        let (mut jobs, start) = (RunningJobs::default(), SystemClock.instant());
-        assert!(jobs.admit((ID, 0), Caution::None, start));
-        for now in (0..20).map(|step| start + PAUSE / 20 * step) {
-            assert!(!jobs.admit((ID, 1), LAST, now) && !jobs.admit((ID, 2), Caution::None, now));
+    fn isolated_job_pauses_other_queues_for_a_bounded_time() {
+        let (mut process, at) = two_queues();
+        assert_eq!(process.admit(1, Caution::None, 0, at(0)), Some(PLAIN));
+        for now in (0..20).map(|step| at(0) + Duration::from_millis(500 * step)) {
+            assert_eq!(
+                [process.admit(0, Caution::Isolated, 2, now), process.admit(1, Caution::None, 0, now)],
+                [None; 2]
+            );
         }
-        assert!(jobs.admit((ID, 1), LAST, start + PAUSE));
-        assert_eq!(
-            [19, 20].map(|tenths| jobs.admit((ID, 2), Caution::None, start + PAUSE / 10 * tenths)),
-            [false, true]
-        );
+        assert_eq!(process.admit(0, Caution::Isolated, 2, at(10)), Some(Admission::As(Caution::Isolated)));
+        assert_eq!(process.blame(0, at(10)), Blame::Unproven);
+        assert_eq!([19, 20].map(|now| process.admit(1, Caution::None, 0, at(now))), [None, Some(PLAIN)]);
+    }
+
+    #[test]
+    fn crash_is_attributed_to_an_isolated_job_at_once() {
+        let (mut process, at) = two_queues();
+        assert_eq!([0, 1].map(|member| process.admit(member, Caution::None, 0, at(0))), [Some(PLAIN); 2]);
+        process.release(1, PLAIN, at(0));
+        assert!(process.admit(0, Caution::Isolated, 2, at(0)).is_some());
+        assert_eq!(process.blame(0, at(0)), Blame::Culprit);
     }
 }

@@ -4,13 +4,15 @@
 
 use uuid::Uuid;
 
-use super::delay::class_for;
+use super::retry_topic::RetryTopic;
 use super::topics::QueueTopics;
 use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
+use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobId, QueueTag};
 use crate::schedule::ScheduledId;
+use crate::share::attempts::DeliveryCount;
 use crate::share::{
     DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER, JobLocation, Priority,
 };
@@ -20,13 +22,16 @@ use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 const ID_HEADER: &str = "__retry.id";
 /// The number of attempts that the job has used. A scheduled job that has never run lacks this header.
 const ATTEMPTS_HEADER: &str = "__retry.attempts";
+/// The number of further deliveries, which crashes have interrupted without using an attempt. It is omitted if that is 0.
+const EXEMPT_HEADER: &str = "__retry.exempt";
 const DUE_HEADER: &str = "__retry.due";
 /// The timestamp of the job. That of a record in the retry topic is the start of its stay.
 const TIMESTAMP_HEADER: &str = "__retry.timestamp";
 const PROBE_HEADER: &str = "__retry.probe";
 
-/// The longest reason in a dead letter, in bytes.
+/// The longest reason in a dead letter, in bytes, and in one that had no room for its job.
 const REASON_BYTES_MAX: usize = 4096;
+const SHORT_REASON_BYTES_MAX: usize = 512;
 
 /// An upper bound for what a batch and the headers of a copy add to a job, in bytes.
 const COPY_OVERHEAD_BYTES: usize = 256;
@@ -37,17 +42,17 @@ pub(crate) struct PortableJob {
     /// The record as a handler sees it.
     pub(crate) record: ConsumedRecord,
     pub(crate) id: JobId,
-    /// The attempts that the job has used, or `None` if it was never delivered.
-    pub(crate) used_attempts: Option<i16>,
+    /// `None` if the job was never delivered.
+    pub(crate) deliveries: Option<DeliveryCount>,
     pub(crate) due_at: Option<Timestamp>,
 }
 
-fn tag_of(queue: &str) -> QueueTag {
+pub(super) fn tag_of(queue: &str) -> QueueTag {
     QueueTag::of(Uuid::from_fields(crc32fast::hash(queue.as_bytes()), 0, 0, &[0; 8]))
 }
 
 /// Returns the id of the job that was first stored at this position.
-pub(in crate::queue) fn job_id_of(partition: &TopicPartition, offset: Offset, timestamp: Timestamp) -> JobId {
+pub(crate) fn job_id_of(partition: &TopicPartition, offset: Offset, timestamp: Timestamp) -> JobId {
     let location = JobLocation { priority: Priority::Normal, partition: partition.partition(), offset };
     JobId::at(tag_of(partition.topic()), location, timestamp)
 }
@@ -65,7 +70,7 @@ pub(in crate::queue) fn unsupported(feature: &str) -> Error {
 
 /// Returns the id and the record of a new job that is due at `at`.
 pub(crate) fn delayed_record(
-    topics: &QueueTopics,
+    retry: &Arc<RetryTopic>,
     max_job_bytes: usize,
     job: &ProducerRecord<'_>,
     at: Timestamp,
@@ -73,6 +78,8 @@ pub(crate) fn delayed_record(
     if at < 0 {
         return Err(Error::illegal_argument(format!("cannot schedule a job for the negative time {at}")));
     }
+    retry.check_delay(at)?;
+    let topics = &retry.queue().topics;
     // The id is needed before the record has an offset, so it gets 48 random bits instead.
     let [slot, a, b, c, d, e, ..] = Uuid::new_v4().into_bytes();
     let scheduled = ScheduledId::new(at, slot.into(), Offset::from_be_bytes([0, 0, 0, a, b, c, d, e]));
@@ -80,11 +87,11 @@ pub(crate) fn delayed_record(
     let partition = TopicPartition::new(Arc::clone(&topics.jobs), 0);
     let record = ConsumedRecord { partition, offset: 0, timestamp: at, key, value, headers };
     let job =
-        PortableJob { record, id: scheduled_job_id_of(&topics.jobs, scheduled), used_attempts: None, due_at: Some(at) };
+        PortableJob { record, id: scheduled_job_id_of(&topics.jobs, scheduled), deliveries: None, due_at: Some(at) };
     if max_job_bytes < job.size() {
         return Err(Error::new(ErrorKind::RecordTooLarge { size: job.size(), limit: max_job_bytes }));
     }
-    Ok((scheduled, job.copy(topics, None, at)))
+    Ok((scheduled, retry.copy(&job, None, at)))
 }
 
 /// Returns a record that is no job. The upgrade uses it to test a partition.
@@ -99,7 +106,7 @@ pub(super) fn is_probe(record: &ConsumedRecord) -> bool {
 
 /// Returns whether the queue reserves this header.
 pub(crate) fn is_retry_header(name: &str) -> bool {
-    [ID_HEADER, ATTEMPTS_HEADER, DUE_HEADER, TIMESTAMP_HEADER, PROBE_HEADER].contains(&name)
+    [ID_HEADER, ATTEMPTS_HEADER, EXEMPT_HEADER, DUE_HEADER, TIMESTAMP_HEADER, PROBE_HEADER].contains(&name)
 }
 
 fn add_header(record: &mut OwnedRecord, name: impl Into<String>, value: impl ToString) {
@@ -113,7 +120,10 @@ impl PortableJob {
         let number = |name: &str| str::from_utf8(header(name)?).ok()?.parse::<i64>().ok();
         let id = header(ID_HEADER).and_then(JobId::parse);
         let id = id.unwrap_or_else(|| job_id_of(&record.partition, record.offset, record.timestamp));
-        let used_attempts = number(ATTEMPTS_HEADER).and_then(|count| i16::try_from(count.max(0)).ok());
+        let count = |name: &str| i16::try_from(number(name)?.max(0)).ok();
+        let exempt = count(EXEMPT_HEADER).unwrap_or(0);
+        let deliveries =
+            count(ATTEMPTS_HEADER).map(|attempts| DeliveryCount { total: attempts.saturating_add(exempt), exempt });
         let due_at = number(DUE_HEADER).filter(|_| topics.is_retry(&record.partition));
         if due_at.is_some() {
             let (partition, offset) =
@@ -122,7 +132,7 @@ impl PortableJob {
             (record.partition, record.offset) = (TopicPartition::new(Arc::clone(&topics.jobs), partition), offset);
         }
         record.headers.retain(|(name, _)| !is_retry_header(name));
-        PortableJob { record, id, used_attempts, due_at }
+        PortableJob { record, id, deliveries, due_at }
     }
 
     /// Returns an upper bound for the size of the key, the value and the headers, in bytes.
@@ -134,40 +144,51 @@ impl PortableJob {
 
     /// Returns whether the job has not entered the queue yet, unlike one that waits for a retry.
     pub(super) fn is_scheduled_after(&self, now: Timestamp) -> bool {
-        self.used_attempts.is_none() && Some(now) < self.due_at
+        self.deliveries.is_none() && Some(now) < self.due_at
     }
 
-    fn with_id(&self, topic: &str, used_attempts: Option<i16>) -> OwnedRecord {
+    fn with_id(&self, topic: &str, deliveries: Option<DeliveryCount>) -> OwnedRecord {
         let mut record = OwnedRecord::from(&ProducerRecord::forward(topic, &self.record));
         record.headers.retain(|(name, _)| !is_retry_header(name));
         add_header(&mut record, ID_HEADER, self.id);
-        if let Some(count) = used_attempts {
-            add_header(&mut record, ATTEMPTS_HEADER, count);
+        if let Some(count) = deliveries {
+            add_header(&mut record, ATTEMPTS_HEADER, count.attempts());
+            if 0 < count.exempt {
+                add_header(&mut record, EXEMPT_HEADER, count.exempt);
+            }
         }
         record
     }
 
-    /// Returns the record in the retry topic that continues the job at `due_at`.
-    pub(super) fn copy(&self, topics: &QueueTopics, used_attempts: Option<i16>, due_at: Timestamp) -> OwnedRecord {
-        let (mut copy, now) = (self.with_id(&topics.retry, used_attempts), SystemClock.now());
+    /// Returns the content of the record that continues the job at `due_at`. [`RetryTopic::copy`] adds its partition and its time.
+    pub(super) fn copy(
+        &self,
+        topics: &QueueTopics,
+        deliveries: Option<DeliveryCount>,
+        due_at: Timestamp,
+    ) -> OwnedRecord {
+        let mut copy = self.with_id(&topics.retry, deliveries);
         add_header(&mut copy, DUE_HEADER, due_at);
         add_header(&mut copy, TIMESTAMP_HEADER, self.record.timestamp);
-        OwnedRecord { partition: Some(class_for(due_at.saturating_sub(now))), timestamp: Some(now), ..copy }
+        copy
     }
 
-    /// Returns the record that brings a migrated or redriven job into a queue whose topic takes `max_job_bytes`.
-    pub(crate) fn arrival(&self, topics: &QueueTopics, max_job_bytes: usize) -> OwnedRecord {
+    /// Returns the record that brings a migrated or redriven job into a queue whose topic has the settings `config`.
+    pub(super) fn arrival(&self, retry: &Arc<RetryTopic>, config: &TopicConfig) -> OwnedRecord {
+        let now = SystemClock.now();
+        // A retention counts from the record's timestamp, which only a copy can keep elsewhere.
+        let age = now.saturating_sub(self.record.timestamp).max(0).unsigned_abs().into();
+        let would_expire = config.get_retention().is_some_and(|retention| retention.as_millis() / 2 < age);
+        let fits = self.size() + COPY_OVERHEAD_BYTES <= config.get_max_message_bytes() && 0 <= self.record.timestamp;
         match self.due_at {
-            None if self.size() + COPY_OVERHEAD_BYTES <= max_job_bytes => {
-                self.with_id(&topics.jobs, self.used_attempts)
-            }
-            due_at => self.copy(topics, self.used_attempts, due_at.unwrap_or_else(|| SystemClock.now())),
+            None if fits && !would_expire => self.with_id(&retry.queue().topics.jobs, self.deliveries),
+            due_at => retry.copy(self, self.deliveries, due_at.unwrap_or(self.record.timestamp.min(now))),
         }
     }
 
     /// Returns the job's dead letter, with the headers that a local broker writes.
-    pub(super) fn dead_letter(&self, queue: &str, topic: &str, used_attempts: i16, reason: &str) -> OwnedRecord {
-        let mut letter = dead_letter_of(&self.record, queue, topic, used_attempts, reason);
+    pub(super) fn dead_letter(&self, queue: &str, topic: &str, deliveries: i16, reason: &str) -> OwnedRecord {
+        let mut letter = dead_letter_of(&self.record, queue, topic, deliveries, reason);
         add_header(&mut letter, DEAD_LETTER_JOB_ID_HEADER, self.id);
         if letter.key.is_none() && letter.value.is_none() {
             add_header(&mut letter, EMPTY_ORIGINAL_RECORD_HEADER, true);
@@ -176,19 +197,29 @@ impl PortableJob {
     }
 }
 
-/// Returns the empty dead letter for a record of which only the position is known.
-pub(super) fn dead_letter_of_corrupt(record: &ConsumedRecord, queue: &str, topic: &str, reason: &str) -> OwnedRecord {
-    dead_letter_of(record, queue, topic, 0, &format!("the record cannot be read: {reason}"))
+/// Returns the dead letter that has only the position of `record`, which has no content.
+pub(super) fn dead_letter_without_job(
+    record: &ConsumedRecord,
+    id: Option<JobId>,
+    queue: &str,
+    topic: &str,
+    deliveries: i16,
+    reason: &str,
+) -> OwnedRecord {
+    let reason = crate::share::shorten_failure_reason(reason, SHORT_REASON_BYTES_MAX);
+    let mut letter = dead_letter_of(record, queue, topic, deliveries, &reason);
+    id.into_iter().for_each(|id| add_header(&mut letter, DEAD_LETTER_JOB_ID_HEADER, id));
+    letter
 }
 
-fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, used_attempts: i16, reason: &str) -> OwnedRecord {
+fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, deliveries: i16, reason: &str) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
     let origin = [
         ("topic", record.partition.topic().to_owned()),
         ("partition", record.partition.partition().to_string()),
         ("offset", record.offset.to_string()),
         ("group", queue.to_owned()),
-        ("delivery.count", used_attempts.to_string()),
+        ("delivery.count", deliveries.to_string()),
         ("message", crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned()),
         ("timestamp", record.timestamp.to_string()),
     ];
@@ -219,15 +250,18 @@ mod tests {
     #[test]
     fn copy_looks_like_its_original_to_a_handler() {
         let (topics, original) = (QueueTopics::of("mails"), job_with_header("trace", b"1"));
-        let copy = PortableJob::decode(&topics, stored(original.copy(&topics, Some(2), 99)));
-        assert_eq!((original.used_attempts, copy.used_attempts, copy.due_at), (None, Some(2), Some(99)));
+        let count = Some(DeliveryCount { total: 3, exempt: 1 });
+        let record = stored(original.copy(&topics, count, 99));
+        assert!(record.headers.contains(&("__retry.attempts".into(), Some("2".into()))), "earlier releases read this");
+        let copy = PortableJob::decode(&topics, record);
+        assert_eq!((original.deliveries, copy.deliveries, copy.due_at), (None, count, Some(99)));
         assert_eq!((copy.id, copy.record), (original.id, original.record));
     }
 
     #[test]
     fn invalid_attempts_header_counts_as_zero() {
         for (text, expected) in [(&b"-3"[..], 0), (b"\xff", 0), (b"", 0), (b"99999", 0), (b"32767", i16::MAX)] {
-            assert_eq!(job_with_header(ATTEMPTS_HEADER, text).used_attempts.unwrap_or(0), expected);
+            assert_eq!(job_with_header(ATTEMPTS_HEADER, text).deliveries.unwrap_or_default().total, expected);
         }
     }
 

@@ -5,26 +5,27 @@ use std::time::{Duration, Instant};
 
 use super::assignment::Assignment;
 use super::held::{Ending, HeldJobs};
+use super::outage::OutageLog;
 use super::pool::{Demand, PoolCore};
 use super::reporter::Reporter;
 use super::session::{Session, SessionEvent};
 use super::state::{Report, StateChange};
+use super::window::{FIRST_REPORT_TIMEOUT, REPORT_TIMEOUT};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::wait::{Completion, OneShot, Waiter};
 
-/// The longest time between two turns. It bounds how late due times, timeouts and the starts of handlers are noticed.
+/// The longest time between two turns. It bounds how late due times and timeouts are noticed.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-const ERROR_BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 const PERMANENT_ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long the member must work without an error before the workers are spared the last one.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
-pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a member without a free worker keeps due jobs from the other members.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -42,10 +43,10 @@ struct Member<'a> {
     session: Option<Session>,
     /// Completes when the previous session has left the group.
     leaving: Option<Arc<OneShot<()>>>,
-    last_commit: Instant,
+    outage: OutageLog,
+    turn_began_at: Instant,
     last_error: Instant,
     next_checkpoint: Instant,
-    next_warning: Instant,
 }
 
 /// Runs a member until its pool is released. Fails if an outcome could not be stored by then.
@@ -56,16 +57,17 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         pool,
         reporter: Reporter::start(pool.queue(), writer.clone())?,
         writer,
-        held: HeldJobs::new(pool.queue().topics.clone(), pool.settings().clone()),
+        held: HeldJobs::new(Arc::clone(pool.retry_topic()), pool.settings().clone(), pool.member_waiter()),
         assignment: Assignment::default(),
         session: None,
         leaving: None,
-        last_commit: now,
+        outage: OutageLog::new(&pool.queue().topics.jobs, "the workers"),
+        turn_began_at: now,
         last_error: now,
         next_checkpoint: now + CHECKPOINT_INTERVAL,
-        next_warning: now,
     };
     loop {
+        member.turn_began_at = SystemClock.instant();
         let demand = member.collect_endings(false);
         if demand.is_released {
             return member.close();
@@ -73,8 +75,9 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         let polled = member.poll_session(demand);
         let workers = member.collect_endings(false).workers;
         let results = [member.exchange(workers), member.write_checkpoint_if_due(), polled];
+        let backoff = results.into_iter().filter_map(Result::err).map(|error| member.on_error(error)).max();
         let now = SystemClock.instant();
-        if let Some(backoff) = results.into_iter().filter_map(Result::err).map(|error| member.on_error(error)).max() {
+        if let Some(backoff) = backoff.or_else(|| member.end_outage().err().map(|error| member.on_error(error))) {
             sleep(backoff);
             continue;
         }
@@ -100,10 +103,7 @@ impl Member<'_> {
     fn on_error(&mut self, error: Error) -> Duration {
         let now = SystemClock.instant();
         self.last_error = now;
-        if self.next_warning <= now {
-            tracing::warn!(queue = &*self.pool.queue().topics.jobs, "the workers cannot continue for now: {error}");
-            self.next_warning = now + WARNING_INTERVAL;
-        }
+        self.outage.on_error(&error, self.turn_began_at, now);
         if error.is_retriable() {
             return ERROR_BACKOFF;
         }
@@ -111,21 +111,32 @@ impl Member<'_> {
         PERMANENT_ERROR_BACKOFF
     }
 
+    /// Asks whether an outage is over, because a turn without work makes no request.
+    fn end_outage(&mut self) -> Result<()> {
+        if self.outage.may_end(SystemClock.instant()) {
+            self.pool.queue().transport.describe(&self.pool.queue().topics.jobs)?;
+            self.outage.on_response(SystemClock.instant());
+        }
+        Ok(())
+    }
+
     /// Joins and leaves the group as the workers need it, and follows its rebalances.
     fn poll_session(&mut self, demand: Demand) -> Result<()> {
         let is_busy = demand.is_closing || demand.last_wanted + BUSY_TIME_MAX <= SystemClock.instant();
         let Some(session) = &mut self.session else {
             if !is_busy {
-                self.session = Some(Session::open(
-                    self.pool.queue(),
-                    self.pool.settings(),
-                    &mut self.writer,
-                    self.pool.member_waiter(),
-                )?);
+                let pool = self.pool;
+                let session =
+                    Session::open(pool.retry_topic(), pool.settings(), &mut self.writer, pool.member_waiter())?;
+                pool.set_job_timeout(session.settings().job_timeout);
+                self.held.set_settings(session.settings().clone());
+                self.session = Some(session);
             }
             return Ok(());
         };
-        match session.poll(&mut self.assignment, &mut self.held, &mut self.writer) {
+        // In an outage, healthy members miss their sessions too, and they reconnect one by one.
+        let grace = if self.outage.is_recent(SystemClock.instant()) { REPORT_TIMEOUT } else { FIRST_REPORT_TIMEOUT };
+        match session.poll(&mut self.assignment, &mut self.held, &mut self.writer, grace) {
             Err(error) if error.is_retriable() => Err(error),
             Ok(SessionEvent::Revoked) => {
                 let stored = self.store_for_next_owners();
@@ -159,15 +170,14 @@ impl Member<'_> {
         let written = self.write_successors();
         let may_start = written.is_ok() && self.session.as_ref().is_some_and(Session::may_start_jobs);
         let mut claimed = self.held.claim(&mut self.assignment, if may_start { workers } else { 0 });
-        self.held.update_stages(&mut self.assignment, self.last_commit + TICK <= SystemClock.instant());
+        self.held.update_stages(&mut self.assignment);
         if self.held.has_unstored_outcomes() {
             self.pool.member_waiter().wake(); // their windows get room, which the fetcher does not announce
         }
         let stored = self.held.report(&self.assignment, &mut self.reporter).and(self.store());
-        if stored.is_ok() && self.held.on_stages_stored() {
-            self.pool.member_waiter().wake();
-        }
-        if stored.is_err() {
+        if stored.is_ok() {
+            self.held.on_stages_stored();
+        } else {
             for attempt in claimed.drain(..) {
                 self.held.end(&mut self.assignment, Ending { attempt, outcome: None, reply: None });
             }
@@ -182,7 +192,7 @@ impl Member<'_> {
         let cause =
             written.as_ref().err().map(|error| error.source().and_then(|cause| cause.downcast_ref()).unwrap_or(error));
         if let Some(ErrorKind::UnknownTopicOrPartition { topic, .. }) = cause.map(Error::kind)
-            && self.pool.settings().dead_letter_topic.as_ref() == Some(topic)
+            && self.held.settings().dead_letter_topic.as_ref() == Some(topic)
         {
             queue.transport.create_dead_letter_topic(&queue.topics.jobs, topic)?;
         }
@@ -195,11 +205,10 @@ impl Member<'_> {
         let reported = self
             .write_state(others.iter().map(|position| StateChange::Job(*position, Some(Report::Finished))).collect());
         self.held.on_stored(&others, &reported);
-        let committed = self.session.as_mut().map_or(Ok(false), |session| session.commit(&mut self.assignment));
-        if let Ok(true) = committed {
-            self.last_commit = SystemClock.instant();
+        let committed = self.session.as_mut().map_or(Ok(()), |session| session.commit(&mut self.assignment));
+        if committed.is_ok() {
+            self.held.on_committed(&self.assignment);
         }
-        let committed = committed.map(drop);
         self.held.on_stored(&own, &committed);
         committed.and(reported)
     }
@@ -208,8 +217,7 @@ impl Member<'_> {
     fn store_for_next_owners(&mut self) -> Result<()> {
         self.collect_endings(true);
         let written = self.write_successors();
-        let reported = self.held.report(&Assignment::default(), &mut self.reporter);
-        self.held.mark_as_elsewhere(&mut self.assignment);
+        let reported = self.held.hand_over(&mut self.assignment, &mut self.reporter);
         written.and(reported).and(self.store())
     }
 
@@ -234,6 +242,10 @@ impl Member<'_> {
 
     fn close(mut self) -> Result<()> {
         let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
+        // Processes that each live for a few seconds would otherwise never get to the jobs of a crashed one.
+        if let Some(session) = self.session.as_ref().filter(|_| !self.outage.is_recent(SystemClock.instant())) {
+            session.end_grace(&mut self.assignment);
+        }
         let mut stored = self.store_for_next_owners();
         while stored.as_ref().is_err_and(Error::is_retriable) && SystemClock.instant() < deadline {
             sleep(ERROR_BACKOFF);

@@ -6,63 +6,74 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`transport`], [`settings`], [`topics`] | the client library, the configuration, and the names on the cluster |
-//! | [`job`], [`delay`] | the records of a job, and how they wait in the retry topic |
+//! | [`job`], [`delay`], [`retry_topic`] | the records of a job, and how they wait in the retry topic |
 //! | [`progress`], [`state`] | what is stored in the metadata of commits, and in the state topic |
 //! | [`reader`], [`writer`] | blocking reads and writes of those topics |
 //! | [`window`], [`assignment`], [`isolation`] | the jobs of the assigned partitions, and which of them may start |
-//! | [`held`], [`reporter`] | the jobs from their claim until their outcome is stored |
-//! | [`session`], [`member`] | the membership in the group, and the thread that drives all of the above |
+//! | [`held`], [`successor`], [`reporter`] | the jobs from their claim until their outcome is stored |
+//! | [`session`], [`member`], [`outage`] | the membership in the group, and the thread that drives all of the above |
 //! | [`pool`], [`delivery`] | the exchange between that thread and the workers |
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
+//! | [`backend`], [`pushes`] | the other calls of a handle |
+//! | [`status`], [`watcher`] | the status of a job, and the callers that wait for it |
+//! | [`import`] | the cluster's side of a migration |
 //! | [`upgrade`] | the jobs that are still in the share group of release `58814e4d` |
 //!
 //! # Invariants
 //!
 //! - A record counts as finished only if its job has succeeded, or the cluster has acknowledged its copy or its dead letter. Every
 //!   commit therefore stays true. One that is lost or arrives late can repeat a job, but cannot lose one.
-//! - A job is committed as claimed before a worker gets it. One commit stores all outcomes and claims since the previous one.
+//! - A job is committed as running before a worker gets it, so a crash raises its delivery count. One commit stores all outcomes and
+//!   claims since the previous one.
 //! - A running job stays with its worker when its partition moves. Its member then reports on it in the state topic.
 //! - Stored positions name the id of their topic, so they never apply to a topic that was created again.
 //! - A commit has the fingerprint of the last record that was read. A log that has lost that record is an error, because new jobs may
 //!   have the offsets of finished ones.
 
-#![cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates a pool"))]
-
 mod assignment;
+mod backend;
 mod backlog;
 mod dead_letters;
 mod delay;
 mod delivery;
 mod held;
+mod import;
 mod isolation;
 mod job;
 mod member;
+mod outage;
 mod pool;
 mod progress;
+mod pushes;
 mod reader;
 mod reporter;
+mod retry_topic;
 mod session;
 mod settings;
 mod state;
+mod status;
+mod successor;
 mod topics;
 mod transport;
 mod upgrade;
+mod watcher;
 mod window;
 mod writer;
 
+pub(super) use backend::{ClusterBackend, PushOptions};
+pub(crate) use backlog::Backlog;
 pub(super) use backlog::EmptyCheck;
 pub(super) use delivery::ClusterDelivery;
-pub(super) use job::{job_id_of, scheduled_job_id_of, unsupported};
+pub(crate) use import::Import;
+pub(crate) use job::{PortableJob, delayed_record, is_retry_header, job_id_of};
+pub(super) use job::{scheduled_job_id_of, unsupported};
 pub(super) use pool::ClusterPool;
-#[cfg_attr(not(feature = "kafka"), allow(unused_imports, reason = "only a cluster implements the transport"))]
-pub(crate) use {
-    backlog::Backlog,
-    job::{PortableJob, delayed_record, is_retry_header},
-    settings::ClusterQueueSettings,
-    topics::{ClusterQueue, PartitionId, QueueTopics},
-    transport::{
-        Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, SharedRecord,
-        TopicInfo, cluster_error,
-    },
-    upgrade::start_record_of_empty_queue,
+pub(crate) use retry_topic::{RetryTopic, retry_partitions_for};
+pub(crate) use settings::ClusterQueueSettings;
+pub(crate) use state::record_of_new_retry_topic;
+pub(crate) use topics::{ClusterQueue, PartitionId, QueueTopics};
+pub(crate) use transport::{
+    Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, SharedRecord,
+    TopicInfo, cluster_error,
 };
+pub(crate) use upgrade::start_record_of_empty_queue;

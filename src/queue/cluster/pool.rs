@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::delivery::ClusterDelivery;
 use super::held::{Attempt, Ending};
 use super::member::{self, TICK};
+use super::retry_topic::RetryTopic;
 use super::settings::ClusterQueueSettings;
 use super::topics::ClusterQueue;
 use crate::clock::{Clock, SystemClock};
@@ -15,6 +16,7 @@ use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
 use crate::share::TIMEOUT_REASON;
+use crate::share::attempts::Setback;
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, Deadlines, OneShot, Reply, Waiter, Waiters};
 
@@ -38,6 +40,8 @@ pub(in crate::queue) struct ClusterPool(Arc<PoolCore>);
 #[derive(Debug)]
 pub(super) struct PoolCore {
     queue: ClusterQueue,
+    retry_topic: Arc<RetryTopic>,
+    /// The settings of the handle, which stored ones can replace.
     settings: ClusterQueueSettings,
     gate: PoolGate,
     watchers: Waiters,
@@ -56,6 +60,8 @@ struct PoolState {
     /// The taker that was woken and has not arrived yet. It wakes the next one, so that short jobs do not wake every worker.
     woken: Option<(usize, Instant)>,
     last_wanted: Option<Instant>,
+    /// The member sets this before it offers a job.
+    job_timeout: Duration,
     has_due_jobs: bool,
     /// An error for the next worker.
     error: Option<Error>,
@@ -127,9 +133,8 @@ impl Taker<'_> {
             return Ok(TakeAttempt::Waiting { has_due_jobs });
         };
         core.gate.enter(); // under the lock, which closing takes before it counts the deliveries
-        attempt.start();
         state.last_number += 1;
-        let (number, deadline) = (state.last_number, now + core.settings.job_timeout);
+        let (number, deadline) = (state.last_number, now + state.job_timeout);
         let job = RunningJob {
             attempt: Arc::clone(&attempt),
             deadline,
@@ -181,8 +186,18 @@ impl PoolState {
         self.is_released = true;
         let running = std::mem::take(&mut self.running);
         let count = running.len() as u64;
-        running.into_values().for_each(|job| self.return_job(job.attempt));
+        self.endings.extend(running.into_values().map(|job| job.into_ending(None, None)));
         count
+    }
+}
+
+impl RunningJob {
+    /// Ends the job. Without an `outcome`, it is returned to the queue, which is a failure if it has timed out.
+    fn into_ending(self, outcome: Option<End>, reply: Option<Arc<OneShot<Result<()>>>>) -> Ending {
+        let uses_attempt =
+            || Setback::Returned { has_timed_out: self.deadline <= SystemClock.instant() }.uses_attempt();
+        let outcome = outcome.or_else(|| uses_attempt().then(|| End::Fail(TIMEOUT_REASON.to_owned())));
+        Ending { attempt: self.attempt, outcome, reply }
     }
 }
 
@@ -191,10 +206,11 @@ fn wake(waiters: impl IntoIterator<Item = Arc<Waiter>>) {
 }
 
 impl ClusterPool {
-    pub(in crate::queue) fn new(queue: ClusterQueue, settings: ClusterQueueSettings) -> Arc<Self> {
+    pub(in crate::queue) fn new(retry_topic: Arc<RetryTopic>, settings: ClusterQueueSettings) -> Arc<Self> {
         let (gate, watchers) = (PoolGate::default(), Waiters::default());
         Arc::new(ClusterPool(Arc::new(PoolCore {
-            queue,
+            queue: retry_topic.queue().clone(),
+            retry_topic,
             settings,
             gate,
             watchers,
@@ -246,8 +262,9 @@ impl ClusterPool {
     /// Restarts the time limit of a job, and returns its new deadline. Returns `None` if the old one has passed.
     pub(super) fn renew(&self, number: JobNumber) -> Option<Instant> {
         let (mut state, now) = (self.0.state.lock(), SystemClock.instant());
+        let deadline = now + state.job_timeout;
         let job = state.running.get_mut(&number).filter(|job| now < job.deadline)?;
-        job.deadline = now + self.0.settings.job_timeout;
+        job.deadline = deadline;
         Some(job.deadline)
     }
 
@@ -256,17 +273,18 @@ impl ClusterPool {
         let (reply, slot) = Reply::pending();
         let mut state = self.0.state.lock();
         let job = state.running.remove(&number)?;
-        state.endings.push(Ending { attempt: job.attempt, outcome, reply: Some(slot) });
+        let is_for_handler = job.is_for_handler;
+        state.endings.push(job.into_ending(outcome, Some(slot)));
         drop(state);
         // A handler's worker asks for its next job at once, and one commit should serve both.
-        if !job.is_for_handler {
+        if !is_for_handler {
             self.0.member_waiter.wake();
         }
         Some(reply)
     }
 
     /// Returns all jobs to the queue. The reply is the number of those that were running, once the member has left.
-    pub(in crate::queue) fn start_release(&self) -> Reply<u64> {
+    fn start_release(&self) -> Reply<u64> {
         let (reply, slot) = Reply::pending();
         let mut state = self.0.state.lock();
         let count = state.release();
@@ -280,9 +298,28 @@ impl ClusterPool {
         self.0.watchers.wake_all();
         reply
     }
+
+    /// Releases the jobs like [`Pool::release_all`], without blocking the task.
+    pub(in crate::queue) async fn release_all_async(&self) -> Result<u64> {
+        let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
+        self.start_release().wait_async(self.deadlines(), deadline).await.unwrap_or_else(|| Err(unconfirmed_close()))
+    }
+}
+
+fn unconfirmed_close() -> Error {
+    let what = "the cluster did not confirm the close, so the last jobs may run again".to_owned();
+    Error::new(ErrorKind::Timeout { what })
 }
 
 impl PoolCore {
+    pub(super) fn retry_topic(&self) -> &Arc<RetryTopic> {
+        &self.retry_topic
+    }
+
+    pub(super) fn set_job_timeout(&self, timeout: Duration) {
+        self.state.lock().job_timeout = timeout;
+    }
+
     pub(super) fn queue(&self) -> &ClusterQueue {
         &self.queue
     }
@@ -314,8 +351,7 @@ impl PoolCore {
             }
         }
         for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {
-            let outcome = Some(End::Fail(TIMEOUT_REASON.to_owned()));
-            state.endings.push(Ending { attempt: job.attempt, outcome, reply: None });
+            state.endings.push(job.into_ending(None, None));
         }
         let mut overdue = Vec::new();
         for job in state.running.values_mut().filter(|job| job.deadline <= now && !job.is_overdue) {
@@ -406,10 +442,7 @@ impl Pool for ClusterPool {
     }
 
     fn release_all(&self) -> Result<u64> {
-        self.start_release().wait_timeout(CLOSE_TIMEOUT).unwrap_or_else(|| {
-            let what = "the cluster did not confirm the close, so the last jobs may run again".to_owned();
-            Err(Error::new(ErrorKind::Timeout { what }))
-        })
+        self.start_release().wait_timeout(CLOSE_TIMEOUT).unwrap_or_else(|| Err(unconfirmed_close()))
     }
 }
 

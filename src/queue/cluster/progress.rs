@@ -17,6 +17,7 @@ use std::fmt::Write;
 use super::topics::PartitionId;
 use super::transport::Commit;
 use crate::record::RecordFingerprint;
+use crate::share::attempts::DeliveryCount;
 use crate::types::Offset;
 
 const VERSION: &str = "thalweg1";
@@ -29,26 +30,45 @@ pub(super) const MARKS_MAX: usize = 200;
 pub(super) enum Stage {
     #[default]
     Waiting = b'w',
-    /// A worker may get the job at any moment.
-    Claimed = b'c',
-    Started = b's',
-    /// The job is the only one that runs in its process.
-    Alone = b'a',
+    /// The job is running, and a crash uses an attempt.
+    Running = b's',
+    /// The job is running, but a crash could have another cause.
+    RunningExempt = b'c',
     /// The job runs in a member that has given up the partition.
     Elsewhere = b'e',
-    /// The job is waiting, and was alone in its last crash.
-    CrashedAlone = b'x',
 }
 
-const STAGES: [Stage; 6] =
-    [Stage::Waiting, Stage::Claimed, Stage::Started, Stage::Alone, Stage::Elsewhere, Stage::CrashedAlone];
+impl Stage {
+    pub(super) fn running(crash_uses_attempt: bool) -> Self {
+        if crash_uses_attempt { Stage::Running } else { Stage::RunningExempt }
+    }
+}
+
+/// The letters of the stages. Only release `e2b94075` writes the last two.
+const STAGES: [(char, Stage); 6] = [
+    ('w', Stage::Waiting),
+    ('s', Stage::Running),
+    ('c', Stage::RunningExempt),
+    ('e', Stage::Elsewhere),
+    ('a', Stage::Running),
+    ('x', Stage::Waiting),
+];
 
 /// The deliveries of a record whose member has disappeared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Crashes {
     pub(super) all: i16,
-    /// Those in which a worker is known to have had the job. Only they use an attempt.
-    pub(super) started: i16,
+    /// Those that have used an attempt.
+    pub(super) attributed: i16,
+}
+
+impl Crashes {
+    /// Returns all deliveries of a job whose record says that it has had the `earlier` ones.
+    pub(super) fn added_to(self, earlier: Option<DeliveryCount>) -> Option<DeliveryCount> {
+        let DeliveryCount { total, exempt } = earlier.or((0 < self.all).then(DeliveryCount::default))?;
+        let exempt = exempt.saturating_add((self.all - self.attributed).max(0));
+        Some(DeliveryCount { total: total.saturating_add(self.all), exempt })
+    }
 }
 
 /// The state of an unfinished record.
@@ -60,14 +80,13 @@ pub(super) struct Mark {
 
 impl Mark {
     pub(super) fn is_waiting(self) -> bool {
-        matches!(self.stage, Stage::Waiting | Stage::CrashedAlone)
+        self.stage == Stage::Waiting
     }
 
     /// Returns the mark after the job's member has disappeared while the job was at `stage`.
     pub(super) fn after_crash(self, stage: Stage) -> Self {
-        let started = self.crashes.started.saturating_add((stage != Stage::Claimed).into());
-        let stage = if stage == Stage::Alone { Stage::CrashedAlone } else { Stage::Waiting };
-        Mark { stage, crashes: Crashes { all: self.crashes.all.saturating_add(1), started } }
+        let attributed = self.crashes.attributed.saturating_add((stage == Stage::Running).into());
+        Mark { stage: Stage::Waiting, crashes: Crashes { all: self.crashes.all.saturating_add(1), attributed } }
     }
 }
 
@@ -145,7 +164,7 @@ impl Progress {
             // Writing to a `String` cannot fail.
             let _ = write!(text, " {}{}{len}", start - end, char::from(mark.stage as u8));
             if 0 < mark.crashes.all {
-                let _ = write!(text, ":{}:{}", mark.crashes.all, mark.crashes.started);
+                let _ = write!(text, ":{}:{}", mark.crashes.all, mark.crashes.attributed);
             }
             end = start + len;
         }
@@ -175,12 +194,12 @@ impl Progress {
                 progress.upgrade_end = natural(offset)?;
                 continue;
             }
-            let split_at = |stage: Stage| Some((stage, word.split_once(char::from(stage as u8))?));
+            let split_at = |(letter, stage): (char, Stage)| Some((stage, word.split_once(letter)?));
             let (stage, (gap, rest)) = STAGES.into_iter().find_map(split_at)?;
             let numbers: Option<Vec<i16>> = rest.split(':').map(|text| natural(text)?.try_into().ok()).collect();
             let (len, crashes) = match numbers?[..] {
                 [len] => (len, Crashes::default()),
-                [len, all, started] => (len, Crashes { all, started }),
+                [len, all, attributed] => (len, Crashes { all, attributed }),
                 _ => return None,
             };
             let start = end.checked_add(natural(gap)?)?;
@@ -213,7 +232,10 @@ mod tests {
             (Some(RecordFingerprint { offset: 5239, crc: 0x00ff_00ff }), 90)
         );
         assert_eq!([0, 101, 5240].map(|from| progress.next_unfinished(from)), [100, 5041, 5240]);
-        assert_eq!(progress.marks[&5072], Mark { stage: Stage::Claimed, crashes: Crashes { all: 1, started: 0 } });
+        assert_eq!(
+            progress.marks[&5072],
+            Mark { stage: Stage::RunningExempt, crashes: Crashes { all: 1, attributed: 0 } }
+        );
         assert_eq!(progress.encode(partition), (100, text.to_owned()));
     }
 
@@ -239,7 +261,7 @@ mod tests {
 
     #[test]
     fn scattered_marks_fit_the_default_metadata_limit() {
-        let mark = Mark { stage: Stage::Started, crashes: Crashes { all: 999, started: 999 } };
+        let mark = Mark { stage: Stage::Running, crashes: Crashes { all: 999, attributed: 999 } };
         let marks = (0..MARKS_MAX as i64).map(|number| ((1 << 60) + number * 999_999_999, mark)).collect();
         let last_read = Some(RecordFingerprint { offset: Offset::MAX - 1, crc: 0 });
         let progress = Progress { untouched_from: Offset::MAX, marks, last_read, upgrade_end: 1 << 60 };

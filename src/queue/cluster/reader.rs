@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::progress::Progress;
+use super::settings::ClusterQueueSettings;
 use super::state::{QueueState, StateChange};
 use super::topics::{ClusterQueue, PartitionId};
 use super::transport::{Boundary, Commit, FetchEvent, Fetcher, cluster_error};
@@ -35,6 +36,7 @@ pub(super) const SEEK_DISTANCE: Offset = 10_000;
 pub(super) struct QueueReader {
     queue: ClusterQueue,
     fetcher: Box<dyn Fetcher>,
+    isolation: IsolationLevel,
     waiter: Arc<Waiter>,
     /// The tags of the queue's topic, its retry topic and its state topic.
     tags: [u64; 3],
@@ -56,14 +58,14 @@ fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 
     let jobs = tag(&topics.jobs)?;
     let all = || Ok([jobs, tag(&topics.retry)?, tag(&topics.state)?]);
     all().or_else(|error: Error| match error.kind() {
-        ErrorKind::UnknownTopicOrPartition { .. } => transport.create_own_topics(topics).and_then(|()| all()),
+        ErrorKind::UnknownTopicOrPartition { .. } => transport.create_own_topics(topics).and_then(|_| all()),
         _ => Err(error),
     })
 }
 
 impl QueueReader {
     /// Creates a reader for scans, which do not wait for new records.
-    pub(super) fn for_scans(queue: &ClusterQueue, isolation: IsolationLevel) -> Result<Self> {
+    pub(super) fn for_scans(queue: &ClusterQueue, isolation: Option<IsolationLevel>) -> Result<Self> {
         Self::open(queue, isolation, SCAN_WAIT, &Arc::default())
     }
 
@@ -77,7 +79,7 @@ impl QueueReader {
         }
         // A queue of release `58814e4d` gets its state topic now.
         exists(&format!("dlq.{}", queue.topics.jobs))?
-            .then(|| Self::for_scans(queue, IsolationLevel::ReadCommitted))
+            .then(|| Self::for_scans(queue, Some(IsolationLevel::ReadCommitted)))
             .transpose()
     }
 
@@ -86,14 +88,23 @@ impl QueueReader {
         Self::with_tags(queue, [0; 3], IsolationLevel::ReadUncommitted, SCAN_WAIT, &Arc::default())
     }
 
-    /// Creates a reader, and reads the state topic.
+    /// Creates a reader, and reads the state topic. Without an `isolation`, it uses the stored one.
     pub(super) fn open(
         queue: &ClusterQueue,
-        isolation: IsolationLevel,
+        isolation: Option<IsolationLevel>,
         max_wait: Duration,
         waiter: &Arc<Waiter>,
     ) -> Result<Self> {
-        Self::with_tags(queue, read_tags(queue)?, isolation, max_wait, waiter)
+        let tags = read_tags(queue)?;
+        let reader =
+            Self::with_tags(queue, tags, isolation.unwrap_or(IsolationLevel::ReadUncommitted), max_wait, waiter)?;
+        let stored = reader.stored_settings().filter(|_| isolation.is_none());
+        match stored.map(|text| ClusterQueueSettings::from_text(&queue.topics.jobs, text)).transpose()? {
+            Some(stored) if stored.isolation != reader.isolation => {
+                Self::with_tags(queue, tags, stored.isolation, max_wait, waiter)
+            }
+            _ => Ok(reader),
+        }
     }
 
     fn with_tags(
@@ -106,6 +117,7 @@ impl QueueReader {
         let mut reader = QueueReader {
             queue: queue.clone(),
             tags,
+            isolation,
             fetcher: queue.transport.fetcher(&queue.topics.group, isolation, max_wait, waiter)?,
             waiter: Arc::clone(waiter),
             state: QueueState::default(),
@@ -133,6 +145,14 @@ impl QueueReader {
     /// Applies a change before it is read from the topic.
     pub(super) fn apply(&mut self, change: StateChange) {
         self.state.apply(change, Some(SystemClock.instant()));
+    }
+
+    pub(super) fn isolation(&self) -> IsolationLevel {
+        self.isolation
+    }
+
+    pub(super) fn stored_settings(&self) -> Option<&str> {
+        self.state.settings(self.jobs_tag())
     }
 
     pub(super) fn dead_letter_topic(&self) -> String {

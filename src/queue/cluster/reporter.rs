@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::member::sleep;
+use super::member::{ERROR_BACKOFF, sleep};
 use super::state::{Report, StateChange};
 use super::topics::{ClusterQueue, Position};
 use super::writer::Writer;
@@ -34,12 +34,16 @@ impl Reporter {
         let repeated = Arc::new(Mutex::new((writer, Reports::new())));
         let shared = Arc::downgrade(&repeated);
         queue.transport.spawn(Box::new(move || {
+            let mut pause = REPORT_INTERVAL;
             loop {
-                sleep(REPORT_INTERVAL);
+                sleep(std::mem::replace(&mut pause, REPORT_INTERVAL));
                 let Some(shared) = shared.upgrade() else { break };
                 let (writer, reports) = &mut *shared.lock();
                 if let Err(error) = writer.write_state(&Vec::from_iter(changes_of(reports))) {
                     tracing::warn!("cannot report that jobs are still running, so they may start again: {error}");
+                    if error.is_retriable() {
+                        pause = ERROR_BACKOFF; // a report must be on its way when an outage ends
+                    }
                 }
             }
         }))?;

@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use super::assignment::Assignment;
+use super::delay::DELAY_CLASSES;
 use super::held::HeldJobs;
 use super::reader::QueueReader;
+use super::retry_topic::{RetryTopic, retry_partitions_for};
 use super::settings::ClusterQueueSettings;
 use super::state::{StateChange, UpgradePhase};
-use super::topics::{ClusterQueue, QueueTopics};
+use super::topics::ClusterQueue;
 use super::transport::{GroupEvent, GroupMember};
 use super::upgrade::{Upgrade, decide_start_offsets};
 use super::writer::Writer;
@@ -25,7 +27,9 @@ const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Session {
     group: Box<dyn GroupMember>,
     reader: QueueReader,
-    dead_letter_topic: Option<String>,
+    retry: Arc<RetryTopic>,
+    /// The settings that are in effect.
+    settings: ClusterQueueSettings,
     /// The partitions that are assigned, but whose progress has not been read yet.
     unloaded: Option<Vec<TopicPartition>>,
     has_other_members: bool,
@@ -44,28 +48,38 @@ pub(super) enum SessionEvent {
 
 impl Session {
     pub(super) fn open(
-        queue: &ClusterQueue,
+        retry: &Arc<RetryTopic>,
         settings: &ClusterQueueSettings,
         writer: &mut Writer,
         waiter: &Arc<Waiter>,
     ) -> Result<Self> {
-        let mut reader = QueueReader::open(queue, settings.isolation, FETCH_WAIT, waiter)?;
+        let queue = retry.queue();
+        let mut reader = QueueReader::open(queue, settings.given_isolation(), FETCH_WAIT, waiter)?;
         decide_start_offsets(&mut reader, writer)?;
-        let dead_letter_topic = settings.dead_letter_topic.clone();
-        if let Some(topic) = dead_letter_topic.clone().filter(|topic| *topic != reader.dead_letter_topic()) {
-            writer.write_state(&[StateChange::DeadLetterTopic(topic)])?;
-        }
+        let settings = settings.in_effect(&reader)?;
+        // As on a broker, the settings of a handle replace the stored ones.
+        let text =
+            Some(settings.to_text()).filter(|text| reader.stored_settings().is_some_and(|stored| stored != text));
+        let topic = settings.dead_letter_topic.clone().filter(|topic| *topic != reader.dead_letter_topic());
+        let changes =
+            [text.map(|text| StateChange::Settings(reader.jobs_tag(), text)), topic.map(StateChange::DeadLetterTopic)];
+        writer.write_state(&Vec::from_iter(changes.into_iter().flatten()))?;
         let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
         Ok(Session {
             group,
             reader,
-            dead_letter_topic,
+            retry: Arc::clone(retry),
+            settings,
             unloaded: None,
             has_other_members: false,
             awaits_reports: false,
             upgrade: None,
             next_topic_check,
         })
+    }
+
+    pub(super) fn settings(&self) -> &ClusterQueueSettings {
+        &self.settings
     }
 
     pub(super) fn has_other_members(&self) -> bool {
@@ -80,12 +94,13 @@ impl Session {
         self.reader.state().upgrade_phase(self.reader.jobs_tag())
     }
 
-    /// Follows the group and the state topic, and fills the windows.
+    /// Follows the group and the state topic, and fills the windows. The previous owners of new partitions get `grace` to report on their jobs.
     pub(super) fn poll(
         &mut self,
         assignment: &mut Assignment,
         held: &mut HeldJobs,
         writer: &mut Writer,
+        grace: Duration,
     ) -> Result<SessionEvent> {
         while let Some(event) = self.group.poll()? {
             match event {
@@ -102,7 +117,7 @@ impl Session {
         }
         if let Some(names) = self.unloaded.clone() {
             self.on_assigned(&names)?;
-            *assignment = Assignment::load(&mut self.reader, &names, |position| held.contains(position))?;
+            *assignment = Assignment::load(&mut self.reader, &names, |position| held.contains(position), grace)?;
             self.unloaded = None;
         }
         self.reader.follow()?;
@@ -117,22 +132,50 @@ impl Session {
         filled.and(self.upgrade.as_ref().map_or(Ok(()), Upgrade::check)).map(|()| SessionEvent::None)
     }
 
-    /// The range assignor divides the delay classes among all members. The member with the first one runs the upgrade.
+    /// The range assignor divides the retry topic among all members. The member with its first partition looks after the whole queue.
     fn on_assigned(&mut self, names: &[TopicPartition]) -> Result<()> {
-        let classes = names.iter().filter(|name| self.reader.queue().topics.is_retry(name));
-        let classes: Vec<_> = classes.map(TopicPartition::partition).collect();
-        self.has_other_members = !(0..QueueTopics::RETRY_PARTITIONS).all(|class| classes.contains(&class));
-        if !classes.contains(&0) || self.upgrade_phase() == UpgradePhase::Complete {
+        let ClusterQueue { topics, transport } = self.reader.queue();
+        let own = Vec::from_iter(names.iter().filter(|name| topics.is_retry(name)).map(TopicPartition::partition));
+        let all = transport.describe(&topics.retry)?.partitions;
+        self.has_other_members = own.len() < all.unsigned_abs() as usize;
+        if own.contains(&0) {
+            self.add_lanes(all)?;
+        }
+        if !own.contains(&0) || self.upgrade_phase() == UpgradePhase::Complete {
             self.upgrade = None;
         } else if self.upgrade.is_none() {
-            self.upgrade = Some(Upgrade::start(&self.reader, self.dead_letter_topic.clone())?);
+            self.upgrade = Some(Upgrade::start(&self.reader, &self.retry, self.settings.dead_letter_topic.clone())?);
         }
         Ok(())
     }
 
-    /// Commits the partitions that have changed. Returns whether there were any.
-    pub(super) fn commit(&mut self, assignment: &mut Assignment) -> Result<bool> {
+    /// Lets the retry topic, which has `count` partitions, grow with the queue's topic. Logs a warning if it stays smaller.
+    fn add_lanes(&self, count: i32) -> Result<()> {
+        let ClusterQueue { topics, transport } = self.reader.queue();
+        let partitions = transport.describe(&topics.jobs)?.partitions;
+        let (wanted, ideal) = (retry_partitions_for(partitions), partitions.saturating_mul(DELAY_CLASSES));
+        let added = (count < wanted && self.reader.state().may_add_lanes())
+            .then(|| transport.add_partitions(&topics.retry, wanted));
+        let count = if let Some(Ok(())) = added { wanted } else { count };
+        if count < ideal {
+            tracing::warn!(
+                queue = &*topics.jobs,
+                error = added.and_then(Result::err).map(tracing::field::display),
+                "delayed jobs and retries are divided among only {} processes: once no process has release 0.1.3, raise topic {} to {ideal} partitions",
+                count / DELAY_CLASSES,
+                topics.retry
+            );
+        }
+        Ok(())
+    }
+
+    /// Commits the partitions that have changed.
+    pub(super) fn commit(&mut self, assignment: &mut Assignment) -> Result<()> {
         assignment.commit(&mut *self.group)
+    }
+
+    pub(super) fn end_grace(&self, assignment: &mut Assignment) {
+        assignment.end_grace(self.reader.state());
     }
 
     pub(super) fn checkpoint(&self, assignment: &Assignment) -> Vec<StateChange> {

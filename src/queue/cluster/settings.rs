@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use super::reader::QueueReader;
 use super::topics::QueueTopics;
+use super::transport::cluster_error;
 use crate::config::{IsolationLevel, ProducerConfig, ShareConsumerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::queue::QueueConfig;
+use crate::share::attempts::AttemptLimit;
 use crate::topic::{check_topic_name, is_internal};
 
 const BATCH_BYTES: usize = 16 << 10;
@@ -13,37 +16,46 @@ const BATCH_BYTES: usize = 16 << 10;
 /// How much larger than a job its dead letter can be, in bytes.
 const DEAD_LETTER_OVERHEAD_BYTES: usize = 16 << 10;
 
-/// The settings that apply on a cluster, and those that no queue uses. All others must have their defaults.
-const ACCEPTED_KEYS: [&str; 10] = [
+/// The settings that apply on a cluster.
+const SUPPORTED_KEYS: [&str; 6] = [
     "max.poll.interval.ms",
     "share.isolation.level",
     "share.retry.backoff.ms",
     "share.retry.backoff.max.ms",
     "errors.deadletterqueue.topic.name",
     "share.delivery.count.limit",
-    "client.id",
-    "group.id",
-    "max.poll.records",
-    "share.acknowledgement.mode",
 ];
+
+/// The settings that no queue uses. All others must have their defaults.
+const UNUSED_KEYS: [&str; 4] = ["client.id", "group.id", "max.poll.records", "share.acknowledgement.mode"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterQueueSettings {
     pub(super) job_timeout: Duration,
-    pub(in crate::queue) isolation: IsolationLevel,
+    pub(super) isolation: IsolationLevel,
     /// The first and the longest retry backoff.
     pub(super) backoff: (Duration, Duration),
     /// `None` if the application has turned dead letters off.
     pub(crate) dead_letter_topic: Option<String>,
-    pub(super) max_attempts: i16,
+    pub(super) limit: AttemptLimit,
+    group: ShareConsumerConfig,
     topic: TopicConfig,
+    /// Whether the application has chosen these settings. Otherwise those that a migration has stored apply.
+    is_given: bool,
+}
+
+/// Returns the settings of `group` that differ from the defaults.
+fn changed_settings(group: &ShareConsumerConfig) -> impl Iterator<Item = (&'static str, String)> {
+    let defaults = ShareConsumerConfig::new().to_properties();
+    group.to_properties().into_iter().filter(move |setting| !defaults.contains(setting))
 }
 
 impl ClusterQueueSettings {
     /// # Errors
     ///
     /// `InvalidTopic` for an invalid or reserved name, and `InvalidConfig` for a setting that is invalid, or that Kafka cannot provide.
-    pub(crate) fn new(queue: &str, config: &QueueConfig) -> Result<Self> {
+    pub(crate) fn new(queue: &str, config: Option<&QueueConfig>) -> Result<Self> {
+        let (is_given, config) = (config.is_some(), config.cloned().unwrap_or_default());
         check_topic_name(queue)?;
         if is_internal(queue) {
             // Kafka lets a client create an internal topic that it has not used yet, and then keeps the client's settings.
@@ -52,9 +64,7 @@ impl ClusterQueueSettings {
         }
         let group = config.group_settings().clone().group_id(queue);
         group.check()?;
-        let defaults = ShareConsumerConfig::new().to_properties();
-        let is_supported = |setting: &(&str, String)| ACCEPTED_KEYS.contains(&setting.0) || defaults.contains(setting);
-        if let Some((key, value)) = group.to_properties().into_iter().find(|setting| !is_supported(setting)) {
+        if let Some((key, value)) = Self::unsupported_in(&group).next() {
             let expected = "the default on a Kafka cluster, whose queues do not have this feature";
             return Err(Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value, expected }));
         }
@@ -76,9 +86,52 @@ impl ClusterQueueSettings {
             isolation: group.get_share_isolation_level(),
             backoff: (group.get_share_retry_backoff(), group.get_share_retry_backoff_max()),
             dead_letter_topic,
-            max_attempts: i16::try_from(group.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
+            limit: AttemptLimit::new(group.get_share_delivery_count_limit()),
+            group,
             topic: config.topic_settings(),
+            is_given,
         })
+    }
+
+    /// Returns the settings of `group` that a cluster cannot honour.
+    pub(crate) fn unsupported_in(group: &ShareConsumerConfig) -> impl Iterator<Item = (&'static str, String)> + use<> {
+        Vec::from_iter(changed_settings(group))
+            .into_iter()
+            .filter(|(key, _)| !SUPPORTED_KEYS.contains(key) && !UNUSED_KEYS.contains(key))
+    }
+
+    /// Returns `group` without the settings that a cluster cannot honour.
+    pub(crate) fn supported_part_of(group: &ShareConsumerConfig) -> Result<ShareConsumerConfig> {
+        let supported = Vec::from_iter(changed_settings(group).filter(|(key, _)| SUPPORTED_KEYS.contains(key)));
+        ShareConsumerConfig::from_properties(supported.iter().map(|(key, value)| (*key, value.as_str())))
+    }
+
+    /// Returns the settings as the state topic stores them. The text is empty for the defaults.
+    pub(crate) fn to_text(&self) -> String {
+        let changed = changed_settings(&self.group).filter(|(key, _)| SUPPORTED_KEYS.contains(key));
+        Vec::from_iter(changed.map(|(key, value)| format!("{key}={value}"))).join(" ")
+    }
+
+    /// Parses the settings of `queue` from its state topic.
+    pub(super) fn from_text(queue: &str, text: &str) -> Result<Self> {
+        let pairs = text.split_whitespace().map(|word| word.split_once('=').unwrap_or((word, "")));
+        let parsed = ShareConsumerConfig::from_properties(pairs)
+            .and_then(|group| Self::new(queue, Some(&QueueConfig::new().group(group))));
+        let advice = "open it with queue_with, whose workers replace them";
+        parsed.map_err(|error| {
+            cluster_error(format!("the stored settings of queue {queue} are invalid: {error}; {advice}"), false)
+        })
+    }
+
+    /// Returns the isolation level, unless the stored settings decide it.
+    pub(super) fn given_isolation(&self) -> Option<IsolationLevel> {
+        self.is_given.then_some(self.isolation)
+    }
+
+    /// Returns the settings that apply to a handle with these, given the state of its queue.
+    pub(super) fn in_effect(&self, reader: &QueueReader) -> Result<Self> {
+        let stored = reader.stored_settings().filter(|_| !self.is_given);
+        stored.map_or_else(|| Ok(self.clone()), |text| Self::from_text(&reader.queue().topics.jobs, text))
     }
 
     /// Returns the settings of a new queue's topic. Kafka's retention would delete unfinished jobs, so it is turned off.

@@ -5,10 +5,12 @@
 //! | `start <tag> <random>` | an offset for each partition | Earlier jobs belong to the [share group](super::upgrade). The first record wins. |
 //! | `moved <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
 //! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
-//! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. |
+//! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. With `alone`, a crash uses an attempt. |
 //! | `probe` | empty | A member that waits for reports checks that the topic works. |
 //! | `dead-letters` | a topic | The workers write dead letters there. |
-//! | `handled <partition> <offset> <end>` | empty | These dead letters were redriven or discarded. |
+//! | `handled <partition> <offset> <end>` | `redriven`, `removed`, or empty | These dead letters were [handled](Handling). |
+//! | `settings <tag>` | `key=value` for each setting | A migration has stored these for the handles that are opened without settings. |
+//! | `lanes` | empty | Workers may add [lanes](super::retry_topic) to the retry topic. Release `e2b94075` knows only the first. |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -26,9 +28,28 @@ pub(super) enum Report {
     /// The delivery that follows this number of crashes is still running.
     Running {
         crashes: i16,
-        is_alone: bool,
+        uses_attempt: bool,
     },
     Finished,
+}
+
+/// What has become of a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Handling {
+    /// Release `e2b94075` did not store that.
+    Unknown,
+    /// It was discarded, or sent to another topic.
+    Removed,
+    /// Its job has returned to the queue.
+    Redriven,
+}
+
+/// The most dead letters that one record marks as handled.
+pub(super) const HANDLED_LETTERS_MAX: usize = 1000;
+
+/// Returns the record which says that this release has created the retry topic.
+pub(crate) fn record_of_new_retry_topic(topics: &QueueTopics) -> OwnedRecord {
+    StateChange::Lanes.encode(topics)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +70,9 @@ pub(super) enum StateChange {
     Job(Position, Option<Report>),
     Probe,
     DeadLetterTopic(String),
-    Handled(PartitionId, Range<Offset>),
+    Handled(PartitionId, Range<Offset>, Handling),
+    Settings(u64, String),
+    Lanes,
 }
 
 impl StateChange {
@@ -70,17 +93,24 @@ impl StateChange {
             StateChange::Progress(id, progress) => (format!("progress {id}"), Some(progress.encode(*id).1)),
             StateChange::Job((id, offset), report) => {
                 let value = report.map(|report| match report {
-                    Report::Running { crashes, is_alone: true } => format!("alone {crashes}"),
-                    Report::Running { crashes, is_alone: false } => format!("running {crashes}"),
+                    Report::Running { crashes, uses_attempt: true } => format!("alone {crashes}"),
+                    Report::Running { crashes, uses_attempt: false } => format!("running {crashes}"),
                     Report::Finished => "finished".to_owned(),
                 });
                 (format!("job {id} {offset}"), value)
             }
             StateChange::Probe => ("probe".to_owned(), Some(String::new())),
             StateChange::DeadLetterTopic(topic) => ("dead-letters".to_owned(), Some(topic.clone())),
-            StateChange::Handled(id, Range { start, end }) => {
-                (format!("handled {id} {start} {end}"), Some(String::new()))
+            StateChange::Handled(id, Range { start, end }, handling) => {
+                let word = match handling {
+                    Handling::Unknown => "",
+                    Handling::Removed => "removed",
+                    Handling::Redriven => "redriven",
+                };
+                (format!("handled {id} {start} {end}"), Some(word.to_owned()))
             }
+            StateChange::Settings(tag, text) => (format!("settings {tag:x}"), Some(text.clone())),
+            StateChange::Lanes => ("lanes".to_owned(), Some(String::new())),
         };
         let record = OwnedRecord::from(&ProducerRecord::new(&topics.state, "").key(&key).partition(0));
         OwnedRecord { value: value.map(String::into_bytes), ..record }
@@ -95,7 +125,7 @@ impl StateChange {
         let offset = |text: &str| text.parse::<Offset>().ok().filter(|offset| 0 <= *offset).ok_or(());
         let report = |text: &str| match text.split_once(' ') {
             Some((word @ ("running" | "alone"), crashes)) => {
-                Ok(Report::Running { crashes: crashes.parse().map_err(drop)?, is_alone: word == "alone" })
+                Ok(Report::Running { crashes: crashes.parse().map_err(drop)?, uses_attempt: word == "alone" })
             }
             _ => (text == "finished").then_some(Report::Finished).ok_or(()),
         };
@@ -112,9 +142,16 @@ impl StateChange {
                 StateChange::Job((id(partition)?, offset(at)?), text.map(report).transpose()?)
             }
             (["dead-letters"], Some(topic)) => StateChange::DeadLetterTopic(topic.to_owned()),
-            (["handled", partition, start, end], Some(_)) => {
-                StateChange::Handled(id(partition)?, offset(start)?..offset(end)?)
+            (["handled", partition, start, end], Some(word)) => {
+                let handling = match word {
+                    "removed" => Handling::Removed,
+                    "redriven" => Handling::Redriven,
+                    _ => Handling::Unknown,
+                };
+                StateChange::Handled(id(partition)?, offset(start)?..offset(end)?, handling)
             }
+            (["settings", topic], Some(text)) => StateChange::Settings(tag(topic)?, text.to_owned()),
+            (["lanes"], Some(_)) => StateChange::Lanes,
             _ => return Ok(None),
         }))
     }
@@ -129,7 +166,9 @@ pub(super) struct QueueState {
     /// obviously outdated by then has none.
     reports: BTreeMap<Position, (Report, Option<Instant>)>,
     dead_letter_topic: Option<String>,
-    handled: BTreeSet<(PartitionId, Offset, Offset)>,
+    handled: BTreeSet<(PartitionId, Offset, Offset, Handling)>,
+    settings: HashMap<u64, String>,
+    may_add_lanes: bool,
 }
 
 impl QueueState {
@@ -143,7 +182,11 @@ impl QueueState {
             StateChange::Probe => {}
             StateChange::Job(position, Some(report)) => _ = self.reports.insert(position, (report, read_at)),
             StateChange::DeadLetterTopic(topic) => self.dead_letter_topic = Some(topic),
-            StateChange::Handled(id, offsets) => _ = self.handled.insert((id, offsets.start, offsets.end)),
+            StateChange::Handled(id, offsets, handling) => {
+                _ = self.handled.insert((id, offsets.start, offsets.end, handling))
+            }
+            StateChange::Settings(tag, text) => _ = self.settings.insert(tag, text),
+            StateChange::Lanes => self.may_add_lanes = true,
         }
     }
 
@@ -194,10 +237,25 @@ impl QueueState {
         self.dead_letter_topic.as_deref()
     }
 
+    pub(super) fn settings(&self, tag: u64) -> Option<&str> {
+        self.settings.get(&tag).map(String::as_str)
+    }
+
+    pub(super) fn may_add_lanes(&self) -> bool {
+        self.may_add_lanes
+    }
+
+    /// Returns what has become of the dead letter at a position, or `None` if it was not handled.
+    pub(super) fn handling_of(&self, (id, offset): Position) -> Option<Handling> {
+        let starting_at = |start| (id, start, Offset::MIN, Handling::Unknown);
+        let near = self.handled.range(starting_at(offset - HANDLED_LETTERS_MAX as Offset)..starting_at(offset + 1));
+        near.filter(|(_, _, end, _)| offset < *end).map(|(.., handling)| *handling).max()
+    }
+
     /// Returns the offsets of the handled dead letters, as sorted ranges with gaps between them.
     pub(super) fn handled(&self, id: PartitionId) -> Vec<Range<Offset>> {
         let mut ranges = Vec::new();
-        for (_, start, end) in self.handled.iter().filter(|range| range.0 == id) {
+        for (_, start, end, _) in self.handled.iter().filter(|range| range.0 == id) {
             push_range(&mut ranges, *start..*end);
         }
         ranges
@@ -234,7 +292,7 @@ mod tests {
 
     #[test]
     fn stored_format_is_stable() {
-        let running = |is_alone| Some(Report::Running { crashes: 2, is_alone });
+        let running = |uses_attempt| Some(Report::Running { crashes: 2, uses_attempt });
         for (key, value, change) in [
             ("start ab ", Some("3 0"), StateChange::Start(0xab, vec![3, 0])),
             ("moved ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Moved)),
@@ -245,7 +303,11 @@ mod tests {
             ("job ab-1 7", Some("finished"), StateChange::Job((ID, 7), Some(Report::Finished))),
             ("job ab-1 7", None, StateChange::Job((ID, 7), None)),
             ("dead-letters", Some("dlq"), StateChange::DeadLetterTopic("dlq".into())),
-            ("handled ab-1 2 5", Some(""), StateChange::Handled(ID, 2..5)),
+            ("handled ab-1 2 5", Some(""), StateChange::Handled(ID, 2..5, Handling::Unknown)),
+            ("handled ab-1 2 5", Some("removed"), StateChange::Handled(ID, 2..5, Handling::Removed)),
+            ("handled ab-1 2 5", Some("redriven"), StateChange::Handled(ID, 2..5, Handling::Redriven)),
+            ("settings ab", Some("a=1 b="), StateChange::Settings(0xab, "a=1 b=".into())),
+            ("lanes", Some(""), StateChange::Lanes),
         ] {
             let encoded = change.encode(&QueueTopics::of("q"));
             assert!(
@@ -260,7 +322,7 @@ mod tests {
 
     #[test]
     fn report_of_an_earlier_delivery_replaces_no_later_one() {
-        let (mut state, running) = (QueueState::default(), |crashes| Report::Running { crashes, is_alone: false });
+        let (mut state, running) = (QueueState::default(), |crashes| Report::Running { crashes, uses_attempt: false });
         for later in [running(1), Report::Finished] {
             state.apply(StateChange::Job((ID, 0), Some(later)), None);
             state.apply(StateChange::Job((ID, 0), Some(running(0))), None);
@@ -272,9 +334,13 @@ mod tests {
     fn first_start_wins_and_overlapping_redrives_merge() {
         let mut state = QueueState::default();
         let starts = [StateChange::Start(0xab, vec![0, 4]), StateChange::Start(0xab, vec![9, 9])];
-        for change in starts.into_iter().chain([2..3, 0..5, 5..6, 8..9].map(|range| StateChange::Handled(ID, range))) {
+        for change in starts
+            .into_iter()
+            .chain([2..3, 0..5, 5..6, 8..9].map(|range| StateChange::Handled(ID, range, Handling::Removed)))
+        {
             state.apply(change, None);
         }
         assert_eq!((state.progress(ID), state.handled(ID)), (Progress::starting_at(4), vec![0..6, 8..9]));
+        assert_eq!([4, 6].map(|offset| state.handling_of((ID, offset))), [Some(Handling::Removed), None]);
     }
 }

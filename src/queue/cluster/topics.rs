@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::delay::DELAY_CLASSES;
 use super::transport::QueueTransport;
+use crate::jobs::JobId;
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
 
@@ -24,7 +25,7 @@ pub(crate) struct ClusterQueue {
 pub(crate) struct QueueTopics {
     /// The topic with the queue's name, to which jobs are pushed.
     pub(crate) jobs: Arc<str>,
-    /// The topic of jobs with a due time. It has one partition for each [delay class](super::delay).
+    /// The topic of jobs with a due time. It has one partition for each [delay class](super::delay) in each of its lanes.
     pub(crate) retry: Arc<str>,
     /// The compacted topic with the [state](super::state) that commits cannot hold.
     pub(crate) state: Arc<str>,
@@ -33,6 +34,7 @@ pub(crate) struct QueueTopics {
 }
 
 impl QueueTopics {
+    /// The least partition count of a retry topic.
     pub(crate) const RETRY_PARTITIONS: i32 = DELAY_CLASSES;
 
     pub(crate) fn of(queue: &str) -> Self {
@@ -48,6 +50,11 @@ impl QueueTopics {
     /// Returns whether `topic` has the name of a retry topic or a state topic.
     pub(crate) fn is_reserved(topic: &str) -> bool {
         topic.ends_with(RETRY_SUFFIX) || topic.ends_with(STATE_SUFFIX)
+    }
+
+    /// Returns whether `id` is of a job that was pushed to this queue, unlike a migrated one.
+    pub(super) fn has_issued(&self, id: JobId) -> bool {
+        id.queue() == super::job::tag_of(&self.jobs)
     }
 
     pub(super) fn is_retry(&self, partition: &TopicPartition) -> bool {
@@ -70,6 +77,8 @@ pub(crate) struct PartitionId {
 pub(super) type Position = (PartitionId, Offset);
 
 impl PartitionId {
+    pub(super) const MIN: Self = PartitionId { tag: 0, number: i32::MIN };
+
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (tag, number) = text.split_once('-')?;
         Some(PartitionId { tag: u64::from_str_radix(tag, 16).ok()?, number: number.parse().ok()? })

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::topics::QueueTopics;
-use crate::config::{IsolationLevel, ProducerConfig};
+use crate::config::{IsolationLevel, ProducerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::Producer;
 use crate::sync::Arc;
@@ -22,11 +22,14 @@ pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
     /// Describes a topic. Fails with `UnknownTopicOrPartition` if it does not exist.
     fn describe(&self, topic: &str) -> Result<TopicInfo>;
 
-    /// Returns a topic's `max.message.bytes`.
-    fn max_message_bytes(&self, topic: &str) -> Result<usize>;
+    /// Returns the size limit, the retention and the cleanup policy of a topic.
+    fn topic_config(&self, topic: &str) -> Result<TopicConfig>;
 
-    /// Creates the retry topic and the state topic, unless they exist.
-    fn create_own_topics(&self, topics: &QueueTopics) -> Result<()>;
+    /// Creates the retry topic and the state topic, unless they exist. Returns whether it has created the former.
+    fn create_own_topics(&self, topics: &QueueTopics) -> Result<bool>;
+
+    /// Raises the partition count of a topic to `count`.
+    fn add_partitions(&self, topic: &str, count: i32) -> Result<()>;
 
     /// Creates the dead-letter topic of `queue`, unless it exists.
     fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()>;
@@ -89,7 +92,7 @@ pub(crate) trait GroupMember: Send {
     /// Lets the rebalance continue after [`GroupEvent::Revoked`].
     fn confirm_revocation(&mut self);
 
-    /// Commits, and waits for the response. After an error, any of the commits may have been stored.
+    /// Commits, and waits a limited time for the response. After an error, any of the commits may have been stored.
     fn commit(&mut self, commits: &[(TopicPartition, Commit)]) -> Result<()>;
 }
 

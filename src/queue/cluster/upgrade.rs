@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::job::{PortableJob, dead_letter_of_corrupt, is_probe, probe_record};
+use super::job::{PortableJob, dead_letter_without_job, is_probe, probe_record};
 use super::member::sleep;
 use super::reader::QueueReader;
+use super::retry_topic::RetryTopic;
 use super::state::{StateChange, UpgradePhase, start_of};
 use super::topics::{ClusterQueue, partitions_of};
 use super::transport::{Boundary, SharedRecord, cluster_error};
@@ -83,6 +84,7 @@ pub(super) struct Upgrade(Arc<Mover>);
 
 struct Mover {
     queue: ClusterQueue,
+    retry_topic: Arc<RetryTopic>,
     tag: u64,
     start_offsets: Vec<Offset>,
     dead_letter_topic: Option<String>,
@@ -92,9 +94,14 @@ struct Mover {
 }
 
 impl Upgrade {
-    pub(super) fn start(reader: &QueueReader, dead_letter_topic: Option<String>) -> Result<Self> {
+    pub(super) fn start(
+        reader: &QueueReader,
+        retry_topic: &Arc<RetryTopic>,
+        dead_letter_topic: Option<String>,
+    ) -> Result<Self> {
         let mover = Arc::new(Mover {
             queue: reader.queue().clone(),
+            retry_topic: Arc::clone(retry_topic),
             tag: reader.jobs_tag(),
             start_offsets: reader.state().start_offsets(reader.jobs_tag()).unwrap_or_default().to_vec(),
             dead_letter_topic,
@@ -207,13 +214,14 @@ impl Mover {
         let (topics, now) = (&self.queue.topics, SystemClock.now());
         // The record stays in the topic, so a dead letter with its position is better than a copy that can never be written.
         let pointer = |at: &ConsumedRecord, reason: &str| {
-            Some(dead_letter_of_corrupt(at, &topics.jobs, self.dead_letter_topic.as_ref()?, reason))
+            let reason = format!("the record cannot be read: {reason}");
+            Some(dead_letter_without_job(at, None, &topics.jobs, self.dead_letter_topic.as_ref()?, 0, &reason))
         };
         let successor = |(record, corruption): SharedRecord| {
             let mut position = ConsumedRecord::new(record.partition.clone(), record.offset);
             position.timestamp = record.timestamp; // a redrive recognizes the original by it
             let job = PortableJob::decode(topics, record);
-            let copy = || Some(job.copy(topics, job.used_attempts, job.record.timestamp.min(now)));
+            let copy = || Some(self.retry_topic.copy(&job, job.deliveries, job.record.timestamp.min(now)));
             Some((corruption.map_or_else(copy, |reason| pointer(&position, &reason))?, position))
         };
         let mut unwritten: Vec<_> =

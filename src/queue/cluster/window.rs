@@ -10,6 +10,7 @@ use super::progress::{MARKS_MAX, Mark, Progress, Stage};
 use super::state::{QueueState, Report};
 use super::topics::{PartitionId, Position, QueueTopics};
 use crate::record::RecordFingerprint;
+use crate::share::attempts::DeliveryCount;
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp};
 
@@ -17,7 +18,10 @@ use crate::types::{ConsumedRecord, Offset, Timestamp};
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
 /// How long a job that runs elsewhere can go without a report before it counts as crashed.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a member that has missed its session has for its first report, if there was no sign of an outage.
+pub(super) const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A job that was read from a partition.
 #[derive(Debug)]
@@ -26,12 +30,15 @@ pub(super) struct Job {
     pub(super) content: PortableJob,
     /// Jobs start in the order of this time, and not before it if they have a due time.
     pub(super) runnable_at: Timestamp,
+    /// The record without its content. For a copy, that differs from the one that a handler sees.
+    pub(super) stored: ConsumedRecord,
     stored_at: Timestamp,
 }
 
 impl Job {
-    pub(super) fn failures(&self) -> i16 {
-        self.content.used_attempts.unwrap_or(0)
+    /// Returns the job's deliveries, including those in the `mark` of its record.
+    pub(super) fn deliveries(&self, mark: Mark) -> Option<DeliveryCount> {
+        mark.crashes.added_to(self.content.deliveries)
     }
 
     fn is_due(&self, now: Timestamp) -> bool {
@@ -49,31 +56,31 @@ pub(super) struct Window {
     /// The offset at which reading continues.
     position: Offset,
     last_stored_at: Timestamp,
-    /// The records at [`Stage::Elsewhere`].
+    /// The records that another member was running when the window was opened, until they are finished or count as crashed.
     elsewhere: Vec<Offset>,
     opened_at: Instant,
+    /// How long a member that has not handed its job over has for its first report.
+    grace: Duration,
     needs_commit: bool,
 }
 
 impl Window {
-    /// Takes a partition over. A job that was in flight has crashed, unless this member holds it or another one reports on it.
+    /// Takes a partition over. A running job has crashed, unless this member holds it or another one reports on it within `grace`.
     pub(super) fn open(
         id: PartitionId,
         mut progress: Progress,
         state: &QueueState,
         is_held: impl Fn(Position) -> bool,
         now: Instant,
+        grace: Duration,
     ) -> Self {
         let mut elsewhere = Vec::new();
         for offset in Vec::from_iter(progress.marks().keys().copied()) {
             let Some(mark) = progress.mark_mut(offset).filter(|mark| !mark.is_waiting()) else { continue };
             if is_held((id, offset)) {
                 mark.stage = Stage::Waiting;
-            } else if mark.stage == Stage::Elsewhere || running_report(state, (id, offset), *mark).is_some() {
-                mark.stage = Stage::Elsewhere;
-                elsewhere.push(offset);
             } else {
-                *mark = mark.after_crash(mark.stage);
+                elsewhere.push(offset);
             }
         }
         progress.upgrade_end = state.upgrade_end(id);
@@ -87,6 +94,7 @@ impl Window {
             last_stored_at: 0,
             elsewhere,
             opened_at: now,
+            grace,
             needs_commit: true,
         }
     }
@@ -143,8 +151,18 @@ impl Window {
         // Producers choose the timestamps, which must neither reorder a partition nor delay it.
         self.last_stored_at = self.last_stored_at.max(record.timestamp).min(now);
         let (position, stored_at) = ((self.id, record.offset), self.last_stored_at);
+        let stored = ConsumedRecord {
+            timestamp: record.timestamp,
+            ..ConsumedRecord::new(record.partition.clone(), record.offset)
+        };
         let content = PortableJob::decode(topics, record);
-        self.insert(Arc::new(Job { position, runnable_at: content.due_at.unwrap_or(stored_at), content, stored_at }));
+        self.insert(Arc::new(Job {
+            position,
+            runnable_at: content.due_at.unwrap_or(stored_at),
+            content,
+            stored,
+            stored_at,
+        }));
     }
 
     fn insert(&mut self, job: Arc<Job>) {
@@ -159,19 +177,41 @@ impl Window {
 
     pub(super) fn put_back(&mut self, job: Arc<Job>) {
         let offset = job.position.1;
-        self.set_stage(offset, Stage::Waiting, true);
+        self.set_stage(offset, Stage::Waiting);
         if offset < self.position && self.progress.marks().contains_key(&offset) {
             self.insert(job);
         }
     }
 
-    /// Changes the stage of a record. If that is not `is_urgent`, the change waits for a later commit.
-    pub(super) fn set_stage(&mut self, offset: Offset, stage: Stage, is_urgent: bool) {
-        if let Some(mark) =
-            self.progress.mark_mut(offset).filter(|mark| mark.stage != stage && (is_urgent || self.needs_commit))
-        {
+    pub(super) fn set_stage(&mut self, offset: Offset, stage: Stage) {
+        if let Some(mark) = self.progress.mark_mut(offset).filter(|mark| mark.stage != stage) {
             (mark.stage, self.needs_commit) = (stage, true);
         }
+    }
+
+    /// Lets the delivery that has followed this number of `crashes` use no attempt, if the record is still marked with it.
+    pub(super) fn exempt(&mut self, offset: Offset, crashes: i16) {
+        if self
+            .progress
+            .marks()
+            .get(&offset)
+            .is_some_and(|mark| mark.stage == Stage::Running && mark.crashes.all == crashes)
+        {
+            self.set_stage(offset, Stage::RunningExempt);
+        }
+    }
+
+    /// Counts the jobs as crashed that were neither handed over nor reported, without waiting any longer.
+    pub(super) fn end_grace(&mut self, state: &QueueState) {
+        self.elsewhere.retain(|&offset| {
+            let Some(mark) = self.progress.mark_mut(offset) else { return false };
+            let is_awaited =
+                mark.stage == Stage::Elsewhere || running_report(state, (self.id, offset), *mark).is_some();
+            if !is_awaited {
+                (*mark, self.needs_commit) = (mark.after_crash(mark.stage), true);
+            }
+            is_awaited
+        });
     }
 
     /// Finishes a record. Returns false if the window has not reached it yet.
@@ -203,10 +243,14 @@ impl Window {
         }
         self.elsewhere.retain(|&offset| {
             let Some(mark) = self.progress.mark_mut(offset) else { return false };
-            let (stage, read_at) =
-                running_report(state, (self.id, offset), *mark).unwrap_or((Stage::Started, Some(self.opened_at)));
-            let is_alive = readable.end
-                < read_at.map_or(readable.start + REPORT_TIMEOUT / 3, |at| at.max(readable.start) + REPORT_TIMEOUT);
+            let after = |time: Instant, timeout| time.max(readable.start) + timeout;
+            let (stage, deadline) = match running_report(state, (self.id, offset), *mark) {
+                Some((stage, Some(read_at))) => (stage, after(read_at, REPORT_TIMEOUT)),
+                Some((stage, None)) => (stage, after(self.opened_at, self.grace)),
+                None if mark.stage == Stage::Elsewhere => (mark.stage, after(self.opened_at, REPORT_TIMEOUT)),
+                None => (mark.stage, after(self.opened_at, self.grace)),
+            };
+            let is_alive = readable.end < deadline;
             if !is_alive {
                 (*mark, self.needs_commit) = (mark.after_crash(stage), true);
             }
@@ -219,10 +263,21 @@ impl Window {
         self.waiting(move |job| job.is_due(now))
     }
 
-    /// Returns the delayed jobs that must move to their next [class](super::delay).
-    pub(super) fn overstaying_jobs(&self, now: Timestamp) -> impl Iterator<Item = &Arc<Job>> {
-        let has_overstayed = move |job: &Job| !job.is_due(now) && job.stored_at + stay_of(self.id.number) <= now;
-        self.is_full().then(|| self.waiting(has_overstayed)).into_iter().flatten().map(|(job, _)| job)
+    /// Returns the delayed jobs that must move to their next [class](super::delay), or that have reached `renewal_age`.
+    pub(super) fn overstaying_jobs(
+        &self,
+        now: Timestamp,
+        renewal_age: Option<Timestamp>,
+    ) -> impl Iterator<Item = (&Arc<Job>, Mark)> {
+        let stay = self.is_full().then(|| stay_of(self.id.number));
+        let has_aged =
+            move |job: &Job, age: Option<Timestamp>| age.is_some_and(|age| job.stored_at.saturating_add(age) <= now);
+        let must_move = move |job: &Job| {
+            job.content.due_at.is_some() && (has_aged(job, renewal_age) || !job.is_due(now) && has_aged(job, stay))
+        };
+        // The first job is the oldest.
+        let has_any = self.jobs.values().next().is_some_and(|job| has_aged(job, renewal_age) || has_aged(job, stay));
+        has_any.then(|| self.waiting(must_move)).into_iter().flatten()
     }
 
     fn waiting(&self, filter: impl Fn(&Job) -> bool) -> impl Iterator<Item = (&Arc<Job>, Mark)> {
@@ -234,8 +289,8 @@ impl Window {
 
 /// Returns the reported stage of the delivery that `mark` describes, and when the report was read.
 fn running_report(state: &QueueState, position: Position, mark: Mark) -> Option<(Stage, Option<Instant>)> {
-    let (Report::Running { crashes, is_alone }, read_at) = state.report(position)? else { return None };
-    (crashes == mark.crashes.all).then_some((if is_alone { Stage::Alone } else { Stage::Started }, read_at))
+    let (Report::Running { crashes, uses_attempt }, read_at) = state.report(position)? else { return None };
+    (crashes == mark.crashes.all).then_some((Stage::running(uses_attempt), read_at))
 }
 
 #[cfg(test)]
@@ -254,6 +309,7 @@ mod tests {
             state,
             |(_, offset)| offset == 9,
             now,
+            FIRST_REPORT_TIMEOUT,
         )
     }
 
@@ -264,9 +320,15 @@ mod tests {
     }
 
     #[test]
-    fn takeover_charges_only_the_jobs_that_had_started() {
-        let window = open("0 10 0w1 0c1 0s1 0a1 0e1 4s1", &QueueState::default(), SystemClock.instant());
-        assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0x1:1:1 0e1 4w1");
+    fn takeover_waits_for_a_first_report_and_then_counts_the_crashes() {
+        let (mut state, start) = (QueueState::default(), SystemClock.instant());
+        let mut window = open("0 10 0w1 0c1 0s1 0a1 0e1 0s1 0x1:1:1 2s1", &state, start);
+        window.apply_reports(&state, &(start..start + FIRST_REPORT_TIMEOUT / 2));
+        assert_eq!(text(&window), "0 10 0w1 0c1 0s2 0e1 0s1 0w1:1:1 2w1");
+        state.apply(StateChange::Job((ID, 5), Some(Report::Running { crashes: 0, uses_attempt: true })), Some(start));
+        window.exempt(3, 0);
+        window.apply_reports(&state, &(start..start + FIRST_REPORT_TIMEOUT));
+        assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0w1:1:0 0e1 0s1 0w1:1:1 2w1");
     }
 
     #[test]
@@ -277,7 +339,7 @@ mod tests {
             window.apply_reports(&state, &(start..now));
             for offset in 0..2 {
                 state.apply(
-                    StateChange::Job((ID, offset), Some(Report::Running { crashes: 0, is_alone: true })),
+                    StateChange::Job((ID, offset), Some(Report::Running { crashes: 0, uses_attempt: true })),
                     Some(now),
                 );
             }
@@ -286,12 +348,10 @@ mod tests {
         assert_eq!(text(&window), "0 2 0e2");
         state.apply(StateChange::Job((ID, 0), Some(Report::Finished)), None);
         window.apply_reports(&state, &(start..start + hour + REPORT_TIMEOUT));
-        assert_eq!(text(&window), "1 2 0x1:1:1");
-        assert_eq!(
-            text(&open("1 2 0s1:1:1", &state, start + hour)),
-            "1 2 0w1:2:2",
-            "the report is of an earlier delivery"
-        );
+        assert_eq!(text(&window), "1 2 0w1:1:1");
+        let mut window = open("1 2 0s1:1:1", &state, start + hour);
+        window.end_grace(&state);
+        assert_eq!(text(&window), "1 2 0w1:2:2", "the report is of an earlier delivery");
     }
 
     #[test]
@@ -309,7 +369,7 @@ mod tests {
     fn delayed_jobs_move_on_only_if_they_may_hide_others() {
         let (topics, mut window) = (QueueTopics::of("q"), open("0 0", &QueueState::default(), SystemClock.instant()));
         for offset in 0..MARKS_MAX as Offset {
-            assert_eq!((window.overstaying_jobs(9000).count(), window.advance(offset)), (0, Some(true)));
+            assert_eq!((window.overstaying_jobs(9000, None).count(), window.advance(offset)), (0, Some(true)));
             let record = ConsumedRecord::new(TopicPartition::new(&*topics.retry, 2), offset);
             window.add(
                 &topics,
@@ -318,7 +378,11 @@ mod tests {
             );
         }
         assert_eq!(window.advance(MARKS_MAX as Offset), None);
-        assert_eq!([3999, 4000, 15_000].map(|now| window.overstaying_jobs(now).count()), [0, MARKS_MAX, 0]);
+        assert_eq!([3999, 4000, 15_000].map(|now| window.overstaying_jobs(now, None).count()), [0, MARKS_MAX, 0]);
+        assert_eq!(
+            [2999, 3000, 15_000].map(|now| window.overstaying_jobs(now, Some(3000)).count()),
+            [0, MARKS_MAX, MARKS_MAX]
+        );
         assert_eq!([14_999, 15_000].map(|now| window.due_jobs(now).count()), [0, MARKS_MAX]);
     }
 }

@@ -13,7 +13,7 @@ use crate::sync::Arc;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The producer's own limit. A job that was pushed compressed can exceed that of its topic, so the cluster decides.
-const RECORD_BYTES_MAX: usize = 512 << 20;
+pub(super) const RECORD_BYTES_MAX: usize = 512 << 20;
 
 /// A producer that the application can neither close nor fill.
 #[derive(Clone)]

@@ -275,6 +275,12 @@ impl IpcPool {
         }
     }
 
+    /// Releases the jobs like [`Pool::release_all`], without blocking the task.
+    pub(in crate::queue) async fn release_all_async(&self) -> Result<u64> {
+        let deadline = self.clock().instant() + RESPONSE_TIMEOUT;
+        self.start_release().wait_async(self.deadlines(), deadline).await.unwrap_or(Ok(0))
+    }
+
     /// The jobs stay tracked until the owner has answered, because the next one must release them otherwise.
     fn send_close(&self) -> Reply<u64> {
         let ((reply, result), pool) = (Reply::pending(), self.this.clone());

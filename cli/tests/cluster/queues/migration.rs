@@ -4,10 +4,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use thalweg::kafka::{Cluster, MirrorConfig};
-use thalweg::queue::{Priority, Queue};
+use thalweg::queue::{End, Priority, Queue, QueueConfig};
 use thalweg::simulation::{Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
+use super::attempts::end_of;
+use super::on_cluster::noise;
 use super::{Check, config, copy_directory, take, wait_until};
 
 pub(super) const CHECKS: &[Check<str>] = &[
@@ -22,6 +24,9 @@ pub(super) const CHECKS: &[Check<str>] = &[
     ("running-retry", migration_keeps_the_attempts_of_a_running_job),
     ("renamed", renamed_queue_lists_and_redrives_its_dead_letters),
     ("synced", migration_from_a_cluster_syncs_its_jobs_and_checkpoints),
+    ("interrupted", interrupted_migration_sends_no_job_twice),
+    ("letters", migration_moves_dead_letters_and_settings),
+    ("old", migration_keeps_jobs_from_the_retention_of_the_target),
 ];
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -210,4 +215,135 @@ fn migration_from_a_cluster_syncs_its_jobs_and_checkpoints(address: &str, name: 
     let broker = Broker::open(&after).unwrap();
     assert_eq!(broker.queue(name).unwrap().len().unwrap(), 1);
     assert_eq!(migrate(&broker, MirrorConfig::from_cluster(address), name).unwrap(), 0);
+}
+
+fn interrupted_migration_sends_no_job_twice(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, cluster) = (Broker::open(dir.path()).unwrap(), Cluster::connect(address).unwrap());
+    let local = broker.queue(name).unwrap();
+    let large = local.job(noise(50_000)).push().wait().unwrap();
+    local.push_all((0..300).map(|number| format!("{number:03}"))).unwrap().wait().unwrap();
+    // The target refuses the large job, so the migration fails after it has sent the others, and before their checkpoint.
+    cluster.create_topic(name, 2, TopicConfig::new().retention(None).max_message_bytes(20_000)).unwrap();
+    for _ in 0..2 {
+        migrate(&broker, MirrorConfig::new(address), name).unwrap_err();
+    }
+    let queue = cluster.queue(name).unwrap();
+    assert!(0 < queue.len().unwrap());
+    local.cancel(large).unwrap();
+    migrate(&broker, MirrorConfig::new(address), name).unwrap();
+    assert_eq!(run_all(&queue), Vec::from_iter((0..300).map(|number| format!("{number:03} 1"))));
+}
+
+fn migration_moves_dead_letters_and_settings(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, target) = (Broker::open(dir.path()).unwrap(), format!("new-{name}"));
+    let local = broker.queue_with(name, config().max_attempts(2).one_at_a_time_by_key()).unwrap();
+    let ids =
+        ["done", "dead", "discarded"].map(|job| local.job(job).unique(job).header("h", "v").push().wait().unwrap().id);
+    local
+        .work_until_empty(1, |job| if job.text() == "done" { End::Accept } else { End::Fail(job.text().into_owned()) })
+        .unwrap();
+    assert_eq!(broker.discard(name, |dead| dead.message == "discarded").unwrap(), 1);
+    let waiting = local.job("waiting").push().wait().unwrap().id;
+    for moved in [1, 0] {
+        let mirror =
+            broker.mirror(MirrorConfig::new(address).rename(|topic| format!("new-{topic}")).groups(true)).unwrap();
+        mirror.run_once().unwrap();
+        assert_eq!(mirror.stats().dead_letters_migrated, moved);
+    }
+
+    let cluster = Cluster::connect(address).unwrap();
+    let queue = cluster.queue(&target).unwrap();
+    assert_eq!(
+        (ids.map(|id| end_of(&queue, id)), queue.status(waiting).unwrap().name()),
+        (["unknown", "dead 2: dead", "unknown"].map(String::from), "waiting")
+    );
+    queue.work_until_empty(1, |_| End::Fail("busy".into())).unwrap();
+    assert_eq!(end_of(&queue, waiting), "dead 2: busy");
+    assert_eq!(cluster.redrive(&target, |dead| dead.message == "dead", None).unwrap().sent, 1);
+    let job = take(&queue);
+    assert_eq!((job.id(), &*job.text(), job.headers().count()), (ids[1], "dead", 1));
+    job.accept().wait().and(queue.close(Duration::ZERO)).unwrap();
+    assert_eq!(end_of(&queue, ids[1]), "done");
+
+    // The settings of a worker replace the migrated ones.
+    for queue in
+        [cluster.queue_with(&target, QueueConfig::new().max_attempts(1)), cluster.queue(&target)].map(Result::unwrap)
+    {
+        let id = queue.job("x").push().wait().unwrap().id;
+        take(&queue).fail("busy").wait().and(queue.close(Duration::ZERO)).unwrap();
+        assert_eq!(end_of(&queue, id), "dead 1: busy");
+    }
+}
+
+fn migration_keeps_jobs_from_the_retention_of_the_target(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, cluster) = (Broker::open(dir.path()).unwrap(), Cluster::connect(address).unwrap());
+    for (topic, partitions) in [(name.to_owned(), 1), (format!("{name}.thalweg-retry"), 10)] {
+        cluster.create_topic(&topic, partitions, TopicConfig::new().retention(Some(HOUR))).unwrap();
+    }
+    let local = broker.queue(name).unwrap();
+    local.producer().send(ProducerRecord::new(name, "old").timestamp(1000)).unwrap().wait().unwrap();
+    let late = local.job("late").delay(2 * HOUR).push().wait().unwrap();
+    assert_refused(&broker, address, name, "retention.ms");
+    local.cancel(late).unwrap();
+    assert_eq!(migrate(&broker, MirrorConfig::new(address), name).unwrap(), 1);
+    let consumer = cluster.consumer(thalweg::ConsumerConfig::new()).unwrap();
+    assert_eq!(
+        consumer.end_offsets(&[thalweg::TopicPartition::new(name, 0)]).unwrap()[0].1,
+        0,
+        "its age would expire it there"
+    );
+    let job = take(&cluster.queue(name).unwrap());
+    assert_eq!((&*job.text(), job.timestamp()), ("old", 1000));
+}
+
+#[test]
+fn preview_lists_what_a_cluster_will_not_honour() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.queue_with("plain", config().max_attempts(9)).unwrap().push("x").unwrap().wait().unwrap();
+    broker.create_topic("dlq.events", 1, TopicConfig::new()).unwrap();
+    let queue =
+        broker.queue_with("rich", config().one_at_a_time_by_key().rate_limit(500, Duration::from_millis(1))).unwrap();
+    queue.job("done").unique_for("window", HOUR).push().wait().unwrap();
+    queue.work_until_empty(1, |job| job.set_result("r")).unwrap();
+    queue.cancel(queue.job("cancelled").priority(Priority::Low).unique("gone").push().wait().unwrap()).unwrap();
+    queue.job("urgent").priority(Priority::High).max_attempts(2).push().wait().unwrap();
+    queue.job("later").priority(Priority::Low).replace("key").delay(HOUR).push().wait().unwrap();
+    queue.cron("nightly", "0 3 1 1 *", "UTC", "x").unwrap();
+    queue.pause().unwrap();
+
+    let live = broker.preview_migration(&MirrorConfig::new("")).unwrap();
+    let expected = [
+        ("dlq.events", "dead-letters", "belong to no migrated queue"),
+        ("rich", "key-limit", "share.order=key"),
+        ("rich", "setting", "share.rate.limit.records=500"),
+        ("rich", "setting", "share.rate.limit.period.ms=1"),
+        ("rich", "pause", "paused"),
+        ("rich", "priorities", "2 unfinished jobs"),
+        ("rich", "unique-keys", "1 unfinished job loses a unique or replace key, and 1 finished"),
+        ("rich", "job-attempts", "1 unfinished job"),
+        ("rich", "recurring", "nightly"),
+        ("rich", "results", "1 result"),
+    ];
+    assert_eq!(live.len(), expected.len(), "{live:#?}");
+    for (notice, (queue, kind, text)) in live.iter().zip(expected) {
+        assert!((&*notice.queue, notice.kind) == (queue, kind) && notice.problem.contains(text), "{notice:?}");
+    }
+    let run = |arguments: &[&str]| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        let output = command.arg("-d").arg(dir.path()).arg("mirror").args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    assert_eq!(run(&["--preview"])[0], String::from_iter(live.iter().map(|notice| format!("{notice}\n"))));
+    assert_eq!(run(&["--preview", "--topics", "plain"])[0], "");
+
+    drop(queue);
+    broker.close().unwrap();
+    let server = thalweg::testing::server().unwrap();
+    let [_, said] = run(&["--to", &server.bootstrap_servers(), "--once", "--groups"]);
+    assert!(live.iter().all(|notice| said.contains(&notice.to_string())), "{said}");
 }

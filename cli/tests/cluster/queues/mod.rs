@@ -1,12 +1,14 @@
 //! The queue contract. Every check in `checks` runs on an embedded broker, on thalweg's server and, if it is installed, on Apache
-//! Kafka. The `CHECKS` of `on_cluster` and `migration` and the checks in `processes` run on the last two. Of `processes`, only the
-//! killed worker and the job that crashes its process also run on a directory.
+//! Kafka. Those in `attempts`, and the `CHECKS` of `processes`, also run behind the local socket. The others need a cluster.
 
+mod attempts;
 mod checks;
 mod migration;
 mod on_cluster;
 mod on_server;
+mod outages;
 mod processes;
+mod readme;
 mod soak;
 mod truncation;
 mod upgrade;
@@ -30,10 +32,26 @@ type Check<S> = (&'static str, fn(&S, &str));
 fn embedded_broker_meets_the_queue_contract() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
-    run_concurrently::<dyn Store>(&broker, checks::CHECKS);
-    processes::killed_worker_loses_no_job(&broker, &WorkerTarget::Directory(dir.path()));
+    run_concurrently::<dyn Store>(&broker, &[checks::CHECKS, attempts::CHECKS].concat());
     broker.close().unwrap();
-    processes::job_that_crashes_its_process_dies_alone(&WorkerTarget::Owner(dir.path()), "poison");
+    // Only one process can own a directory.
+    let dirs = processes::CHECKS.iter().map(|_| tempfile::tempdir().unwrap()).collect::<Vec<_>>();
+    std::thread::scope(|scope| {
+        for ((name, check), dir) in processes::CHECKS.iter().zip(&dirs) {
+            scope.spawn(|| check(&WorkerTarget::Owner(dir.path()), name));
+        }
+    });
+}
+
+#[test]
+fn local_socket_meets_the_queue_contract() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    run_concurrently::<dyn Store>(&attempts::Connected(Broker::connect(dir.path()).unwrap()), attempts::CHECKS);
+    let target = WorkerTarget::Directory(dir.path());
+    processes::killed_worker_loses_no_job(&broker, &target);
+    // The search for a crashing job belongs to the whole broker.
+    processes::CHECKS.iter().for_each(|(name, check)| check(&target, name));
 }
 
 #[test]
@@ -52,7 +70,11 @@ fn check_cluster(address: &str) {
     let cluster = Cluster::connect(address).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| run_concurrently(address, processes::CLUSTER_CHECKS));
+        for (name, check) in processes::CHECKS {
+            scope.spawn(|| check(&WorkerTarget::Cluster(address), name));
+        }
         run_concurrently::<dyn Store>(&cluster, checks::CHECKS);
+        run_concurrently::<dyn Store>(&cluster, attempts::CHECKS);
         run_concurrently(&cluster, on_cluster::CHECKS);
         run_concurrently(address, migration::CHECKS);
     });

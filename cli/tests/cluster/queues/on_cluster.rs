@@ -1,13 +1,15 @@
 //! Behaviour that only queues on a cluster have.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use thalweg::kafka::Cluster;
-use thalweg::queue::{Priority, QueueConfig};
+use thalweg::queue::{End, Priority, QueueConfig, ShareConsumerConfig};
 use thalweg::{CleanupPolicy, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::{Check, TIMEOUT, assert_drained, config, take};
+use super::attempts::end_of;
+use super::{Check, TIMEOUT, assert_drained, config, take, wait_until};
 
 pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("unsupported", features_that_kafka_lacks_are_refused),
@@ -19,6 +21,9 @@ pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("partitions", every_job_of_a_topic_with_several_partitions_runs),
     ("position-only", redrive_reads_the_original_of_a_letter_without_a_copy),
     ("own-headers", pushed_headers_cannot_set_the_id_or_the_attempts),
+    ("oversized", job_that_fits_neither_the_retry_topic_nor_the_dead_letters_stops_no_worker),
+    ("lanes", delayed_jobs_and_retries_are_shared_like_new_ones),
+    ("refused", refusal_of_a_topic_has_the_reason_of_the_broker),
 ];
 
 fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
@@ -41,12 +46,14 @@ fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
     assert!(cluster.topic(name).unwrap().config().to_properties().contains(&("retention.ms", "-1".to_owned())));
     let id = queue.job("only").push().wait().unwrap().id;
     let job = take(&queue);
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("");
+    let without_letters = cluster.queue_with(name, QueueConfig::new().group(group)).unwrap();
     let errors = [
         queue.job("x").priority(Priority::High).push().wait().unwrap_err(),
         queue.job("x").unique("k").push().wait().unwrap_err(),
         queue.cron("c", "* * * * *", "UTC", "x").unwrap_err(),
-        queue.status(id).unwrap_err(),
-        queue.finished(id).wait().unwrap_err(),
+        without_letters.status(id).unwrap_err(),
+        without_letters.finished(id).wait().unwrap_err(),
         queue.cancel(id).unwrap_err(),
         queue.pause().unwrap_err(),
         queue.unfinished_jobs(1).unwrap_err(),
@@ -98,7 +105,7 @@ fn running_job_stays_with_its_worker_when_its_partition_moves(cluster: &Cluster,
     succeeds.accept().wait().unwrap();
     fails.fail("busy").wait().unwrap();
     assert_eq!((old.close(Duration::ZERO).unwrap(), returns.is_cancelled(), new.len().unwrap()), (1, true, 2));
-    let ran = std::sync::Mutex::new(BTreeSet::new());
+    let ran = Mutex::new(BTreeSet::new());
     new.work_until_empty(1, |job| {
         assert!(ran.lock().unwrap().insert(format!("{} {}", job.text(), job.delivery_count())))
     })
@@ -110,7 +117,7 @@ fn dead_letters_are_listed_in_pages(cluster: &Cluster, name: &str) {
     cluster.create_topic(&format!("dlq.{name}"), 2, TopicConfig::new()).unwrap();
     let queue = cluster.queue(name).unwrap();
     queue.push_all(["job"; 7]).unwrap().wait().unwrap();
-    queue.work_until_empty(7, |_| thalweg::queue::End::Reject(String::new())).unwrap();
+    queue.work_until_empty(7, |_| End::Reject(String::new())).unwrap();
     assert!(cluster.redrive(name, |_| true, Some(&format!("{name}.thalweg-state"))).is_err());
     let first = cluster.dead_letters_page(name, None, 5).unwrap();
     let second = cluster.dead_letters_page(name, first.last(), 5).unwrap();
@@ -181,4 +188,78 @@ fn pushed_headers_cannot_set_the_id_or_the_attempts(cluster: &Cluster, name: &st
         assert_eq!((job.id(), job.delivery_count()), (pushed.id, 1));
         job.accept().wait().unwrap();
     }
+}
+
+/// Returns bytes that cannot be compressed.
+pub(super) fn noise(len: usize) -> Vec<u8> {
+    let states =
+        std::iter::successors(Some(1_u64), |state| Some(state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1)));
+    states.map(|state| (state >> 56) as u8).take(len).collect()
+}
+
+fn job_that_fits_neither_the_retry_topic_nor_the_dead_letters_stops_no_worker(cluster: &Cluster, name: &str) {
+    let limited = |bytes| TopicConfig::new().retention(None).max_message_bytes(bytes);
+    cluster.create_topic(&format!("{name}.thalweg-retry"), 10, limited(20_000)).unwrap();
+    cluster.create_topic(&format!("dlq.{name}"), 1, limited(5000)).unwrap();
+    let queue = cluster.queue_with(name, config().max_attempts(2)).unwrap();
+    let jobs = [noise(30_000), noise(10_000), noise(10)];
+    let ids = jobs.each_ref().map(|job| queue.job(job).push().wait().unwrap().id);
+    queue.work_until_empty(1, |_| Err::<(), _>("not an image")).unwrap();
+    let [unretried, retried, small] = ids.map(|id| end_of(&queue, id));
+    assert!(
+        unretried.starts_with("dead 1: the job cannot run again") && unretried.ends_with("not an image"),
+        "{unretried}"
+    );
+    assert_eq!([retried, small], ["dead 2: not an image"; 2]);
+
+    // Two letters have only a position, one in each topic.
+    assert_eq!(cluster.redrive(name, |_| true, None).unwrap().sent, 3);
+    let redriven =
+        BTreeSet::from([(); 3].map(|()| take(&queue)).each_ref().map(|job| (job.id(), job.value().to_vec())));
+    assert_eq!(redriven, ids.into_iter().zip(jobs).collect());
+}
+
+fn delayed_jobs_and_retries_are_shared_like_new_ones(cluster: &Cluster, name: &str) {
+    cluster.create_topic(name, 3, TopicConfig::new().retention(None)).unwrap();
+    let (queues, runs) = ([(); 3].map(|()| cluster.queue_with(name, config()).unwrap()), Mutex::new(Vec::new()));
+    let shares = |run: &str| {
+        [0, 1, 2].map(|handle| runs.lock().unwrap().iter().filter(|it| **it == (handle, run.to_owned())).count())
+    };
+    std::thread::scope(|scope| {
+        for (handle, queue) in queues.iter().enumerate() {
+            let runs = &runs;
+            scope.spawn(move || {
+                queue.work(2, |job| {
+                    runs.lock().unwrap().push((handle, format!("{} {}", job.text(), job.delivery_count())));
+                    if job.text() == "flaky" && job.delivery_count() == 1 { Err("busy") } else { Ok(()) }
+                })
+            });
+        }
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            wait_until("all handles to join", || {
+                queues[0].push("probe").unwrap().wait().is_ok() && !shares("probe 1").contains(&0)
+            });
+            for _ in 0..90 {
+                queues[0].job("delayed").delay(Duration::from_secs(2)).push().wait().unwrap();
+                queues[0].producer().send(ProducerRecord::new(name, "flaky").partition(0)).unwrap().wait().unwrap();
+            }
+            wait_until("all jobs", || {
+                180 <= [shares("delayed 1"), shares("flaky 2")].concat().into_iter().sum::<usize>()
+            });
+        }));
+        queues.iter().for_each(|queue| _ = queue.close(TIMEOUT));
+        result.unwrap();
+    });
+    assert!(
+        [shares("delayed 1"), shares("flaky 2")].concat().into_iter().all(|count| count <= 45),
+        "{:?}",
+        shares("delayed 1")
+    );
+}
+
+fn refusal_of_a_topic_has_the_reason_of_the_broker(cluster: &Cluster, name: &str) {
+    // Both kinds of cluster refuse this name, and only their own texts say with which topic it collides.
+    cluster.create_topic(&format!("{name}.a"), 1, TopicConfig::new()).unwrap();
+    let error = cluster.queue(&format!("{name}_a")).unwrap_err();
+    assert!(!error.is_retriable() && error.to_string().contains("collides"), "{error}");
 }

@@ -5,26 +5,40 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use thalweg::kafka::Cluster;
-use thalweg::queue::QueueConfig;
+use thalweg::queue::{Delivery, End, QueueConfig};
 use thalweg::{Broker, Store};
 
+use super::attempts::Connected;
 use super::{Check, config, wait_until};
+
+type CrashCheck = (&'static str, fn(&WorkerTarget<'_>, &str));
+
+/// The rules of the manual for crashes. A queue's name says how many attempts its jobs have.
+pub(super) const CHECKS: &[CrashCheck] = &[
+    ("poison", job_that_crashes_its_process_dies_alone),
+    ("one-payment", kill_uses_an_attempt_and_keeps_all_other_jobs_as_they_are),
+    ("one-healthy", crash_of_several_queues_uses_no_attempt_until_the_culprit_is_found),
+    ("two-interrupted", suspects_do_not_hold_up_other_jobs),
+];
 
 pub(super) const CLUSTER_CHECKS: &[Check<str>] = &[
     (QUEUE, |address, _| {
         killed_worker_loses_no_job(&Cluster::connect(address).unwrap(), &WorkerTarget::Cluster(address))
     }),
-    ("poison", |address, name| job_that_crashes_its_process_dies_alone(&WorkerTarget::Cluster(address), name)),
-    ("one-attempt", single_attempt_is_not_used_by_the_crash_of_another_job),
+    ("mails", super::readme::job_program_runs_on_a_cluster),
     ("crash-loop", crash_loop_loses_no_job_and_charges_none_that_never_started),
 ];
 
 /// The job that ends its process with `CRASH_CODE`.
 pub(super) const POISON: usize = 999_999_999;
 pub(super) const CRASH_CODE: i32 = 3;
+
+/// The job that is postponed by an hour.
+const POSTPONED: usize = 888_888_888;
 
 /// The exit code of a worker that could not open its queue for now.
 pub(super) const UNREACHABLE_CODE: i32 = 4;
@@ -47,7 +61,8 @@ pub(super) enum WorkerTarget<'a> {
 impl WorkerTarget<'_> {
     fn open(&self) -> Box<dyn Store> {
         match *self {
-            WorkerTarget::Directory(path) | WorkerTarget::Owner(path) => Box::new(Broker::open(path).unwrap()),
+            WorkerTarget::Directory(path) => Box::new(Connected(Broker::connect(path).unwrap())),
+            WorkerTarget::Owner(path) => Box::new(Broker::open(path).unwrap()),
             WorkerTarget::Cluster(address) => Box::new(Cluster::connect(address).unwrap()),
         }
     }
@@ -113,33 +128,101 @@ pub(super) fn killed_worker_loses_no_job(store: &dyn Store, target: &WorkerTarge
     assert_eq!(finished().len(), JOBS, "a finished job has run again");
     let attempts = BTreeMap::from_iter(survivor.jobs("done "));
     for (number, _) in doomed.jobs("hangs ") {
-        // The owner of a directory releases the jobs of a lost connection without counting an attempt.
-        assert!(attempts[&number] == 2 || matches!(target, WorkerTarget::Directory(_)), "job {number}");
+        assert_eq!(attempts[&number], 2, "job {number}");
     }
 }
 
-pub(super) fn job_that_crashes_its_process_dies_alone(target: &WorkerTarget<'_>, name: &str) {
-    target.open().queue(name).unwrap().push_all([1, POISON, 2, 3].map(|job| job.to_string())).unwrap().wait().unwrap();
-    let logs = tempfile::tempdir().unwrap();
-    let mut workers = (0..=5).map(|_| Worker::start(target, name, logs.path().join("log"), 4, "slow"));
-    let last = workers.find_map(|mut worker| (!worker.has_crashed()).then_some(worker)).expect("a sixth crash");
-    assert_eq!(Vec::from_iter(BTreeMap::from_iter(last.jobs("done ")).into_keys()), [1, 2, 3]);
-    let dead = target.open().dead_letters(name).unwrap();
-    assert_eq!(Vec::from_iter(dead.iter().map(|letter| (letter.offset, letter.delivery_count))), [(1, 5)]);
+fn config_of(name: &str) -> QueueConfig {
+    QueueConfig::new().max_attempts(
+        [("one-", 1), ("two-", 2)].into_iter().find(|(word, _)| name.starts_with(word)).map_or(5, |it| it.1),
+    )
 }
 
-fn single_attempt_is_not_used_by_the_crash_of_another_job(address: &str, name: &str) {
-    let (target, logs) = (WorkerTarget::Cluster(address), tempfile::tempdir().unwrap());
-    let (queue, start) = (target.open().queue(name).unwrap(), |behaviour| {
-        Worker::start(&target, name, logs.path().join("log"), 2, behaviour)
-    });
-    queue.push(JOBS_BEFORE_HANG.to_string()).unwrap().wait().unwrap();
-    let mut first = start("hangs");
-    wait_until("the healthy job to run alone", || !first.jobs("hangs ").is_empty());
-    queue.push(POISON.to_string()).unwrap().wait().unwrap();
-    assert!(first.has_crashed() && start("quick").has_crashed() && !start("quick").has_crashed());
-    assert_eq!(first.jobs("done "), [(JOBS_BEFORE_HANG, 1)]);
-    assert_eq!(Vec::from_iter(target.open().dead_letters(name).unwrap().iter().map(|letter| letter.offset)), [1]);
+fn push(target: &WorkerTarget<'_>, name: &str, jobs: impl IntoIterator<Item = usize>) {
+    let store = target.open();
+    store
+        .queue_with(name, config_of(name))
+        .unwrap()
+        .push_all(jobs.into_iter().map(|job| job.to_string()))
+        .unwrap()
+        .wait()
+        .unwrap();
+}
+
+/// Returns the number and the delivery count of each dead job.
+fn dead_jobs(target: &WorkerTarget<'_>, name: &str) -> Vec<(usize, i32)> {
+    let number = |value: Option<Vec<u8>>| String::from_utf8(value.unwrap()).unwrap().parse().unwrap();
+    target
+        .open()
+        .dead_letters(name)
+        .unwrap()
+        .into_iter()
+        .map(|dead| (number(dead.letter.value), dead.delivery_count))
+        .collect()
+}
+
+/// Starts workers until one ends without a crash. Checks that the job which crashes them shows a higher delivery count each time.
+fn run_until_no_crash(start: impl Fn() -> Worker) -> Worker {
+    let last = (0..10).find_map(|_| Some(start()).and_then(|mut worker| (!worker.has_crashed()).then_some(worker)));
+    let last = last.expect("a tenth crash");
+    assert!(last.jobs("crashes ").is_sorted_by(|a, b| a.1 < b.1), "{:?}", last.jobs("crashes "));
+    last
+}
+
+fn job_that_crashes_its_process_dies_alone(target: &WorkerTarget<'_>, name: &str) {
+    push(target, name, [1, POISON, 2, 3]);
+    let logs = tempfile::tempdir().unwrap();
+    let last = run_until_no_crash(|| Worker::start(target, name, logs.path().join("log"), 4, "slow"));
+    assert_eq!(Vec::from_iter(BTreeMap::from_iter(last.jobs("done ")).into_keys()), [1, 2, 3]);
+    // The first two crashes of a connected worker interrupt several jobs, so they use no attempt.
+    let deliveries = if matches!(target, WorkerTarget::Directory(_)) { 7 } else { 5 };
+    assert_eq!(dead_jobs(target, name), [(POISON, deliveries)]);
+}
+
+fn kill_uses_an_attempt_and_keeps_all_other_jobs_as_they_are(target: &WorkerTarget<'_>, name: &str) {
+    let (logs, [first, second, waiting]) = (tempfile::tempdir().unwrap(), [0, 1, 2].map(|job| JOBS_BEFORE_HANG + job));
+    push(target, name, [1, POSTPONED, first, second, waiting]);
+    let doomed = Worker::start(target, name, logs.path().join("log"), 2, "hangs");
+    wait_until("both handlers to hang", || doomed.jobs("hangs ").len() == 2);
+    drop(doomed);
+    let next = Worker::start(target, name, logs.path().join("log"), 2, "stays");
+    let is_exempt = matches!(target, WorkerTarget::Directory(_));
+    let expected =
+        [vec![(1, 1)], if is_exempt { vec![(first, 2), (second, 2)] } else { Vec::new() }, vec![(waiting, 1)]].concat();
+    wait_until("the other jobs", || next.jobs("done ").len() == expected.len() && !next.jobs("left ").is_empty());
+    let mut done = next.jobs("done ");
+    done.sort_unstable();
+    assert_eq!((done, next.jobs("postponed "), next.jobs("left ")), (expected, vec![(POSTPONED, 1)], vec![(1, 0)]));
+    drop(next);
+    assert_eq!(dead_jobs(target, name), if is_exempt { Vec::new() } else { vec![(first, 1), (second, 1)] });
+}
+
+fn crash_of_several_queues_uses_no_attempt_until_the_culprit_is_found(target: &WorkerTarget<'_>, name: &str) {
+    let (logs, other) = (tempfile::tempdir().unwrap(), "one-poison");
+    push(target, name, [JOBS_BEFORE_HANG]);
+    push(target, other, [POISON]);
+    let start = |behaviour| Worker::start(target, &format!("{name},{other}"), logs.path().join("log"), 1, behaviour);
+    for _ in 0..2 {
+        assert!(start("together").has_crashed());
+    }
+    let last = run_until_no_crash(|| start("quick"));
+    assert_eq!(
+        (last.jobs("hangs "), last.jobs("done ")),
+        (vec![(JOBS_BEFORE_HANG, 1), (JOBS_BEFORE_HANG, 2)], vec![(JOBS_BEFORE_HANG, 3)])
+    );
+    assert_eq!([name, other].map(|name| dead_jobs(target, name)), [vec![], vec![(POISON, 3)]]);
+}
+
+fn suspects_do_not_hold_up_other_jobs(target: &WorkerTarget<'_>, name: &str) {
+    let logs = tempfile::tempdir().unwrap();
+    push(target, name, (JOBS_BEFORE_HANG..).take(2));
+    let doomed = Worker::start(target, name, logs.path().join("log"), 2, "hangs");
+    wait_until("both handlers to hang", || doomed.jobs("hangs ").len() == 2);
+    drop(doomed);
+    // The first suspect never ends, and its handler pushes another job. The second one starts when the search is over.
+    let next = Worker::start(target, name, logs.path().join("log"), 3, "pushes");
+    wait_until("both suspects and their jobs", || next.jobs("done ").len() == 2);
+    assert_eq!(Vec::from_iter(next.jobs("hangs ").into_iter().map(|(_, count)| count)), [1, 1, 2, 2]);
 }
 
 fn crash_loop_loses_no_job_and_charges_none_that_never_started(address: &str, name: &str) {
@@ -163,49 +246,77 @@ fn crash_loop_loses_no_job_and_charges_none_that_never_started(address: &str, na
 #[ignore = "the body of a worker process"]
 fn worker_process() {
     let (Some(log), Ok(words)) = (std::env::var_os("WORKER_LOG"), std::env::var("WORKER")) else { return };
-    let [name, threads, behaviour] = Vec::from_iter(words.split(' '))[..] else { panic!("{words}") };
+    let [names, threads, behaviour] = Vec::from_iter(words.split(' '))[..] else { panic!("{words}") };
     std::thread::spawn(|| {
         std::thread::sleep(Duration::from_secs(900)); // in case the test itself is killed
         std::process::exit(1);
     });
-    let config = QueueConfig::new().max_attempts(if name == "one-attempt" { 1 } else { 5 });
     let owner = std::env::var_os("WORKER_OWNS").map(|path| Broker::open(path).unwrap());
-    let queue = match (std::env::var("WORKER_CLUSTER"), &owner) {
-        (Ok(address), _) => Cluster::connect(address).and_then(|cluster| cluster.queue_with(name, config)),
+    let open = |name| match (std::env::var("WORKER_CLUSTER"), &owner) {
+        (Ok(address), _) => Cluster::connect(address).and_then(|cluster| cluster.queue_with(name, config_of(name))),
         (_, Some(broker)) => broker.queue(name),
         _ => Broker::connect(std::env::var_os("WORKER_DIRECTORY").unwrap()).unwrap().queue(name),
     };
-    let queue = queue
-        .inspect_err(|error| {
-            if error.is_retriable() {
-                std::process::exit(UNREACHABLE_CODE)
-            }
-        })
-        .unwrap();
-    let log = File::options().append(true).create(true).open(log).unwrap();
-    let handler = |job: &thalweg::queue::Delivery| {
+    let queues: thalweg::Result<Vec<_>> = names.split(',').map(open).collect();
+    if queues.as_ref().is_err_and(thalweg::Error::is_retriable) {
+        std::process::exit(UNREACHABLE_CODE)
+    }
+    let (queues, log) = (queues.unwrap(), File::options().append(true).create(true).open(log).unwrap());
+    let note = |event: &str, number: usize, count: i16| {
+        (&log).write_all(format!("{event} {number} {count}\n").as_bytes()).unwrap()
+    };
+    let has_hanging_job = AtomicBool::new(false);
+    let handler = |job: &Delivery| {
         let number: usize = job.text().parse().unwrap();
         let (event, millis) = match behaviour {
             "crashes" => ("crashes", 0),
             _ if number == POISON => ("crashes", 200),
-            "hangs" if JOBS_BEFORE_HANG <= number => ("hangs", 0),
+            _ if number == POSTPONED => ("postponed", 0),
+            "hangs" | "together" | "pushes" if JOBS_BEFORE_HANG <= number => ("hangs", 0),
             "slow" => ("done", 1000),
-            "soak" if number % 50 == 7 && job.delivery_count() == 1 => return Err("a first attempt fails"),
+            "soak" if number % 10 == 7 && job.delivery_count() == 1 => {
+                return End::Fail("a first attempt fails".into());
+            }
             "soak" => ("done", if number.is_multiple_of(1000) { 2000 } else { 50 }),
             _ => ("done", 0),
         };
         if behaviour == "soak" && number != POISON && 5 <= job.delivery_count() {
-            (&log).write_all(format!("last {number} {}\n", job.delivery_count()).as_bytes()).unwrap();
+            note("last", number, job.delivery_count());
         }
         std::thread::sleep(Duration::from_millis(millis));
-        (&log).write_all(format!("{event} {number} {}\n", job.delivery_count()).as_bytes()).unwrap();
+        if behaviour == "together" && event == "crashes" {
+            wait_until("the job of the other queue", || has_hanging_job.load(Ordering::SeqCst));
+        }
+        note(event, number, job.delivery_count());
         match event {
             "crashes" => std::process::exit(CRASH_CODE),
-            "hangs" => std::thread::sleep(Duration::MAX),
+            "postponed" => return End::Postpone(Duration::from_secs(3600)),
+            "hangs" => {
+                if behaviour == "pushes" {
+                    queues[0].push("1").unwrap().wait().unwrap();
+                }
+                has_hanging_job.store(true, Ordering::SeqCst);
+                std::thread::sleep(Duration::MAX);
+            }
             _ => {}
         }
-        Ok(())
+        End::Accept
     };
     let threads = threads.parse().unwrap();
-    if behaviour == "soak" { queue.work(threads, handler) } else { queue.work_until_empty(threads, handler) }.unwrap();
+    std::thread::scope(|scope| {
+        for queue in &queues {
+            scope.spawn(|| {
+                let worked = if matches!(behaviour, "soak" | "stays") {
+                    queue.work(threads, handler)
+                } else {
+                    queue.work_until_empty(threads, handler)
+                };
+                worked.unwrap();
+            });
+        }
+        if behaviour == "stays" {
+            wait_until("all but one job", || queues[0].len().unwrap() == 1);
+            note("left", 1, 0);
+        }
+    });
 }

@@ -1,4 +1,5 @@
-//! Workers and brokers of a replicated Kafka cluster are killed while jobs run. It takes about a quarter of an hour:
+//! Workers and brokers of a replicated Kafka cluster are killed while jobs run. A tenth of the jobs are delayed, and another
+//! tenth are retried. It takes about a quarter of an hour:
 //!
 //! ```text
 //! cargo test -p thalweg-cli --test cluster queues::soak -- --ignored --nocapture
@@ -45,7 +46,7 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
     let mut workers = [(); PROCESSES].map(|()| start());
     let push = |first: usize, count: usize| {
         let job = |number: usize| match queue.job(number.to_string()) {
-            job if number % 20 == 3 => job.delay(Duration::from_millis(number as u64 % 20_000)).push(),
+            job if number % 10 == 3 => job.delay(Duration::from_millis(number as u64 % 20_000)).push(),
             job => job.push(),
         };
         assert!(

@@ -11,17 +11,18 @@ use super::cluster::Cluster;
 use super::writer::ProducerRole;
 #[cfg(doc)]
 use crate::broker::Broker;
+use crate::client_types::OwnedRecord;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::ClusterFailure;
 use crate::queue::{
-    ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven,
-    start_record_of_empty_queue,
+    ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven, RetryTopic,
+    record_of_new_retry_topic, start_record_of_empty_queue,
 };
 use crate::sync::Arc;
 
 impl Cluster {
-    /// Opens a job queue on the cluster with the default settings. See [`Broker::queue`], and the
+    /// Opens a job queue on the cluster with the settings that a migration has stored, or else with the defaults. See [`Broker::queue`], and the
     /// [differences](crate::manual::cluster#queues).
     ///
     /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist.
@@ -31,26 +32,32 @@ impl Cluster {
     /// [`InvalidTopic`](ErrorKind::InvalidTopic), [`IllegalArgument`](ErrorKind::IllegalArgument) if the settings of an existing topic
     /// would lose jobs, or [`Cluster`](ErrorKind::Cluster) if a request fails or a permission is missing.
     pub fn queue(&self, name: &str) -> Result<Queue> {
-        self.queue_with(name, QueueConfig::new())
+        self.open_queue(name, None)
     }
 
-    /// Opens a job queue like [`queue`](Cluster::queue), with the given settings. The cluster does not store them, so they apply
-    /// only to this handle and its clones.
+    /// Opens a job queue like [`queue`](Cluster::queue), with the given settings. They apply only to this handle and its
+    /// clones. If a migration has stored settings, the workers of this handle also replace those.
     ///
     /// # Errors
     ///
     /// The errors of [`queue`](Cluster::queue), and [`InvalidConfig`](ErrorKind::InvalidConfig) for a setting that Kafka cannot
     /// provide.
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
+        self.open_queue(name, Some(&config))
+    }
+
+    fn open_queue(&self, name: &str, config: Option<&QueueConfig>) -> Result<Queue> {
         self.connection().check_open()?;
-        let settings = ClusterQueueSettings::new(name, &config)?;
+        let settings = ClusterQueueSettings::new(name, config)?;
         let admin = &self.connection().admin;
         admin.ensure_topic(name, 1, &settings.topic_config()).map_err(ClusterFailure::into_error)?;
         let topic = admin.topic_config(name).map_err(ClusterFailure::into_error)?;
         check_not_compacted(name, &topic)?;
         warn_of_retention(name, &topic);
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
-        if let Some(wanted) = config.given_max_job_bytes().filter(|wanted| *wanted != max_job_bytes) {
+        if let Some(wanted) =
+            config.and_then(QueueConfig::given_max_job_bytes).filter(|wanted| *wanted != max_job_bytes)
+        {
             tracing::warn!(
                 queue = name,
                 "the queue's topic keeps max.message.bytes={max_job_bytes} instead of {wanted}: change it on the cluster"
@@ -59,25 +66,34 @@ impl Cluster {
         if let Some(dead_letters) = &settings.dead_letter_topic {
             queue.transport.create_dead_letter_topic(name, dead_letters)?;
             // Without the permission to read its settings, the topic is trusted.
-            if let Ok(Some(config)) = admin.topic_config_or_default(dead_letters) {
+            if let Ok(Some(config)) = admin.disclosed_topic_config(dead_letters) {
                 check_not_compacted(dead_letters, &config)?;
+                warn_of_smaller_limit(
+                    dead_letters,
+                    &config,
+                    max_job_bytes,
+                    "the dead letter of a larger job has only its position",
+                );
             }
         }
 
-        let role = ProducerRole::Jobs { topics: queue.topics.clone(), max_job_bytes };
+        let retry_topic = RetryTopic::new(&queue);
+        let role = ProducerRole::Jobs { retry_topic: Arc::clone(&retry_topic), max_job_bytes };
         let producer = self.producer_for(ClusterQueueSettings::producer_config(max_job_bytes), role)?;
         producer.partitions_for(name)?; // so that the first push does not block a task
-        let prepared = queue.transport.create_own_topics(&queue.topics).and_then(|()| {
+        let prepared = queue.transport.create_own_topics(&queue.topics).and_then(|is_new| {
+            retry_topic.refresh()?;
             producer.partitions_for(&queue.topics.retry)?;
-            start_record_of_empty_queue(&queue)?
-                .map_or(Ok(()), |record| producer.send(record.as_record())?.wait().map(drop))
+            let records =
+                [is_new.then(|| record_of_new_retry_topic(&queue.topics)), start_record_of_empty_queue(&queue)?];
+            producer.send_all(records.iter().flatten().map(OwnedRecord::as_record))?.wait().map(drop)
         });
         match prepared {
             // A program that only pushes needs no permission on those topics. Any other gets the error when it uses them.
             Err(error) if matches!(error.kind(), ErrorKind::Cluster { .. }) => tracing::warn!(queue = name, "{error}"),
             prepared => prepared?,
         }
-        Ok(Queue::for_cluster(queue, settings, producer, max_job_bytes))
+        Ok(Queue::for_cluster(retry_topic, settings, producer, max_job_bytes))
     }
 
     pub(in crate::kafka) fn queue_named(&self, name: &str) -> ClusterQueue {
@@ -126,6 +142,17 @@ impl Cluster {
 fn warn_of_retention(topic: &str, config: &TopicConfig) {
     if config.get_retention().is_some() || config.get_retention_bytes().is_some() {
         tracing::warn!(topic, "the retention of a queue's topic also deletes unfinished jobs");
+    }
+}
+
+fn warn_of_smaller_limit(topic: &str, config: &TopicConfig, max_job_bytes: usize, consequence: &str) {
+    let (limit, needed) =
+        (config.get_max_message_bytes(), ClusterQueueSettings::config_of_copies(max_job_bytes).get_max_message_bytes());
+    if limit < max_job_bytes {
+        tracing::warn!(
+            topic,
+            "the topic takes only {limit} bytes, so {consequence}: raise its max.message.bytes to {needed}"
+        );
     }
 }
 

@@ -8,7 +8,7 @@ use super::events::{queue_error, request_error};
 use super::fetcher::KafkaFetcher;
 use super::group::KafkaGroupMember;
 use super::share_group::ShareGroupMember;
-use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig};
+use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::Cluster;
 use crate::kafka::admin::REQUEST_TIMEOUT;
@@ -19,6 +19,7 @@ use crate::kafka::threads::{retry_until, spawn};
 use crate::producer::Producer;
 use crate::queue::{
     Boundary, ClusterQueueSettings, Fetcher, GroupMember, QueueTopics, QueueTransport, ShareClient, TopicInfo,
+    retry_partitions_for,
 };
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
@@ -44,14 +45,26 @@ impl QueueTransport for KafkaQueueTransport {
         Ok(TopicInfo { tag: id ^ u64::from(crc32fast::hash(topic.as_bytes())), partitions })
     }
 
-    fn max_message_bytes(&self, topic: &str) -> Result<usize> {
-        Ok(self.0.connection().admin.topic_config(topic).map_err(ClusterFailure::into_error)?.get_max_message_bytes())
+    fn topic_config(&self, topic: &str) -> Result<TopicConfig> {
+        self.0.connection().admin.topic_config(topic).map_err(ClusterFailure::into_error)
     }
 
-    fn create_own_topics(&self, topics: &QueueTopics) -> Result<()> {
+    fn create_own_topics(&self, topics: &QueueTopics) -> Result<bool> {
         let (admin, classes) = (&self.0.connection().admin, QueueTopics::RETRY_PARTITIONS);
-        let config = ClusterQueueSettings::config_of_copies(self.max_message_bytes(&topics.jobs)?);
-        let partitions = admin.ensure_topic(&topics.retry, classes, &config).map_err(ClusterFailure::into_error)?;
+        let max_job_bytes = self.topic_config(&topics.jobs)?.get_max_message_bytes();
+        let (config, mut is_new) = (ClusterQueueSettings::config_of_copies(max_job_bytes), false);
+        let existing = admin.partition_count(&topics.retry).map_err(ClusterFailure::into_error)?;
+        if existing.is_none() {
+            let wanted = retry_partitions_for(self.describe(&topics.jobs)?.partitions);
+            is_new = match admin.create_topic(&topics.retry, wanted, &config) {
+                // A policy may limit the partitions. The workers then warn that delayed jobs do not scale.
+                Err(ClusterFailure::Permanent(_)) if classes < wanted => {
+                    admin.create_topic(&topics.retry, classes, &config)
+                }
+                created => created,
+            }
+            .map_err(ClusterFailure::into_error)?;
+        }
         if admin.partition_count(&topics.state).map_err(ClusterFailure::into_error)?.is_none() {
             admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS).map_err(ClusterFailure::into_error)?;
         }
@@ -59,9 +72,9 @@ impl QueueTransport for KafkaQueueTransport {
         let [retry, state] =
             [&topics.retry, &topics.state].map(|topic| admin.topic_config(topic).map_err(ClusterFailure::into_error));
         let (retry, state) = (retry?, state?);
-        if partitions < classes || retry.get_cleanup_policy().compacts() {
+        if existing.is_some_and(|count| count < classes) || retry.get_cleanup_policy().compacts() {
             return Err(Error::illegal_argument(format!(
-                "topic {} must have {classes} partitions and cleanup.policy=delete",
+                "topic {} must have at least {classes} partitions and cleanup.policy=delete",
                 topics.retry
             )));
         }
@@ -69,11 +82,21 @@ impl QueueTransport for KafkaQueueTransport {
             return Err(Error::illegal_argument(format!("topic {} must have cleanup.policy=compact", topics.state)));
         }
         super::warn_of_retention(&topics.retry, &retry);
-        Ok(())
+        super::warn_of_smaller_limit(
+            &topics.retry,
+            &retry,
+            max_job_bytes,
+            "a larger job that fails becomes a dead letter at once",
+        );
+        Ok(is_new)
+    }
+
+    fn add_partitions(&self, topic: &str, count: i32) -> Result<()> {
+        self.0.connection().admin.add_partitions(topic, count).map_err(ClusterFailure::into_error)
     }
 
     fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()> {
-        let config = ClusterQueueSettings::config_of_copies(self.max_message_bytes(queue)?);
+        let config = ClusterQueueSettings::config_of_copies(self.topic_config(queue)?.get_max_message_bytes());
         self.0.connection().admin.ensure_topic(topic, 1, &config).map(drop).map_err(ClusterFailure::into_error)
     }
 

@@ -1,0 +1,101 @@
+//! The calls of a [`Queue`](crate::queue::Queue) on a cluster, apart from those of its workers.
+
+use std::time::Duration;
+
+use super::backlog::{Backlog, EmptyCheck};
+use super::job::{delayed_record, scheduled_job_id_of, unsupported};
+use super::pushes::{PUSH_TIMEOUT, Pushes};
+use super::retry_topic::RetryTopic;
+use super::settings::ClusterQueueSettings;
+use super::watcher::{Awaited, JobWatcher};
+use crate::client_types::OwnedRecord;
+use crate::error::Result;
+use crate::jobs::{JobCompletion, JobId, JobStatus, Pushed};
+use crate::producer::Producer;
+use crate::share::Priority;
+use crate::sync::{Arc, AtomicUsize};
+use crate::types::Timestamp;
+use crate::wait::Reply;
+
+/// How long dropping a handle waits for its deferred pushes.
+const DROP_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(in crate::queue) struct ClusterBackend {
+    retry: Arc<RetryTopic>,
+    max_job_bytes: usize,
+    pushes: Arc<Pushes>,
+    backlog: Backlog,
+    watcher: Arc<JobWatcher>,
+}
+
+/// The options of a push, of which a cluster has only the first.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::queue) struct PushOptions {
+    pub(in crate::queue) due_at: Option<Timestamp>,
+    pub(in crate::queue) priority: Priority,
+    pub(in crate::queue) has_job_key: bool,
+    pub(in crate::queue) has_own_attempts: bool,
+}
+
+impl ClusterBackend {
+    /// Creates the back end of a handle. It keeps `deferred_pushes` equal to the number of pushes that `producer` does not have yet.
+    pub(in crate::queue) fn new(
+        retry: &Arc<RetryTopic>,
+        settings: &ClusterQueueSettings,
+        max_job_bytes: usize,
+        producer: &Arc<Producer>,
+        deferred_pushes: &Arc<AtomicUsize>,
+    ) -> Self {
+        ClusterBackend {
+            retry: Arc::clone(retry),
+            max_job_bytes,
+            pushes: Pushes::new(producer, &retry.queue().transport, deferred_pushes),
+            backlog: Backlog::new(retry.queue().clone(), settings.given_isolation()),
+            watcher: JobWatcher::new(retry.queue(), settings),
+        }
+    }
+
+    pub(in crate::queue) fn push(&self, record: OwnedRecord, options: PushOptions) -> Result<Reply<Pushed>> {
+        let queue = &*self.retry.queue().topics.jobs;
+        let record = OwnedRecord { topic: queue.into(), ..record };
+        match options {
+            PushOptions { priority: Priority::High | Priority::Low, .. } => Err(unsupported("priorities")),
+            PushOptions { has_job_key: true, .. } => Err(unsupported("unique and replaceable jobs")),
+            PushOptions { has_own_attempts: true, .. } => Err(unsupported("the attempts of a single job")),
+            PushOptions { due_at: None, .. } => self.pushes.push(record, None),
+            PushOptions { due_at: Some(at), .. } => {
+                let (id, delayed) = delayed_record(&self.retry, self.max_job_bytes, &record.as_record(), at)?;
+                self.pushes.push(delayed, Some(scheduled_job_id_of(queue, id)))
+            }
+        }
+    }
+
+    /// Blocks until a record of the producer cannot overtake a deferred push, which waits for room at most twice.
+    pub(in crate::queue) fn finish_deferred_pushes(&self) {
+        self.pushes.finish(2 * PUSH_TIMEOUT);
+    }
+
+    /// Counts the unfinished jobs, or at least `enough` of them.
+    pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
+        self.backlog.count(enough)
+    }
+
+    pub(in crate::queue) fn empty_check(&self) -> EmptyCheck<'_> {
+        EmptyCheck::new(&self.backlog)
+    }
+
+    pub(in crate::queue) fn status(&self, id: JobId) -> Result<JobStatus> {
+        self.watcher.ask(id, Awaited::Status).wait()
+    }
+
+    pub(in crate::queue) fn finished(&self, id: JobId) -> JobCompletion {
+        JobCompletion::from_reply(self.watcher.ask(id, Awaited::End), id)
+    }
+}
+
+impl Drop for ClusterBackend {
+    fn drop(&mut self) {
+        self.pushes.finish(DROP_TIMEOUT);
+    }
+}
