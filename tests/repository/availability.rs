@@ -24,6 +24,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("jobs/registry.rs", 6, "an unreadable queue fails its calls, and has its own metric; a deletion reports twice"),
     ("kafka/mirror/config.rs", 1, "unreadable topics are reported separately"),
     ("kafka/mirror/groups.rs", 1, "mirrored topics are readable"),
+    ("kafka/mirror/preview.rs", 1, "an unreadable topic that would be migrated is an error before"),
     ("kafka/mirror/retention.rs", 1, "mirrored topics are readable"),
     ("queue/browser/calls.rs", 1, "it only adds queues to those of the listed groups"),
     ("queue/redrive.rs", 1, "the job goes to the topic that the caller has named"),

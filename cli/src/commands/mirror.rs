@@ -192,10 +192,7 @@ impl Mirror {
                 ));
             }
             if 0 < stats.dead_letters_migrated {
-                notice(format_args!(
-                    "moved {} with their queues",
-                    pluralize(stats.dead_letters_migrated, "dead letter")
-                ));
+                notice(format_args!("moved {}", pluralize(stats.dead_letters_migrated, "dead letter")));
             }
             if self.groups {
                 notice(format_args!("translated the committed offsets of {}", pluralize(stats.groups, "group")));

@@ -9,6 +9,7 @@ use super::state::{QueueState, StateChange};
 use super::topics::{PartitionId, Position};
 use super::transport::{FetchEvent, GroupMember, cluster_error};
 use super::window::{Job, Window};
+use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::record::RecordFingerprint;
@@ -67,6 +68,7 @@ impl Assignment {
     pub(super) fn fill(
         &mut self,
         reader: &mut QueueReader,
+        writer: &mut Writer,
         is_held: impl Fn(Position) -> bool,
         corrupt: &mut Vec<CorruptRecord>,
     ) -> Result<()> {
@@ -76,7 +78,7 @@ impl Assignment {
         let has_had_outage = reader.fetcher().take_outage();
         for (id, partition) in &mut self.0 {
             partition.is_fetching &= !has_had_outage;
-            let filled = partition.fill(*id, reader, &is_held, corrupt);
+            let filled = partition.fill(*id, reader, writer, &is_held, corrupt);
             partition.is_fetching &= filled.is_ok();
             partition.window.apply_reports(reader.state(), reader.readable_period());
             result = result.and(filled.map_err(|error| error.in_partition(&partition.name)));
@@ -158,6 +160,7 @@ impl AssignedPartition {
         &mut self,
         id: PartitionId,
         reader: &mut QueueReader,
+        writer: &mut Writer,
         is_held: impl Fn(Position) -> bool,
         corrupt: &mut Vec<CorruptRecord>,
     ) -> Result<()> {
@@ -178,7 +181,7 @@ impl AssignedPartition {
             }
             match event {
                 FetchEvent::End if self.window.position() < self.window.progress().untouched_from() => {
-                    self.return_into_log(reader)?
+                    self.return_into_log(reader, writer)?
                 }
                 FetchEvent::End => {}
                 // After a truncation or a reset, the outcome of the earlier job at this offset must not finish the new one.
@@ -205,7 +208,7 @@ impl AssignedPartition {
                 }
                 FetchEvent::OutOfRange => {
                     self.is_fetching = false;
-                    self.return_into_log(reader)?;
+                    self.return_into_log(reader, writer)?;
                 }
             }
         }
@@ -223,7 +226,7 @@ impl AssignedPartition {
     }
 
     /// Adapts the window to records that are missing at either end of the log.
-    fn return_into_log(&mut self, reader: &mut QueueReader) -> Result<()> {
+    fn return_into_log(&mut self, reader: &mut QueueReader, writer: &mut Writer) -> Result<()> {
         let (extent, position) = (reader.extent(&self.name)?, self.window.position());
         reader.check_not_outdated()?;
         if extent.end < self.window.progress().untouched_from() {
@@ -234,8 +237,11 @@ impl AssignedPartition {
         }
         if position < extent.start {
             tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");
+            if reader.queue().topics.is_retry(&self.name) {
+                writer.write_state(&[StateChange::Lost(SystemClock.now())])?; // or their jobs would look done
+            }
         }
-        self.window.skip_to(extent.start);
+        self.window.skip_deleted(extent.start);
         self.is_fetching &= position == self.window.position();
         Ok(())
     }

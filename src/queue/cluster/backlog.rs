@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::job::{PortableJob, is_probe};
 use super::outage::OutageLog;
 use super::progress::{Mark, Progress};
-use super::reader::QueueReader;
+use super::reader::{QueueReader, offset_of};
 use super::state::{Report, UpgradePhase};
 use super::topics::{ClusterQueue, PartitionId, partitions_of};
 use super::transport::{Boundary, cluster_error};
@@ -77,7 +77,7 @@ impl Backlog {
                 // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
                 let mut bytes = 0;
                 reader.scan(name, from..extent.end, |record| {
-                    let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
+                    let offset = offset_of(&record);
                     let is_job = progress.next_unfinished(offset) == offset && !record.as_ref().is_ok_and(is_probe);
                     let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
                     count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
@@ -108,14 +108,18 @@ impl Backlog {
                     return Err(cluster_error(format!("an open transaction hides jobs in {name}"), true));
                 }
                 reader.check_not_truncated(&name, &extent, &progress)?;
-                reader.scan(&name, progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end, |record| {
-                    let record = record.map_err(|(_, error)| error)?;
-                    let offset = record.offset;
-                    if progress.next_unfinished(offset) == offset && !is_probe(&record) {
-                        visit(id, offset, PortableJob::decode(&self.queue.topics, record))?;
-                    }
-                    Ok(progress.next_unfinished(offset + 1))
-                })
+                reader.scan_whole(
+                    &name,
+                    progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end,
+                    |record| {
+                        let record = record.map_err(|(_, error)| error)?;
+                        let offset = record.offset;
+                        if progress.next_unfinished(offset) == offset && !is_probe(&record) {
+                            visit(id, offset, PortableJob::decode(&self.queue.topics, record))?;
+                        }
+                        Ok(progress.next_unfinished(offset + 1))
+                    },
+                )
             })
         })
     }

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::job::PortableJob;
-use super::reader::QueueReader;
+use super::reader::{QueueReader, offset_of};
 use super::retry_topic::RetryTopic;
 use super::state::{HANDLED_LETTERS_MAX, Handling, StateChange, push_range};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
@@ -143,7 +143,7 @@ impl ClusterQueue {
             };
             let from = if id.number == first { extent.start.max(last_seen.saturating_add(1)) } else { extent.start };
             reader.scan(partition, next_unhandled(from)..extent.end, |record| {
-                let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
+                let offset = offset_of(&record);
                 match record.map(DeadLetter::new) {
                     Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.topics.jobs => {
                         flow = visit(id, dead)?

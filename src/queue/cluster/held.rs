@@ -295,15 +295,20 @@ impl HeldJobs {
         for ((id, offset), _) in self.in_flight() {
             assignment.window(id).into_iter().for_each(|window| window.set_stage(offset, Stage::Elsewhere));
         }
-        reporter.set(self.in_flight().map(report_of).collect(), |_| false)
+        reporter.set(self.in_flight().chain(self.returned_outside(assignment)).map(report_of).collect(), |_| false)
     }
 
     /// Reports on the jobs outside `assignment`.
     pub(super) fn report(&self, assignment: &Assignment, reporter: &mut Reporter) -> Result<()> {
-        let returned =
-            self.returned.iter().map(|(position, &crashes)| (*position, InFlight { crashes, uses_attempt: false }));
-        let outside = self.in_flight().chain(returned).filter(|((id, _), _)| !assignment.contains(*id));
-        reporter.set(outside.map(report_of).collect(), |(id, _)| assignment.contains(id))
+        let outside = self.in_flight().filter(|((id, _), _)| !assignment.contains(*id));
+        // The report on a returned job stays if its partition comes back, because the window may have the job as running.
+        let is_regained = |position: Position| assignment.contains(position.0) && self.contains(position);
+        reporter.set(outside.chain(self.returned_outside(assignment)).map(report_of).collect(), is_regained)
+    }
+
+    fn returned_outside(&self, assignment: &Assignment) -> impl Iterator<Item = (Position, InFlight)> {
+        let outside = self.returned.iter().filter(|((id, _), _)| !assignment.contains(*id));
+        outside.map(|(position, &crashes)| (*position, InFlight { crashes, uses_attempt: false }))
     }
 
     /// A job whose successor is not written yet counts as running, because another member would repeat it.

@@ -123,7 +123,7 @@ impl Import {
         let (ids, names) = self.targets()?;
         for ((id, name), extent) in ids.iter().zip(&names).zip(reader.extents(&names)?) {
             let from = ends.iter().find(|(other, _)| other == id).map_or(0, |(_, end)| *end);
-            reader.scan(name, from.max(extent.start)..extent.end, |record| {
+            reader.scan_whole(name, from.max(extent.start)..extent.end, |record| {
                 // The job of a corrupt record is sent again.
                 let record = match record {
                     Ok(record) => record,

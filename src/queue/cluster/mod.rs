@@ -16,6 +16,7 @@
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
 //! | [`backend`], [`pushes`] | the other calls of a handle |
 //! | [`status`], [`watcher`] | the status of a job, and the callers that wait for it |
+//! | [`letter_index`], [`letter_log`] | the dead letters by job, and since when they are complete |
 //! | [`import`] | the cluster's side of a migration |
 //! | [`upgrade`] | the jobs that are still in the share group of release `58814e4d` |
 //!
@@ -40,6 +41,8 @@ mod held;
 mod import;
 mod isolation;
 mod job;
+mod letter_index;
+mod letter_log;
 mod member;
 mod outage;
 mod pool;

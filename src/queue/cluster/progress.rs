@@ -1,7 +1,7 @@
 //! The unfinished records of one partition, as the metadata of a commit stores them.
 //!
 //! ```text
-//! thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167
+//! thalweg1 9f3c07d1-0 100 5240 0a1 4940c32:1:0 0w167
 //! ```
 //!
 //! After the version come the partition, the committed offset, and the offset from which on all records are untouched. Each further
@@ -31,7 +31,7 @@ pub(super) enum Stage {
     #[default]
     Waiting = b'w',
     /// The job is running, and a crash uses an attempt.
-    Running = b's',
+    Running = b'a',
     /// The job is running, but a crash could have another cause.
     RunningExempt = b'c',
     /// The job runs in a member that has given up the partition.
@@ -44,13 +44,13 @@ impl Stage {
     }
 }
 
-/// The letters of the stages. Only release `e2b94075` writes the last two.
+/// The letters of the stages. Only release `e2b94075` writes the last two, and it did not know whether other queues were busy.
 const STAGES: [(char, Stage); 6] = [
     ('w', Stage::Waiting),
-    ('s', Stage::Running),
+    ('a', Stage::Running),
     ('c', Stage::RunningExempt),
     ('e', Stage::Elsewhere),
-    ('a', Stage::Running),
+    ('s', Stage::RunningExempt),
     ('x', Stage::Waiting),
 ];
 
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn stored_format_is_stable() {
-        let text = "thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167 @1:00ff00ff <90";
+        let text = "thalweg1 9f3c07d1-0 100 5240 0a1 4940c32:1:0 0w167 @1:00ff00ff <90";
         let (partition, progress) = Progress::decode(text).unwrap();
         assert_eq!(
             (progress.last_read, progress.upgrade_end),

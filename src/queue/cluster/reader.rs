@@ -1,5 +1,6 @@
 //! Reading a queue's state topic, its commits and its records.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,10 @@ pub(super) struct QueueReader {
 
 /// A record, or the offset and the error of one that cannot be decoded.
 pub(super) type Scanned = std::result::Result<ConsumedRecord, (Offset, Error)>;
+
+pub(super) fn offset_of(record: &Scanned) -> Offset {
+    record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset)
+}
 
 fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 3]> {
     let tag = |topic| transport.describe(topic).map(|topic| topic.tag);
@@ -252,6 +257,40 @@ impl QueueReader {
             self.fetcher.start(partition, offsets.start).and_then(|()| self.visit_records(partition, offsets, visit));
         self.fetcher.stop(partition);
         scanned.map_err(|error| error.in_partition(partition))
+    }
+
+    /// Scans like [`scan`](Self::scan), for a caller that draws conclusions from the absence of a record.
+    pub(super) fn scan_whole(
+        &mut self,
+        partition: &TopicPartition,
+        offsets: Range<Offset>,
+        mut visit: impl FnMut(Scanned) -> Result<Offset>,
+    ) -> Result<()> {
+        let mut wanted = offsets.start;
+        self.scan(partition, offsets.clone(), |record| visit(record).inspect(|next| wanted = *next))?;
+        if offsets.end <= wanted {
+            return Ok(());
+        }
+        // The rest may be transaction markers, or beyond the high watermark of a new leader, which lists offsets only once it has caught up.
+        self.extent(partition)?;
+        self.scan(partition, wanted..offsets.end, visit)
+    }
+
+    /// Reads the records at the keys of `wanted`, in one pass.
+    pub(super) fn read_at<T>(
+        &mut self,
+        partition: &TopicPartition,
+        wanted: &BTreeMap<Offset, T>,
+        mut visit: impl FnMut(&T, Scanned),
+    ) -> Result<()> {
+        let (Some(&first), Some(&last)) = (wanted.keys().next(), wanted.keys().next_back()) else { return Ok(()) };
+        self.scan_whole(partition, first..last + 1, |record| {
+            let offset = offset_of(&record);
+            if let Some(item) = wanted.get(&offset) {
+                visit(item, record);
+            }
+            Ok(wanted.range(offset + 1..).next().map_or(last + 1, |(next, _)| *next))
+        })
     }
 
     /// Returns the record at an offset within the log, if there is one.

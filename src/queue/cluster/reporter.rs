@@ -50,8 +50,8 @@ impl Reporter {
         Ok(Reporter { stored: Reports::new(), repeated, is_in_doubt: false })
     }
 
-    /// Replaces the reports, and stores what has changed. It deletes the reports whose partition `is_assigned` again.
-    pub(super) fn set(&mut self, reports: Reports, is_assigned: impl Fn(Position) -> bool) -> Result<()> {
+    /// Replaces the reports, and stores what has changed. It deletes the reports on the jobs that the member runs in a partition which it has regained.
+    pub(super) fn set(&mut self, reports: Reports, is_regained: impl Fn(Position) -> bool) -> Result<()> {
         if reports == self.stored && !self.is_in_doubt {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Reporter {
         let is_new =
             |(position, report): &(Position, Report)| self.is_in_doubt || self.stored.get(position) != Some(report);
         let new: Reports = reports.clone().into_iter().filter(is_new).collect();
-        let regained = self.stored.keys().filter(|position| is_assigned(**position));
+        let regained = self.stored.keys().filter(|position| is_regained(**position));
         let changes =
             Vec::from_iter(changes_of(&new).chain(regained.map(|position| StateChange::Job(*position, None))));
         repeated.clone_from(&reports);

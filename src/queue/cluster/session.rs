@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::assignment::Assignment;
 use super::delay::DELAY_CLASSES;
 use super::held::HeldJobs;
+use super::letter_log::LetterLog;
 use super::reader::QueueReader;
 use super::retry_topic::{RetryTopic, retry_partitions_for};
 use super::settings::ClusterQueueSettings;
@@ -16,6 +17,7 @@ use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::sync::Arc;
+use crate::topic::none_if_unknown;
 use crate::types::TopicPartition;
 use crate::wait::{OneShot, Waiter};
 
@@ -30,6 +32,8 @@ pub(super) struct Session {
     retry: Arc<RetryTopic>,
     /// The settings that are in effect.
     settings: ClusterQueueSettings,
+    /// The stored settings when the session began.
+    stored_settings: Option<String>,
     /// The partitions that are assigned, but whose progress has not been read yet.
     unloaded: Option<Vec<TopicPartition>>,
     has_other_members: bool,
@@ -43,7 +47,8 @@ pub(super) struct Session {
 pub(super) enum SessionEvent {
     None,
     Revoked,
-    TopicReplaced,
+    /// A topic was created again, or a migration has stored other settings. The member needs a new session.
+    Outdated,
 }
 
 impl Session {
@@ -57,19 +62,18 @@ impl Session {
         let mut reader = QueueReader::open(queue, settings.given_isolation(), FETCH_WAIT, waiter)?;
         decide_start_offsets(&mut reader, writer)?;
         let settings = settings.in_effect(&reader)?;
+        let stored_settings = reader.stored_settings().map(str::to_owned);
         // As on a broker, the settings of a handle replace the stored ones.
-        let text =
-            Some(settings.to_text()).filter(|text| reader.stored_settings().is_some_and(|stored| stored != text));
-        let topic = settings.dead_letter_topic.clone().filter(|topic| *topic != reader.dead_letter_topic());
-        let changes =
-            [text.map(|text| StateChange::Settings(reader.jobs_tag(), text)), topic.map(StateChange::DeadLetterTopic)];
-        writer.write_state(&Vec::from_iter(changes.into_iter().flatten()))?;
+        if settings.is_given() && stored_settings.as_ref().is_some_and(|stored| *stored != settings.to_text()) {
+            writer.write_state(&[StateChange::Settings(reader.jobs_tag(), settings.to_text())])?;
+        }
         let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
         Ok(Session {
             group,
             reader,
             retry: Arc::clone(retry),
             settings,
+            stored_settings,
             unloaded: None,
             has_other_members: false,
             awaits_reports: false,
@@ -112,8 +116,9 @@ impl Session {
             let is_outdated = self.reader.is_outdated();
             self.next_topic_check = SystemClock.instant() + TOPIC_CHECK_INTERVAL;
             if is_outdated? {
-                return Ok(SessionEvent::TopicReplaced);
+                return Ok(SessionEvent::Outdated);
             }
+            self.record_dead_letter_topic(writer)?;
         }
         if let Some(names) = self.unloaded.clone() {
             self.on_assigned(&names)?;
@@ -121,15 +126,30 @@ impl Session {
             self.unloaded = None;
         }
         self.reader.follow()?;
+        if !self.settings.is_given() && self.reader.stored_settings() != self.stored_settings.as_deref() {
+            return Ok(SessionEvent::Outdated);
+        }
         self.awaits_reports = assignment.awaits_reports().unwrap_or(self.awaits_reports);
         if self.awaits_reports {
             self.reader.probe(writer)?;
         }
 
         let mut corrupt = Vec::new();
-        let filled = assignment.fill(&mut self.reader, |position| held.contains(position), &mut corrupt);
+        let filled = assignment.fill(&mut self.reader, writer, |position| held.contains(position), &mut corrupt);
         corrupt.into_iter().for_each(|record| held.end_corrupt(record));
         filled.and(self.upgrade.as_ref().map_or(Ok(()), Upgrade::check)).map(|()| SessionEvent::None)
+    }
+
+    /// Stores where this member writes its dead letters, unless the state already says so.
+    fn record_dead_letter_topic(&mut self, writer: &mut Writer) -> Result<()> {
+        let (topic, known) = (self.settings.dead_letter_topic.as_deref(), self.reader.state().letter_log());
+        // A missing topic is created again for the next letter.
+        let log = none_if_unknown(LetterLog::read(self.reader.queue(), topic, known, SystemClock.now()))?;
+        let name = topic.filter(|topic| *topic != self.reader.dead_letter_topic()).map(str::to_owned);
+        let changes =
+            [log.filter(|log| Some(*log) != known).map(StateChange::Letters), name.map(StateChange::DeadLetterTopic)];
+        let changes = Vec::from_iter(changes.into_iter().flatten());
+        writer.write_state(&changes).map(|()| self.on_state_written(changes))
     }
 
     /// The range assignor divides the retry topic among all members. The member with its first partition looks after the whole queue.

@@ -123,6 +123,10 @@ impl ClusterQueueSettings {
         })
     }
 
+    pub(super) fn is_given(&self) -> bool {
+        self.is_given
+    }
+
     /// Returns the isolation level, unless the stored settings decide it.
     pub(super) fn given_isolation(&self) -> Option<IsolationLevel> {
         self.is_given.then_some(self.isolation)
@@ -131,7 +135,10 @@ impl ClusterQueueSettings {
     /// Returns the settings that apply to a handle with these, given the state of its queue.
     pub(super) fn in_effect(&self, reader: &QueueReader) -> Result<Self> {
         let stored = reader.stored_settings().filter(|_| !self.is_given);
-        stored.map_or_else(|| Ok(self.clone()), |text| Self::from_text(&reader.queue().topics.jobs, text))
+        stored.map_or_else(
+            || Ok(self.clone()),
+            |text| Ok(Self { is_given: false, ..Self::from_text(&reader.queue().topics.jobs, text)? }),
+        )
     }
 
     /// Returns the settings of a new queue's topic. Kafka's retention would delete unfinished jobs, so it is turned off.

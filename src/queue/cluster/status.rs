@@ -1,27 +1,30 @@
 //! The status of jobs, from the commits and the dead letters.
 //!
-//! A cluster records no success. A job is done if it has existed, none of its records is unfinished, and it has no dead letter. That
+//! A cluster records no success. A job is done if it has a record, none of its records is unfinished, and it has no dead letter. That
 //! holds for one reading of the commits followed by one of the logs, because a successor is stored before its predecessor is finished.
-//! Where records may have been deleted or are unreadable, the answer is `Unknown` instead.
+//! If a later record of the job may have been deleted or is unreadable, the answer is `Unknown` instead.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
 use super::backlog::PartitionBacklog;
 use super::job::{PortableJob, job_id_of};
+use super::letter_index::LetterIndex;
 use super::progress::Mark;
-use super::reader::{QueueReader, Scanned};
+use super::reader::{QueueReader, offset_of};
 use super::state::Handling;
-use super::topics::{PartitionId, Position, QueueTopics, partitions_of};
+use super::topics::{PartitionId, Position, QueueTopics};
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::jobs::{JobId, JobStatus};
-use crate::queue::DeadLetter;
 use crate::share::attempts::DeliveryCount;
-use crate::topic::none_if_unknown;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// How many offsets of each partition the search for a finished job reads first. It goes back eight times as far in each further pass.
+/// How many offsets of each partition the search for a finished job reads first. It goes back twice as far in each further pass.
 const FIRST_SEARCH_SPAN: Offset = 1024;
+
+/// How long that search takes at most, because all callers of a handle wait for it.
+const SEARCH_TIME: Duration = Duration::from_secs(10);
 
 type Answers = BTreeMap<JobId, Result<JobStatus>>;
 
@@ -34,13 +37,19 @@ pub(super) struct StatusIndex {
     copies: BTreeMap<(JobId, Position), JobFacts>,
     /// The number of copies after the finished ones were last removed.
     pruned_len: usize,
-    /// The time and the position of each job's latest dead letter.
-    letters: BTreeMap<JobId, (Timestamp, Position)>,
-    /// The end of a job from before this time may be in a record that cannot be read.
-    unreadable_until: Option<Timestamp>,
-    /// The jobs of the last lookup that are known to have existed, and the tag of the queue's topic at that time.
-    existing: BTreeSet<JobId>,
-    jobs_tag: u64,
+    letters: LetterIndex,
+    /// When an unfinished record was last found to be corrupt.
+    unreadable_until: Timestamp,
+    /// The latest known record of each job of the last lookup.
+    sightings: BTreeMap<JobId, Sighting>,
+}
+
+/// The proof that a job has existed.
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    position: Position,
+    /// A time at which the job was unfinished.
+    time: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -77,111 +86,87 @@ fn origin_of(topics: &QueueTopics, id: JobId) -> Option<(i32, Offset)> {
     (job_id_of(&partition, first.offset, id.parts().0) == id).then_some((first.partition, first.offset))
 }
 
-/// Reads the records at the keys of `wanted`, in one pass.
-fn read_at<T>(
-    reader: &mut QueueReader,
-    partition: &TopicPartition,
-    wanted: &BTreeMap<Offset, T>,
-    mut visit: impl FnMut(&T, Scanned),
-) -> Result<()> {
-    let (Some(&first), Some(&last)) = (wanted.keys().next(), wanted.keys().next_back()) else { return Ok(()) };
-    reader.scan(partition, first..last + 1, |record| {
-        let offset = offset_of(&record);
-        wanted.get(&offset).into_iter().zip([record]).for_each(|(item, record)| visit(item, record));
-        Ok(wanted.range(offset + 1..).next().map_or(last + 1, |(next, _)| *next))
-    })
-}
-
-fn offset_of(record: &Scanned) -> Offset {
-    record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset)
+/// One lookup. Each step answers for some of the open jobs.
+struct Lookup<'a> {
+    index: &'a mut StatusIndex,
+    reader: &'a mut QueueReader,
+    topics: QueueTopics,
+    partitions: BTreeMap<PartitionId, &'a PartitionBacklog>,
+    /// A time before the commits were read.
+    asked_at: Timestamp,
+    open: BTreeSet<JobId>,
+    answers: Answers,
 }
 
 impl StatusIndex {
-    /// Returns the status of each job. `partitions` must have been read after the question was asked.
+    /// Returns the status of each job. `partitions` must have been read after `asked_at`.
     pub(super) fn look_up(
         &mut self,
         reader: &mut QueueReader,
         partitions: &[PartitionBacklog],
         ids: &[JobId],
+        asked_at: Timestamp,
     ) -> Result<Answers> {
-        let (mut open, mut answers) = (BTreeSet::from_iter(ids.iter().copied()), Answers::new());
-        let is_same_topic = std::mem::replace(&mut self.jobs_tag, reader.jobs_tag()) == reader.jobs_tag();
-        self.existing.retain(|id| is_same_topic && open.contains(id));
-        self.answer_from_origins(reader, partitions, &open, &mut answers)?;
-        open.retain(|id| !answers.contains_key(id));
-        if open.is_empty() {
-            return Ok(answers);
+        let (open, topics) = (BTreeSet::from_iter(ids.iter().copied()), reader.queue().topics.clone());
+        let partitions = BTreeMap::from_iter(partitions.iter().map(|partition| (partition.id, partition)));
+        // A record that was deleted may never have run.
+        let is_stored = |(id, offset): Position| partitions.get(&id).is_some_and(|it| it.extent.contains(&offset));
+        self.sightings.retain(|id, sighting| open.contains(id) && is_stored(sighting.position));
+        let mut lookup = Lookup { index: self, reader, topics, partitions, asked_at, open, answers: Answers::new() };
+        for step in [
+            Lookup::answer_from_origins,
+            Lookup::answer_from_copies,
+            Lookup::answer_from_letters,
+            Lookup::answer_the_rest,
+        ] {
+            if !lookup.open.is_empty() {
+                step(&mut lookup)?;
+                lookup.open.retain(|id| !lookup.answers.contains_key(id));
+            }
         }
-
-        let topics = reader.queue().topics.clone();
-        let (letter_partitions, has_deleted_letters) = self.index_letters(reader)?;
-        // Only a redrive or a migration puts a job into the queue's topic under an id that it already has.
-        let may_have_arrived = |id: &JobId| self.letters.contains_key(id) || !topics.has_issued(*id);
-        let reads_jobs_topic = open.iter().any(may_have_arrived);
-        let searched = Vec::from_iter(partitions.iter().filter(|it| reads_jobs_topic || topics.is_retry(&it.name)));
-        searched.iter().try_for_each(|partition| self.index_copies(reader, partition))?;
-        self.answer_from_copies(partitions, &open, &mut answers);
-        if searched.iter().any(|partition| 0 < partition.hidden) {
-            // An open transaction may hide an unfinished record.
-            open.iter().for_each(|id| _ = answers.entry(*id).or_insert(Ok(JobStatus::Waiting)));
-        }
-        open.retain(|id| !answers.contains_key(id));
-        self.answer_from_letters(reader, &letter_partitions, &open, &mut answers)?;
-        open.retain(|id| !answers.contains_key(id));
-        if open.is_empty() {
-            return Ok(answers);
-        }
-
-        let unseen = open.iter().filter(|id| !self.existing.contains(id) && origin_of(&topics, **id).is_none());
-        self.search_finished(reader, &searched, unseen.copied().collect())?;
-        let forgotten_until = self.forgotten_until(reader, partitions, has_deleted_letters)?;
-        for id in open {
-            let is_done =
-                self.existing.contains(&id) && !letter_partitions.is_empty() && forgotten_until < Some(id.parts().0);
-            answers.insert(id, Ok(if is_done { JobStatus::Done { result: None } } else { JobStatus::Unknown }));
-        }
-        Ok(answers)
+        Ok(lookup.answers)
     }
+}
 
+impl<'a> Lookup<'a> {
     /// Answers for the jobs whose first records are unfinished, or never existed.
-    fn answer_from_origins(
-        &mut self,
-        reader: &mut QueueReader,
-        partitions: &[PartitionBacklog],
-        ids: &BTreeSet<JobId>,
-        answers: &mut Answers,
-    ) -> Result<()> {
-        let (topics, now) = (reader.queue().topics.clone(), SystemClock.now());
+    fn answer_from_origins(&mut self) -> Result<()> {
+        let Lookup { index: StatusIndex { sightings, .. }, reader, topics, answers, .. } = self;
         let mut by_partition = BTreeMap::<i32, Vec<(Offset, JobId)>>::new();
-        for ((number, offset), id) in ids.iter().filter_map(|id| Some((origin_of(&topics, *id)?, *id))) {
+        for ((number, offset), id) in self.open.iter().filter_map(|id| Some((origin_of(topics, *id)?, *id))) {
             by_partition.entry(number).or_default().push((offset, id));
         }
-        for partition in partitions.iter().filter(|partition| !topics.is_retry(&partition.name)) {
+        for partition in self.partitions.values().filter(|partition| !topics.is_retry(&partition.name)) {
             let PartitionBacklog { name, progress, extent, hidden, .. } = partition;
             let Some(jobs) = by_partition.remove(&name.partition()) else { continue };
-            let mut unverified = BTreeMap::<Offset, Vec<JobId>>::new();
+            let mut unseen = BTreeMap::<Offset, Vec<JobId>>::new();
             for (offset, id) in
-                jobs.iter().filter(|(offset, id)| extent.contains(offset) && !self.existing.contains(id))
+                jobs.iter().filter(|(offset, id)| extent.contains(offset) && !sightings.contains_key(id))
             {
-                unverified.entry(*offset).or_default().push(*id);
+                unseen.entry(*offset).or_default().push(*id);
             }
-            if !unverified.is_empty() && *hidden == 0 {
+            if !unseen.is_empty() && *hidden == 0 {
                 reader.check_not_truncated(name, extent, progress)?;
             }
-            read_at(reader, name, &unverified, |ids, record| match record {
+            reader.read_at(name, &unseen, |ids, record| match record {
                 Ok(record) => {
-                    self.existing.extend(Some(PortableJob::decode(&topics, record).id).filter(|id| ids.contains(id)))
+                    let sighting = Sighting { position: (partition.id, record.offset), time: record.timestamp };
+                    let id = PortableJob::decode(topics, record).id;
+                    sightings.extend(ids.contains(&id).then_some((id, sighting)));
                 }
                 Err((_, error)) => answers.extend(ids.iter().map(|id| (*id, Err(error.clone().in_partition(name))))),
             })?;
             // A job whose first record was deleted may still have a copy or a dead letter.
             for (offset, id) in jobs.into_iter().filter(|(offset, _)| extent.start <= *offset) {
-                let facts = JobFacts { deliveries: None, runnable_at: id.parts().0, is_delayed: false };
-                let status = match partition.mark_of(offset) {
+                let status = match (sightings.get_mut(&id), partition.mark_of(offset)) {
                     _ if extent.end <= offset && offset.abs_diff(extent.end) < *hidden => JobStatus::Waiting,
-                    _ if !self.existing.contains(&id) => JobStatus::Unknown,
-                    Some(mark) => facts.status(mark, now),
-                    None => continue,
+                    (None, _) => JobStatus::Unknown,
+                    (Some(sighting), Some(mark)) => {
+                        sighting.time = self.asked_at;
+                        JobFacts { deliveries: None, runnable_at: id.parts().0, is_delayed: false }
+                            .status(mark, self.asked_at)
+                    }
+                    (Some(_), None) => continue,
                 };
                 answers.entry(id).or_insert(Ok(status));
             }
@@ -190,161 +175,127 @@ impl StatusIndex {
         Ok(())
     }
 
-    fn index_copies(&mut self, reader: &mut QueueReader, partition: &PartitionBacklog) -> Result<()> {
-        let (PartitionBacklog { id, name, progress, extent, .. }, topics) = (partition, reader.queue().topics.clone());
-        let from = self.indexed.get(id).copied().filter(|end| *end <= extent.end).unwrap_or(0).max(extent.start);
-        reader.scan(name, progress.next_unfinished(from)..extent.end, |record| {
+    /// Returns the partitions that can have a record of an open job, apart from its first one.
+    fn partitions_with_copies(&self) -> Vec<&'a PartitionBacklog> {
+        // Only a redrive or a migration puts a job into the queue's topic under an id that it already has.
+        let may_have_arrived =
+            |id: &JobId| self.index.letters.position_of(*id).is_some() || !self.topics.has_issued(*id);
+        let has_arrivals = self.open.iter().any(may_have_arrived);
+        self.partitions.values().copied().filter(|it| has_arrivals || self.topics.is_retry(&it.name)).collect()
+    }
+
+    fn answer_from_copies(&mut self) -> Result<()> {
+        let mut is_hidden = self.index.letters.update(self.reader)?;
+        for partition in self.partitions_with_copies() {
+            self.index_copies(partition)?;
+            is_hidden |= 0 < partition.hidden;
+        }
+        let StatusIndex { copies, pruned_len, sightings, .. } = self.index;
+        let mark_of = |(id, offset): &Position| self.partitions.get(id)?.mark_of(*offset);
+        if 2 * *pruned_len < copies.len() {
+            copies.retain(|(_, position), _| mark_of(position).is_some());
+            *pruned_len = copies.len();
+        }
+        for &id in &self.open {
+            let own = copies.range((id, (PartitionId::MIN, 0))..).take_while(|((other, _), _)| *other == id);
+            let unfinished = own.filter_map(|((_, position), facts)| Some((*position, *facts, mark_of(position)?)));
+            if let Some((position, facts, mark)) =
+                unfinished.max_by_key(|(_, facts, _)| facts.deliveries.map(|it| it.total))
+            {
+                sightings.insert(id, Sighting { position, time: self.asked_at });
+                self.answers.insert(id, Ok(facts.status(mark, self.asked_at)));
+            } else if is_hidden {
+                self.answers.insert(id, Ok(JobStatus::Waiting)); // until the open transaction has ended
+            }
+        }
+        Ok(())
+    }
+
+    fn index_copies(&mut self, partition: &PartitionBacklog) -> Result<()> {
+        let (PartitionBacklog { id, name, progress, extent, .. }, Lookup { index, reader, topics, .. }) =
+            (partition, self);
+        let from = index.indexed.get(id).copied().filter(|end| *end <= extent.end).unwrap_or(0).max(extent.start);
+        reader.scan_whole(name, progress.next_unfinished(from)..extent.end, |record| {
             let offset = offset_of(&record);
-            match record.map(|record| PortableJob::decode(&topics, record)) {
+            match record.map(|record| PortableJob::decode(topics, record)) {
                 _ if partition.mark_of(offset).is_none() => {}
-                Ok(job) if !topics.is_retry(name) && origin_of(&topics, job.id) == Some((id.number, offset)) => {}
+                Ok(job) if !topics.is_retry(name) && origin_of(topics, job.id) == Some((id.number, offset)) => {}
                 Ok(PortableJob { id: job, deliveries, due_at, record }) => {
                     let facts = JobFacts {
                         deliveries,
                         runnable_at: due_at.unwrap_or(record.timestamp),
                         is_delayed: due_at.is_some(),
                     };
-                    self.copies.insert((job, (*id, offset)), facts);
+                    index.copies.insert((job, (*id, offset)), facts);
                 }
-                Err(_) => self.unreadable_until = self.unreadable_until.max(Some(SystemClock.now())),
+                Err(_) => index.unreadable_until = index.unreadable_until.max(SystemClock.now()),
             }
-            self.indexed.insert(*id, offset + 1);
+            index.indexed.insert(*id, offset + 1);
             Ok(progress.next_unfinished(offset + 1))
         })?;
-        self.indexed.insert(*id, extent.end);
+        index.indexed.insert(*id, extent.end);
         Ok(())
     }
 
-    fn answer_from_copies(&mut self, partitions: &[PartitionBacklog], ids: &BTreeSet<JobId>, answers: &mut Answers) {
-        let by_id = HashMap::<_, _>::from_iter(partitions.iter().map(|partition| (partition.id, partition)));
-        let (mark_of, now) = (|(id, offset): &Position| by_id.get(id)?.mark_of(*offset), SystemClock.now());
-        if 2 * self.pruned_len < self.copies.len() {
-            self.copies.retain(|(_, position), _| mark_of(position).is_some());
-            self.pruned_len = self.copies.len();
-        }
-        for &id in ids {
-            let copies = self.copies.range((id, (PartitionId::MIN, 0))..).take_while(|((other, _), _)| *other == id);
-            let unfinished = copies.filter_map(|((_, position), facts)| Some((*facts, mark_of(position)?)));
-            if let Some((facts, mark)) = unfinished.max_by_key(|(facts, _)| facts.deliveries.map(|count| count.total)) {
-                self.existing.insert(id);
-                answers.insert(id, Ok(facts.status(mark, now)));
+    fn answer_from_letters(&mut self) -> Result<()> {
+        let mut wanted = BTreeMap::new();
+        for (id, position) in self.open.iter().filter_map(|id| Some((*id, self.index.letters.position_of(*id)?))) {
+            let handling = self.reader.state().handling_of(position);
+            if handling != Some(Handling::Redriven) {
+                self.answers.insert(id, Ok(JobStatus::Unknown)); // unless the letter can be read
+                wanted.extend((handling != Some(Handling::Unknown)).then_some((position, id)));
             }
         }
+        self.index.letters.read(self.reader, &wanted, &mut |id, status| _ = self.answers.insert(id, status))
     }
 
-    /// Indexes the new dead letters. Returns the partitions of their topic, and whether that has lost records.
-    fn index_letters(&mut self, reader: &mut QueueReader) -> Result<(BTreeMap<PartitionId, TopicPartition>, bool)> {
-        let (name, queue) = (reader.dead_letter_topic(), reader.queue().clone());
-        let topic = none_if_unknown(queue.transport.describe(&name))?;
-        let names = partitions_of(&name, topic.map_or(0, |topic| topic.partitions));
-        let extents = if names.is_empty() { Vec::new() } else { reader.extents(&names)? };
-        let (mut partitions, has_deleted_letters) = (BTreeMap::new(), extents.iter().any(|extent| 0 < extent.start));
-        for (name, extent) in names.into_iter().zip(extents) {
-            let id = PartitionId { tag: topic.map_or(0, |topic| topic.tag), number: name.partition() };
-            let from = self.indexed.get(&id).copied().filter(|end| *end <= extent.end).unwrap_or(0).max(extent.start);
-            reader.scan(&name, from..extent.end, |record| {
-                let offset = offset_of(&record);
-                match record.map(|record| DeadLetter::new(record).filter(|dead| dead.group == *queue.topics.jobs)) {
-                    Ok(None) => {}
-                    Ok(Some(dead)) => self.note_letter(&dead, (id, offset)),
-                    Err(_) => self.unreadable_until = self.unreadable_until.max(Some(SystemClock.now())),
-                }
-                Ok(offset + 1)
-            })?;
-            self.indexed.insert(id, extent.end);
-            partitions.insert(id, name);
-        }
-        Ok((partitions, has_deleted_letters))
-    }
-
-    fn note_letter(&mut self, dead: &DeadLetter, position: Position) {
-        let time = dead.letter.timestamp;
-        match dead.job_id() {
-            // The clocks of the workers differ, so times order only the letters of different partitions.
-            Some(id) if self.letters.get(&id).is_some_and(|(known, at)| at.0 != position.0 && time < *known) => {}
-            Some(id) => _ = self.letters.insert(id, (time, position)),
-            None => self.unreadable_until = self.unreadable_until.max(Some(time)), // a corrupt job has no id
-        }
-    }
-
-    fn answer_from_letters(
-        &mut self,
-        reader: &mut QueueReader,
-        partitions: &BTreeMap<PartitionId, TopicPartition>,
-        ids: &BTreeSet<JobId>,
-        answers: &mut Answers,
-    ) -> Result<()> {
-        let mut wanted = BTreeMap::<PartitionId, BTreeMap<Offset, JobId>>::new();
-        for (id, position) in ids.iter().filter_map(|id| Some((*id, self.letters.get(id)?.1))) {
-            let handling = reader.state().handling_of(position);
-            if handling == Some(Handling::Redriven) {
-                self.existing.insert(id);
-                continue;
-            }
-            answers.insert(id, Ok(JobStatus::Unknown)); // unless the letter can still be read
-            if handling != Some(Handling::Unknown) {
-                wanted.entry(position.0).or_default().insert(position.1, id);
-            }
-        }
-        for (name, mut wanted) in wanted.into_iter().filter_map(|(id, wanted)| Some((partitions.get(&id)?, wanted))) {
-            let extent = reader.extent(name)?;
-            wanted.retain(|offset, _| extent.contains(offset));
-            read_at(reader, name, &wanted, |id, record| {
-                let dead = |dead: DeadLetter| JobStatus::Dead {
-                    attempts: dead.delivery_count.try_into().unwrap_or(i16::MAX),
-                    last_failure: dead.message,
-                };
-                let status = record.map(|record| DeadLetter::new(record).map_or(JobStatus::Unknown, dead));
-                answers.insert(*id, status.map_err(|(_, error)| error.in_partition(name)));
-            })?;
+    /// Answers for the jobs that have neither an unfinished record nor a dead letter.
+    fn answer_the_rest(&mut self) -> Result<()> {
+        self.search_finished()?;
+        self.reader.catch_up()?; // workers store what they have lost or changed before they commit
+        let has_lost_copies =
+            |it: &&PartitionBacklog| self.topics.is_retry(&it.name) && it.progress.next_unfinished(0) < it.extent.start;
+        let lost_until =
+            if self.partitions.values().any(has_lost_copies) { Timestamp::MAX } else { self.reader.state().lost_at() };
+        let uncertain_until =
+            self.index.letters.incomplete_until(self.reader)?.max(lost_until).max(self.index.unreadable_until);
+        for id in &self.open {
+            let is_done =
+                self.index.sightings.get(id).is_some_and(|it| uncertain_until == 0 || uncertain_until < it.time);
+            self.answers.insert(*id, Ok(if is_done { JobStatus::Done { result: None } } else { JobStatus::Unknown }));
         }
         Ok(())
     }
 
-    /// Finds out which of the `unseen` jobs have existed. Their ids have no position, so this reads the logs, newest records first.
-    fn search_finished(
-        &mut self,
-        reader: &mut QueueReader,
-        partitions: &[&PartitionBacklog],
-        mut unseen: BTreeSet<JobId>,
-    ) -> Result<()> {
-        let (topics, mut searched, mut span) = (reader.queue().topics.clone(), 0, FIRST_SEARCH_SPAN);
-        while !unseen.is_empty()
-            && partitions.iter().any(|partition| searched < partition.extent.end - partition.extent.start)
-        {
-            for PartitionBacklog { name, extent, .. } in partitions {
+    /// Looks for a record of each job that has none yet. Their ids have no position, so this reads the logs, newest records first.
+    fn search_finished(&mut self) -> Result<()> {
+        let mut unseen =
+            BTreeSet::from_iter(self.open.iter().copied().filter(|id| !self.index.sightings.contains_key(id)));
+        let (partitions, deadline) = (self.partitions_with_copies(), SystemClock.instant() + SEARCH_TIME);
+        let is_over = |unseen: &BTreeSet<JobId>| unseen.is_empty() || deadline <= SystemClock.instant();
+        let (mut searched, mut span) = (0, FIRST_SEARCH_SPAN);
+        while !is_over(&unseen) && partitions.iter().any(|it| searched < it.extent.end - it.extent.start) {
+            for &&PartitionBacklog { id, ref name, ref extent, .. } in &partitions {
                 let (from, end) =
                     (extent.end.saturating_sub(span).max(extent.start), extent.end.saturating_sub(searched));
-                if unseen.is_empty() {
+                if is_over(&unseen) {
                     break;
                 }
-                reader.scan(name, from..end, |record| {
+                self.reader.scan(name, from..end, |record| {
                     let offset = offset_of(&record);
-                    self.existing
-                        .extend(record.ok().and_then(|record| unseen.take(&PortableJob::decode(&topics, record).id)));
-                    Ok(if unseen.is_empty() { end } else { offset + 1 })
+                    if let Ok(record) = record {
+                        let sighting = Sighting { position: (id, offset), time: record.timestamp };
+                        let job = unseen.take(&PortableJob::decode(&self.topics, record).id);
+                        self.index.sightings.extend(job.map(|job| (job, sighting)));
+                    }
+                    Ok(if is_over(&unseen) { end } else { offset + 1 })
                 })?;
             }
-            (searched, span) = (span, span.saturating_mul(8));
+            (searched, span) = (span, span.saturating_mul(2));
+        }
+        if let Some(id) = unseen.first().filter(|_| is_over(&unseen)) {
+            tracing::warn!(queue = &*self.topics.jobs, job.id = %id, "no record of a job was found within {SEARCH_TIME:?}, so it is unknown");
         }
         Ok(())
-    }
-
-    /// Returns the time up to which a job may have had a record that is deleted or unreadable.
-    fn forgotten_until(
-        &self,
-        reader: &QueueReader,
-        partitions: &[PartitionBacklog],
-        has_deleted_letters: bool,
-    ) -> Result<Option<Timestamp>> {
-        let shortened =
-            partitions.iter().filter(|partition| 0 < partition.extent.start).map(|it| it.name.topic().to_owned());
-        let mut until = self.unreadable_until;
-        for topic in BTreeSet::from_iter(shortened.chain(has_deleted_letters.then(|| reader.dead_letter_topic()))) {
-            let retention = reader.queue().transport.topic_config(&topic)?.get_retention();
-            let millis = retention.map(|time| Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX));
-            until = until.max(millis.map(|millis| SystemClock.now().saturating_sub(millis)));
-        }
-        Ok(until)
     }
 }

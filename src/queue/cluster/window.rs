@@ -128,6 +128,12 @@ impl Window {
         self.position = self.position.max(offset);
     }
 
+    /// Continues reading at the `start` of the log, and commits that, so that the loss is found only once.
+    pub(super) fn skip_deleted(&mut self, start: Offset) {
+        self.needs_commit |= self.position < start;
+        self.skip_to(start);
+    }
+
     /// Passes the record at `offset`, and returns whether it is unfinished. Returns `None` if the window has no room for it.
     pub(super) fn advance(&mut self, offset: Offset) -> Option<bool> {
         self.skip_to(offset);
@@ -322,13 +328,13 @@ mod tests {
     #[test]
     fn takeover_waits_for_a_first_report_and_then_counts_the_crashes() {
         let (mut state, start) = (QueueState::default(), SystemClock.instant());
-        let mut window = open("0 10 0w1 0c1 0s1 0a1 0e1 0s1 0x1:1:1 2s1", &state, start);
+        let mut window = open("0 10 0w1 0s1 0a2 0e1 0a1 0x1:1:1 2a1", &state, start);
         window.apply_reports(&state, &(start..start + FIRST_REPORT_TIMEOUT / 2));
-        assert_eq!(text(&window), "0 10 0w1 0c1 0s2 0e1 0s1 0w1:1:1 2w1");
+        assert_eq!(text(&window), "0 10 0w1 0c1 0a2 0e1 0a1 0w1:1:1 2w1");
         state.apply(StateChange::Job((ID, 5), Some(Report::Running { crashes: 0, uses_attempt: true })), Some(start));
         window.exempt(3, 0);
         window.apply_reports(&state, &(start..start + FIRST_REPORT_TIMEOUT));
-        assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0w1:1:0 0e1 0s1 0w1:1:1 2w1");
+        assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0w1:1:0 0e1 0a1 0w1:1:1 2w1");
     }
 
     #[test]
@@ -349,7 +355,7 @@ mod tests {
         state.apply(StateChange::Job((ID, 0), Some(Report::Finished)), None);
         window.apply_reports(&state, &(start..start + hour + REPORT_TIMEOUT));
         assert_eq!(text(&window), "1 2 0w1:1:1");
-        let mut window = open("1 2 0s1:1:1", &state, start + hour);
+        let mut window = open("1 2 0a1:1:1", &state, start + hour);
         window.end_grace(&state);
         assert_eq!(text(&window), "1 2 0w1:2:2", "the report is of an earlier delivery");
     }

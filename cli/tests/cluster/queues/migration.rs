@@ -26,6 +26,7 @@ pub(super) const CHECKS: &[Check<str>] = &[
     ("synced", migration_from_a_cluster_syncs_its_jobs_and_checkpoints),
     ("interrupted", interrupted_migration_sends_no_job_twice),
     ("letters", migration_moves_dead_letters_and_settings),
+    ("early", running_workers_adopt_the_migrated_settings),
     ("old", migration_keeps_jobs_from_the_retention_of_the_target),
 ];
 
@@ -275,6 +276,18 @@ fn migration_moves_dead_letters_and_settings(address: &str, name: &str) {
         take(&queue).fail("busy").wait().and(queue.close(Duration::ZERO)).unwrap();
         assert_eq!(end_of(&queue, id), "dead 1: busy");
     }
+}
+
+fn running_workers_adopt_the_migrated_settings(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, queue) = (Broker::open(dir.path()).unwrap(), Cluster::connect(address).unwrap().queue(name).unwrap());
+    let local = broker.queue_with(name, config().max_attempts(20)).unwrap();
+    local.push("flaky").unwrap().wait().unwrap();
+    (0..7).for_each(|_| take(&local).fail("busy").wait().unwrap());
+    queue.push("first").unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
+    migrate(&broker, MirrorConfig::new(address), name).unwrap();
+    assert_eq!(take(&queue).delivery_count(), 8);
 }
 
 fn migration_keeps_jobs_from_the_retention_of_the_target(address: &str, name: &str) {

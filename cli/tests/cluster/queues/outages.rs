@@ -7,7 +7,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use thalweg::kafka::Cluster;
-use thalweg::queue::{End, JobStatus};
+use thalweg::queue::{End, JobId, JobStatus, QueueConfig, ShareConsumerConfig};
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, ErrorKind, ProducerRecord, TopicConfig, TopicPartition};
 
@@ -187,19 +187,77 @@ fn delay_beyond_the_retention_is_refused_and_a_waiting_retry_is_renewed() {
     assert_eq!((queue.len().unwrap(), queue.status(id).unwrap().name()), (1, "retrying"));
 }
 
+/// Runs a job that ends with `end` on a new handle, and returns its id.
+fn run_job(cluster: &Cluster, config: QueueConfig, end: End) -> JobId {
+    let queue = cluster.queue_with("jobs", config).unwrap();
+    queue.push("first").unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap(); // the workers have looked at their dead-letter topic by now
+    let id = queue.job("job").push().wait().unwrap().id;
+    take(&queue).end(end).wait().and(queue.close(SECOND)).unwrap();
+    id
+}
+
 #[test]
-fn job_whose_dead_letter_may_have_expired_is_not_done() {
+fn job_whose_dead_letter_is_missing_is_not_done() {
     let server = thalweg::testing::server().unwrap();
-    server.broker().create_topic("dlq.jobs", 1, TopicConfig::new().retention(Some(SECOND))).unwrap();
+    let (broker, cluster) = (server.broker(), Cluster::connect(server.bootstrap_servers()).unwrap());
+    let status = |id| cluster.queue("jobs").unwrap().status(id).map(|status| status.name());
+    let with_topic = |name| config().group(ShareConsumerConfig::new().errors_deadletterqueue_topic_name(name));
+    let losses: [&dyn Fn(); 3] = [
+        &|| _ = broker.partition(&TopicPartition::new("dlq.jobs", 0)).unwrap().delete_records(1).unwrap(),
+        &|| broker.delete_topic("dlq.jobs").unwrap(),
+        &|| _ = run_job(&cluster, with_topic("graveyard"), End::Accept),
+    ];
+    for (lose_letter, topic) in losses.into_iter().zip(["dlq.jobs", "dlq.jobs", "graveyard"]) {
+        let dead = run_job(&cluster, config(), End::Reject(String::new()));
+        assert_eq!(status(dead).unwrap(), "dead");
+        lose_letter();
+        assert_eq!(status(dead).unwrap(), "unknown");
+        let later = run_job(&cluster, with_topic(topic), End::Accept);
+        assert_eq!([dead, later].map(|id| status(id).unwrap()), ["unknown", "done"]);
+    }
+    let error = status(run_job(&cluster, with_topic(""), End::Reject(String::new()))).unwrap_err();
+    assert!(error.to_string().contains("dead letters are turned off"), "{error}");
+}
+
+#[test]
+fn job_that_was_deleted_before_it_ran_is_not_done() {
+    let server = thalweg::testing::server().unwrap();
     let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let retried = run_job(&cluster, config(), End::Postpone(3600 * SECOND));
     let queue = cluster.queue("jobs").unwrap();
-    let id = queue.job("dead").push().wait().unwrap().id;
-    queue.work_until_empty(1, |_| End::Reject(String::new())).unwrap();
-    std::thread::sleep(2 * SECOND);
-    server.broker().partition(&TopicPartition::new("dlq.jobs", 0)).unwrap().delete_records(1).unwrap();
-    assert_eq!(queue.status(id).unwrap(), JobStatus::Unknown);
-    server.broker().delete_topic("dlq.jobs").unwrap();
-    assert_eq!(queue.status(id).unwrap(), JobStatus::Unknown);
+    let [delayed, plain] =
+        [queue.job("x").delay(3600 * SECOND), queue.job("x")].map(|job| job.push().wait().unwrap().id);
+    let ends = [delayed, plain].map(|id| queue.finished(id));
+    assert_eq!(
+        [retried, delayed, plain].map(|id| queue.status(id).unwrap().name()),
+        ["retrying", "scheduled", "waiting"]
+    );
+    let delete = |topic, number, end| {
+        server.broker().partition(&TopicPartition::new(topic, number)).unwrap().delete_records(end).unwrap()
+    };
+    delete("jobs.thalweg-retry", 6, 2);
+    assert_eq!(
+        (queue.status(retried).unwrap(), ends[0].wait_timeout(TIMEOUT).unwrap()),
+        (JobStatus::Unknown, JobStatus::Unknown)
+    );
+    delete("jobs", 0, 3);
+    assert_eq!(ends[1].wait_timeout(TIMEOUT).unwrap(), JobStatus::Unknown);
+}
+
+#[test]
+fn workers_remember_that_the_retry_topic_has_lost_jobs() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let lost = run_job(&cluster, config(), End::Postpone(3600 * SECOND));
+    server.broker().partition(&TopicPartition::new("jobs.thalweg-retry", 6)).unwrap().delete_records(1).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    wait_until("a later job to be done", || {
+        let id = queue.job("later").push().wait().unwrap().id;
+        take(&queue).accept().wait().unwrap();
+        end_of(&queue, id) == "done"
+    });
+    assert_eq!(queue.status(lost).unwrap(), JobStatus::Unknown);
 }
 
 #[test]
