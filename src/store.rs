@@ -10,7 +10,8 @@ use crate::producer::Producer;
 use crate::queue::{DeadLetter, Queue, QueueConfig, Redriven};
 use crate::topic::{TopicDescription, describe_or_create};
 
-/// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time.
+/// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time. A cluster
+/// refuses unique keys, priorities, cancellation and recurring jobs.
 ///
 /// ```
 /// use thalweg::{Broker, ProducerConfig, ProducerRecord, Result, Store, TopicConfig};

@@ -40,6 +40,7 @@
 //! | A wrong clock neither ends nor extends windows and results. | [`clock`] |
 //! | Memory follows the unfinished jobs. | [`expiry`], [`outcomes`] |
 //! | Recovery completes replacements, and the schedule sends no job twice. | [`index`] |
+//! | What uses an attempt, when a job is dead, and when it runs apart. | [`attempts`](crate::share::attempts) |
 //! | What a handler's end counts as, for each cause of its stop signal. Clusters share this rule. | `queue::signal` |
 
 mod clock;

@@ -24,7 +24,7 @@ use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 
 /// A connection to a Kafka cluster. It creates the same [`Producer`], [`Consumer`] and [`Queue`](crate::queue::Queue) types as a [`Broker`], so a
-/// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) has the setup.
+/// program that outgrows one machine only needs different settings, unless it uses unique keys, priorities, cancellation or recurring jobs. The [manual](crate::manual::cluster) has the setup.
 ///
 /// ```no_run
 /// use thalweg::kafka::Cluster;
@@ -109,26 +109,45 @@ use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 ///
 /// | event | result |
 /// |---|---|
-/// | a worker process crashes | Its jobs run again after its `session.timeout.ms`, which is 8 s unless you set that property, or 10 s later if their partitions had moved. Only those that had started use an attempt |
-/// | a job keeps crashing its process | It becomes a dead letter once it has crashed alone. Other jobs pause for that, as [on a broker](crate::manual::engine#jobs-that-crash-the-process). This last attempt is stored before its handler starts, so a kill in between also counts |
+/// | a worker process crashes | Its jobs run again 3 to 4 s after its `session.timeout.ms`, which is 8 s unless you set that property. It takes 10 s more than the session if their partitions had moved, or after an outage. The [rules of a broker](crate::manual::engine#jobs-that-crash-the-process) decide whether they have used an attempt. A delivery is stored before its handler starts, so a kill in between also counts |
+/// | a job keeps crashing its process | It becomes a dead letter by the same rules |
 /// | a process joins or leaves | Running jobs continue where they are, for as long as they take |
-/// | the cluster is unreachable or full, or the group is full | The workers wait and log a warning. `close` fails within 30 s and an acknowledgement within a minute, but an open handle still stores the outcome later. A process that misses its session counts as crashed |
+/// | the cluster is unreachable or full, or the group is full | The workers wait, and log a warning when that begins and ends. Running jobs continue. `close` and `close_async` fail within 30 s and an acknowledgement within a minute, but an open handle still stores the outcome later. `status` fails, and `finished` keeps waiting. A process that alone is cut off for longer than its session counts as crashed |
 /// | the cluster loses acknowledged records, as in an unclean leader election | If the workers had read one of them, `take`, `work`, `len` and a migration fail, because new jobs may have the offsets of finished ones. Stop the workers, and reset their group in that partition to an offset before the loss. The jobs from there on run again. Keep `unclean.leader.election.enable=false` |
-/// | the cluster refuses a retry or a dead letter | The job is kept, the handle starts no other, and `take`, `work` and `close` return the error |
+/// | a job is too large for the retry topic | It becomes a dead letter instead of running again |
+/// | a job is too large for the dead-letter topic | Its letter has only its position, from where a redrive reads it for as long as the record exists |
+/// | the retry topic has a retention | A push whose delay reaches it fails. Workers copy each waiting job after half of it, so they must run at least that often |
+/// | the cluster refuses a retry or a dead letter for another reason | The job is kept, the handle starts no other, and `take`, `work` and `close` return the error |
 ///
-/// - Status, results, progress, cancellation, pausing, job lists, `oldest`, `describe`, `run_due`, priorities, unique and recurring
+/// - Results, progress, cancellation, pausing, job lists, `oldest`, `describe`, `run_due`, priorities, unique and recurring
 ///   jobs, limits per key and rate limits fail with an error that names them.
-/// - Settings apply to the handle that was opened with them. Of the topic's settings, only `max.message.bytes` is passed on.
+/// - Settings apply to the handle that was opened with them. A handle without any uses those that a migration has stored. Of the topic's settings, only `max.message.bytes` is passed on.
 /// - Each partition serves one handle at a time, and up to 200 running jobs. **For several worker processes, first create the topic with
 ///   as many partitions**, and with `retention.ms=-1`. A handle that has had no free worker for 10 s leaves its partitions to the others.
+/// - Delayed jobs and retries are divided among as many handles as the retry topic has tens of partitions. A new one gets ten for each
+///   partition of the queue, up to 320, and grows with it if the workers have the permission `Alter`. The workers log a warning if it is
+///   smaller, as it is if release 0.1.3 or an administrator has created it with ten. You can add partitions to it at any time.
 /// - A delay is rounded up by about 0.2 s, or by up to 1.2 s if over 200 jobs have similar delays. Busy workers, a slow cluster,
 ///   rebalances and differences between the machines' clocks add to that rounding.
 /// - `take` can time out while the handle joins its group. While a job is due, it waits at least 1 s for the cluster.
 /// - `len` reads all delayed jobs. In a backlog above 1,000 jobs or 1 MiB, it also counts transaction markers and aborted jobs.
 /// - Finished jobs keep their disk space. Kafka's retention would also delete unfinished ones, so it is unlimited. Set one that exceeds
 ///   your longest backlog and delay.
+/// - To open a topic that already has records as a queue, a program needs `DescribeConfigs` on the group of that name the first time.
 ///
-/// The queue reserves the headers `__retry.id`, `.attempts`, `.due`, `.timestamp` and `.probe`, and removes them from a pushed job.
+/// ## The status of a job
+///
+/// `status` and `finished` read the commits and the dead letters, in about twenty requests for all callers of a handle. `finished` repeats
+/// that every 50 ms, and every second once nothing happens. They fail if dead letters are turned off.
+///
+/// - `Done` has no result, and `Retrying` no `last_failure`. The `started_at` of `Running` is the time at which the job became runnable.
+/// - The first answer about an ended job reads all delayed jobs and dead letters. The handle keeps about 150 bytes for each.
+/// - A job that was delayed, migrated or redriven may also need the backlog read, and once it has ended, a search from the end of the
+///   logs. After 10 s, the search logs a warning, and the job is `Unknown`. Call `finished` before the job ends to avoid the search.
+/// - A job without a dead letter is `Unknown` instead of `Done` if its record was deleted, or if a letter or a retry from its time may
+///   have been. So is an id of another queue, and a job whose letter release 0.1.3 has redriven or discarded.
+///
+/// The queue reserves the headers `__retry.id`, `.attempts`, `.exempt`, `.due`, `.timestamp` and `.probe`, and removes them from a pushed job.
 ///
 /// The workers' group, `<queue>.thalweg-workers`, is independent of a queue with the same name in the application of a thalweg server. To work on that queue, use
 /// `Broker::connect` or Kafka's share consumer.
