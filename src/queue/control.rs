@@ -100,7 +100,7 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. On a cluster, such a job is unknown.
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted.
     /// - [`Closed`](ErrorKind::Closed), or an error from reading the job's state.
     /// - The error of an [unavailable partition](crate::manual::engine#missing-job-state) that the answer depends on.

@@ -680,13 +680,19 @@ impl Queue {
     /// A handle that has asked for jobs closes its own workers, and those of its clones. Any other handle closes the workers of all
     /// handles of this queue from the same broker or connection, so a shutdown function can open the queue by its name.
     ///
-    /// Do not call this from a handler, which would wait for itself. Call it from another thread.
+    /// Do not call this from a handler, which would wait for itself. Call it from another thread. On a cluster, the call also waits
+    /// for the earlier pushes of this handle, and fails if they are not confirmed within 30 s.
     ///
     /// # Errors
     ///
     /// The same as [`Deliveries::close`].
     pub fn close(&self, grace: Duration) -> Result<u64> {
-        Deliveries::close_all(&self.pools_to_close(), grace)
+        let close = || Deliveries::close_all(&self.pools_to_close(), grace);
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(cluster) = &self.backend {
+            return cluster.flush_during(close);
+        }
+        close()
     }
 
     fn pools_to_close(&self) -> Vec<Deliveries> {
@@ -709,7 +715,12 @@ impl Queue {
     ///
     /// The same as [`Deliveries::close`].
     pub async fn close_async(&self, grace: Duration) -> Result<u64> {
-        Deliveries::close_all_async(&self.pools_to_close(), grace).await
+        let pools = self.pools_to_close();
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(cluster) = &self.backend {
+            return cluster.flush_during_async(Deliveries::close_all_async(&pools, grace)).await;
+        }
+        Deliveries::close_all_async(&pools, grace).await
     }
 
     /// Returns the number of unfinished jobs. That takes constant time, except [on a cluster](crate::manual::cluster#queues).

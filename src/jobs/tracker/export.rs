@@ -2,7 +2,7 @@
 
 use super::Tracker;
 use crate::config::IsolationLevel;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::id::JobId;
 use crate::record::Record;
 use crate::schedule::ScheduledId;
@@ -12,7 +12,7 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, Timestamp};
 
-/// A job in one of a queue's partitions that still has to run.
+/// A job in one of a queue's partitions that is not finished.
 pub(crate) struct ExportedJob<'a> {
     pub(crate) id: JobId,
     pub(crate) record: Record<'a>,
@@ -20,6 +20,8 @@ pub(crate) struct ExportedJob<'a> {
     pub(crate) deliveries: Option<DeliveryCount>,
     /// The time of the next attempt, if it waits for a retry.
     pub(crate) due_at: Option<Timestamp>,
+    /// Why it has died, if it only waits for its dead letter to be stored. That needs an open handle of the queue.
+    pub(crate) death: Option<String>,
 }
 
 impl Tracker {
@@ -51,18 +53,17 @@ impl Tracker {
                 .fetch(offset, &FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted))?
                 .decode(true)?;
             for record in records.iter().filter(|record| record.offset() < end) {
-                let (total, due_at) = match share
+                let (total, due_at, death) = match share
                     .as_ref()
                     .map_or(Ok(RecordProgress::Waiting), |share| share.progress_of(record.offset()))?
                 {
                     RecordProgress::Finished => continue,
-                    RecordProgress::Archiving { .. } => {
-                        let what = "the dead letter of a job has not been stored yet".to_owned();
-                        return Err(Error::new(ErrorKind::Timeout { what }).in_partition(partition.name()));
+                    RecordProgress::Archiving { attempts, reason } => {
+                        (Some(attempts), None, Some(reason.unwrap_or_default()))
                     }
-                    RecordProgress::Waiting => (None, None),
-                    RecordProgress::Acquired { attempt, .. } => (Some(attempt - 1), None),
-                    RecordProgress::Retrying { attempts, due_at, .. } => (Some(attempts), Some(due_at)),
+                    RecordProgress::Waiting => (None, None, None),
+                    RecordProgress::Acquired { attempt, .. } => (Some(attempt - 1), None, None),
+                    RecordProgress::Retrying { attempts, due_at, .. } => (Some(attempts), Some(due_at), None),
                 };
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
                 let locked = self.lock();
@@ -73,7 +74,7 @@ impl Tracker {
                 if !has_ended {
                     let deliveries =
                         share.as_ref().zip(total).map(|(share, total)| share.with_exemptions(record.offset(), total));
-                    visit(ExportedJob { id, record, deliveries, due_at })?;
+                    visit(ExportedJob { id, record, deliveries, due_at, death })?;
                 }
             }
             if records.next_offset() <= offset {

@@ -5,9 +5,10 @@ use std::fmt;
 
 use super::config::MirrorConfig;
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::jobs::{JobOptions, JobStatus, QueueView, count_job_options, read_stored_queues, scan_records};
 use crate::queue::{ClusterQueueSettings, DeadLetter, to_consumed_record};
+use crate::topic::is_internal;
 
 /// Something of a queue that a cluster will not honour, from [`ReadOnlyBroker::preview_migration`]. It prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ use crate::queue::{ClusterQueueSettings, DeadLetter, to_consumed_record};
 pub struct MigrationNotice {
     /// The name of the local queue, or of a dead-letter topic.
     pub queue: String,
-    /// The kind of notice, for programs: `setting`, `key-limit`, `pause`, `priorities`, `unique-keys`, `job-attempts`, `recurring`,
+    /// The kind of notice, for programs: `name`, `setting`, `key-limit`, `pause`, `priorities`, `unique-keys`, `job-attempts`, `recurring`,
     /// `results` or `dead-letters`.
     pub kind: &'static str,
     /// What is left behind.
@@ -53,7 +54,7 @@ impl ReadOnlyBroker {
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for an invalid pattern, or a configuration that copies from a cluster. Also
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a pattern that is invalid or matches no topic, or a configuration that copies from a cluster. Also
     /// the error of a matching queue whose state cannot be read.
     pub fn preview_migration(&self, config: &MirrorConfig) -> Result<Vec<MigrationNotice>> {
         let (is_migrated, queues) = (config.outbound_filter()?, read_stored_queues(self.layout())?);
@@ -84,7 +85,18 @@ pub(super) fn preview(engine: &Engine, config: &MirrorConfig) -> Result<Vec<Migr
 
 fn notices_for(config: &MirrorConfig, queues: &[&dyn QueueView], topics: Vec<String>) -> Result<Vec<MigrationNotice>> {
     let (mut notices, pattern) = (Vec::new(), config.pattern()?);
+    if !topics.iter().any(|topic| pattern.matches(topic) && !is_internal(topic)) {
+        return Err(Error::illegal_argument(format!("no topic matches {}", config.topics)));
+    }
     for queue in queues {
+        notices.extend(ClusterQueueSettings::new(&config.target_topic(queue.queue()), None).err().map(|error| {
+            MigrationNotice {
+                queue: queue.queue().to_owned(),
+                kind: "name",
+                problem: format!("the migration will fail: {error}"),
+                advice: "give the queue another name on the cluster, or exclude it",
+            }
+        }));
         notices.extend(notices_of_queue(*queue)?);
     }
     let (names, mut moved) = (BTreeSet::from_iter(queues.iter().map(|queue| queue.queue())), BTreeSet::new());

@@ -13,6 +13,7 @@ use super::queues_from_cluster::{begun_key, read_checkpoints, write_checkpoints}
 use super::session::OutboundSession;
 use super::source::{checkpoint_key, fingerprint_at, format_checkpoint, parse_checkpoint};
 use crate::broker::Engine;
+use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{QueueView, Tracker, application_headers};
@@ -119,9 +120,19 @@ pub(super) fn move_queues_to_cluster(
         if inbound.contains_key(&begun) {
             write_checkpoints(engine, id, &HashMap::from([(begun, 1)]))?;
         }
-        mover.move_all(engine)?;
+        // The letters in the topic of another queue move as its jobs.
+        let letters = queue.dead_letter_topic()?;
+        mover.move_all(engine, queues.iter().all(|other| other.queue() != letters))?;
     }
     Ok(queues.len() as u64)
+}
+
+#[derive(Clone, Copy)]
+struct Death<'a> {
+    reason: &'a str,
+    at: Timestamp,
+    /// Whether the content of the job is known.
+    is_whole: bool,
 }
 
 /// The migration of one queue.
@@ -198,7 +209,7 @@ impl JobMover<'_> {
         Ok(())
     }
 
-    fn move_all(&mut self, engine: &Engine) -> Result<()> {
+    fn move_all(&mut self, engine: &Engine, moves_letters: bool) -> Result<()> {
         let (settings, settings_key) = (self.target.settings.to_text(), self.target.key("settings"));
         if *self.stored.get(&settings_key).unwrap_or(&String::new()) != settings {
             self.import.store_settings(&self.target.settings)?;
@@ -210,7 +221,9 @@ impl JobMover<'_> {
         // A job goes from the schedule to its queue and then to the dead letters, so one that moves meanwhile is not missed.
         self.move_scheduled()?;
         self.move_queued()?;
-        self.move_dead_letters(engine)?;
+        if moves_letters {
+            self.move_dead_letters(engine)?;
+        }
         self.pending.extend(self.has_begun().then(|| (self.target.key("begun"), String::new())));
         self.commit()
     }
@@ -236,11 +249,29 @@ impl JobMover<'_> {
             queue.export(&partition, JobLocation { offset, ..first }, |job| {
                 let (local, last) = (job.record, RecordFingerprint::of(&job.record));
                 let record = record_of(target, local.timestamp(), local.key(), local.value(), local.headers());
-                let job = PortableJob { record, id: job.id, deliveries: job.deliveries, due_at: job.due_at };
-                if job.id.first_location().is_none() && self.stored.contains_key(&scheduled_key(target, &job)) {
-                    return Ok(());
+                let (death, job) =
+                    (job.death, PortableJob { record, id: job.id, deliveries: job.deliveries, due_at: job.due_at });
+                let checkpoint = format_checkpoint(last.offset + 1, Some(last));
+                match death {
+                    Some(_) if target.settings.dead_letter_topic.is_none() => Ok(()),
+                    Some(reason) => {
+                        // The local letter may be stored already, or later, and must not be moved too.
+                        self.send(
+                            &job,
+                            Some(Death { reason: &reason, at: SystemClock.now(), is_whole: true }),
+                            key.clone(),
+                            checkpoint,
+                        )?;
+                        self.pending.insert(dead_key(target, &job), String::new());
+                        Ok(())
+                    }
+                    None if job.id.first_location().is_none()
+                        && self.stored.contains_key(&scheduled_key(target, &job)) =>
+                    {
+                        Ok(())
+                    }
+                    None => self.send(&job, None, key.clone(), checkpoint),
                 }
-                self.send(&job, None, key.clone(), format_checkpoint(last.offset + 1, Some(last)))
             })?;
         }
         Ok(())
@@ -262,12 +293,13 @@ impl JobMover<'_> {
                 from = last.offset + 1;
                 for (dead, last) in letters {
                     let (job, is_whole) = job_of_letter(engine, self.target, &dead)?;
-                    self.send(
-                        &job,
-                        Some((&dead, is_whole)),
-                        key.clone(),
-                        format_checkpoint(last.offset + 1, Some(last)),
-                    )?;
+                    let (death, moved) = (
+                        Death { reason: &dead.message, at: dead.letter.timestamp, is_whole },
+                        dead_key(self.target, &job),
+                    );
+                    if !self.stored.contains_key(&moved) && !self.pending.contains_key(&moved) {
+                        self.send(&job, Some(death), key.clone(), format_checkpoint(last.offset + 1, Some(last)))?;
+                    }
                 }
             }
         }
@@ -278,14 +310,8 @@ impl JobMover<'_> {
         self.stored.get(&self.target.key("begun")).is_some_and(|ends| !ends.is_empty())
     }
 
-    /// Sends a job, or with `death` its dead letter. The flag says whether the job's content is known.
-    fn send(
-        &mut self,
-        job: &PortableJob,
-        death: Option<(&DeadLetter, bool)>,
-        key: String,
-        checkpoint: String,
-    ) -> Result<()> {
+    /// Sends a job, or with `death` its dead letter.
+    fn send(&mut self, job: &PortableJob, death: Option<Death<'_>>, key: String, checkpoint: String) -> Result<()> {
         if !self.has_begun() {
             self.pending.insert(self.target.tags_key.clone(), self.target.tags.clone());
             self.pending.insert(self.target.key("begun"), self.import.begin()?);
@@ -293,9 +319,7 @@ impl JobMover<'_> {
         }
         match death {
             None => self.import.add_job(job)?,
-            Some((dead, is_whole)) => {
-                self.import.add_dead_letter(job, is_whole, &dead.message, dead.letter.timestamp)?
-            }
+            Some(Death { reason, at, is_whole }) => self.import.add_dead_letter(job, is_whole, reason, at)?,
         }
         self.pending.insert(key, checkpoint);
         self.counts[usize::from(death.is_some())] += 1;
@@ -365,6 +389,11 @@ fn partition_key(target: &Target, partition: &Partition) -> String {
 fn scheduled_key(target: &Target, PortableJob { id, record, .. }: &PortableJob) -> String {
     let content = RecordFingerprint::new(0, 0, record.key.as_deref(), record.value.as_deref());
     format!("job-{}-{id}-{:08x}", target.queue.topics.jobs, content.crc)
+}
+
+/// Returns the key of the checkpoint of a dead job that was moved before its letter was stored.
+fn dead_key(target: &Target, job: &PortableJob) -> String {
+    format!("dead-{}", scheduled_key(target, job))
 }
 
 fn record_of(

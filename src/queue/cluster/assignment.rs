@@ -238,7 +238,7 @@ impl AssignedPartition {
         if position < extent.start {
             tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");
             if reader.queue().topics.is_retry(&self.name) {
-                writer.write_state(&[StateChange::Lost(SystemClock.now())])?; // or their jobs would look done
+                writer.write_state(&[StateChange::Lost(reader.jobs_tag(), SystemClock.now())])?; // or their jobs would look done
             }
         }
         self.window.skip_deleted(extent.start);

@@ -4,18 +4,20 @@ use std::time::Duration;
 
 use super::backlog::{Backlog, EmptyCheck};
 use super::job::{delayed_record, scheduled_job_id_of, unsupported};
+use super::pool::CLOSE_TIMEOUT;
 use super::pushes::{PUSH_TIMEOUT, Pushes};
 use super::retry_topic::RetryTopic;
 use super::settings::ClusterQueueSettings;
 use super::watcher::{Awaited, JobWatcher};
 use crate::client_types::OwnedRecord;
-use crate::error::Result;
+use crate::clock::{Clock, SystemClock};
+use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobCompletion, JobId, JobStatus, Pushed};
 use crate::producer::Producer;
 use crate::share::Priority;
 use crate::sync::{Arc, AtomicUsize};
 use crate::types::Timestamp;
-use crate::wait::Reply;
+use crate::wait::{Completion, Reply};
 
 /// How long dropping a handle waits for its deferred pushes.
 const DROP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,6 +78,22 @@ impl ClusterBackend {
         self.pushes.finish(2 * PUSH_TIMEOUT);
     }
 
+    /// Runs `close`, and meanwhile waits for the earlier pushes, which the end of the process would lose.
+    pub(in crate::queue) fn flush_during<T>(&self, close: impl FnOnce() -> Result<T>) -> Result<T> {
+        let (flushed, deadline) = (self.pushes.flush(), SystemClock.instant() + CLOSE_TIMEOUT);
+        let closed = close()?;
+        let left = deadline.saturating_duration_since(SystemClock.instant());
+        flushed.wait_timeout(left).unwrap_or_else(|| Err(unconfirmed_pushes())).map(|()| closed)
+    }
+
+    /// Works like [`flush_during`](Self::flush_during), without blocking the task.
+    pub(in crate::queue) async fn flush_during_async<T>(&self, close: impl Future<Output = Result<T>>) -> Result<T> {
+        let (flushed, deadline) = (self.pushes.flush(), SystemClock.instant() + CLOSE_TIMEOUT);
+        let closed = close.await?;
+        let flushed = flushed.wait_async(self.retry.queue().transport.deadlines(), deadline).await;
+        flushed.unwrap_or_else(|| Err(unconfirmed_pushes())).map(|()| closed)
+    }
+
     /// Counts the unfinished jobs, or at least `enough` of them.
     pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
         self.backlog.count(enough)
@@ -92,6 +110,12 @@ impl ClusterBackend {
     pub(in crate::queue) fn finished(&self, id: JobId) -> JobCompletion {
         JobCompletion::from_reply(self.watcher.ask(id, Awaited::End), id)
     }
+}
+
+fn unconfirmed_pushes() -> Error {
+    Error::new(ErrorKind::Timeout {
+        what: "the cluster did not confirm the last pushes, so their jobs may not be stored".to_owned(),
+    })
 }
 
 impl Drop for ClusterBackend {

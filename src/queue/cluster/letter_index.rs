@@ -95,8 +95,8 @@ impl LetterIndex {
 
     /// Returns the time up to which letters may be missing from the index.
     pub(super) fn incomplete_until(&self, reader: &mut QueueReader) -> Result<Timestamp> {
-        let (log, tag) = (reader.state().letter_log(), self.partitions.keys().next().map(|id| id.tag));
-        if tag.is_none() || log.is_some_and(|log| Some(log.tag) != tag) {
+        let (log, tag) = (reader.letter_log(), self.partitions.keys().next().map(|id| id.tag));
+        if tag.is_none() || log.is_some_and(|log| Some(log.tag) != tag || log.retry_tag != reader.retry_tag()) {
             return Ok(Timestamp::MAX);
         }
         // A deleted letter is older than those behind it, and than the time at which a worker found it deleted.

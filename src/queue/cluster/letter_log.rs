@@ -1,7 +1,8 @@
 //! Where the workers write their dead letters, and since when. The [status](super::status) of a job without a letter is `Done` only if
 //! the job was still unfinished after the last change.
 
-use super::topics::{ClusterQueue, partitions_of};
+use super::reader::QueueReader;
+use super::topics::partitions_of;
 use super::transport::Boundary;
 use crate::error::Result;
 use crate::types::{Offset, Timestamp};
@@ -10,7 +11,9 @@ use crate::types::{Offset, Timestamp};
 pub(super) struct LetterLog {
     /// The tag of the dead-letter topic, or 0 if dead letters are turned off.
     pub(super) tag: u64,
-    /// When a worker first found that tag. It is 0 for the first one.
+    /// The tag of the retry topic, whose deletion also leaves jobs without a letter.
+    pub(super) retry_tag: u64,
+    /// When a worker first found these tags. It is 0 for the first ones.
     pub(super) tag_since: Timestamp,
     /// The sum of the topic's start offsets, and when a worker first found it.
     pub(super) deleted: Offset,
@@ -18,8 +21,9 @@ pub(super) struct LetterLog {
 }
 
 impl LetterLog {
-    /// Describes `topic` as it is `now`. What has not changed since the `known` description keeps its time.
-    pub(super) fn read(queue: &ClusterQueue, topic: Option<&str>, known: Option<Self>, now: Timestamp) -> Result<Self> {
+    /// Describes `topic` as it is `now`. What has not changed since the stored description keeps its time.
+    pub(super) fn read(reader: &QueueReader, topic: Option<&str>, now: Timestamp) -> Result<Self> {
+        let (queue, retry_tag, known) = (reader.queue(), reader.retry_tag(), reader.letter_log());
         let (mut tag, mut deleted) = (0, 0);
         if let Some(name) = topic {
             let topic = queue.transport.describe(name)?;
@@ -28,20 +32,26 @@ impl LetterLog {
         }
         Ok(LetterLog {
             tag,
-            tag_since: known.map_or(0, |known| if known.tag == tag { known.tag_since } else { now }),
+            retry_tag,
+            tag_since: known.map_or(0, |known| {
+                if (known.tag, known.retry_tag) == (tag, retry_tag) { known.tag_since } else { now }
+            }),
             deleted,
             deleted_since: known.filter(|it| (it.tag, it.deleted) == (tag, deleted)).map_or(now, |it| it.deleted_since),
         })
     }
 
     pub(super) fn encode(self) -> String {
-        format!("{:x} {} {} {}", self.tag, self.tag_since, self.deleted, self.deleted_since)
+        format!("{:x} {:x} {} {} {}", self.tag, self.retry_tag, self.tag_since, self.deleted, self.deleted_since)
     }
 
     pub(super) fn decode(text: &str) -> Option<Self> {
-        let [tag, tag_since, deleted, deleted_since] = Vec::from_iter(text.split(' '))[..] else { return None };
+        let [tag, retry_tag, tag_since, deleted, deleted_since] = Vec::from_iter(text.split(' '))[..] else {
+            return None;
+        };
         Some(LetterLog {
             tag: u64::from_str_radix(tag, 16).ok()?,
+            retry_tag: u64::from_str_radix(retry_tag, 16).ok()?,
             tag_since: tag_since.parse().ok()?,
             deleted: deleted.parse().ok()?,
             deleted_since: deleted_since.parse().ok()?,

@@ -27,7 +27,7 @@ const CLAIM_WAIT: Duration = Duration::from_secs(1);
 const OFFER_TIME: Duration = Duration::from_secs(2);
 
 /// How long closing and dropping the pool wait for the member to store the outcomes and leave.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DROP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) type JobNumber = u64;

@@ -122,6 +122,16 @@ impl Pushes {
         }
     }
 
+    /// Returns a reply that arrives when all earlier pushes have their results.
+    pub(super) fn flush(self: &Arc<Self>) -> Reply<()> {
+        let ((reply, result), own) = (Reply::pending(), Arc::clone(self));
+        let spawned = self.transport.spawn(Box::new(move || {
+            own.finish(2 * PUSH_TIMEOUT);
+            result.complete(own.producer.flush());
+        }));
+        spawned.map_or_else(|error| Reply::ready(Err(error)), |()| reply)
+    }
+
     /// Waits up to `timeout` until the producer has the pushes that are deferred now.
     pub(super) fn finish(&self, timeout: Duration) {
         let (mut deferred, deadline) = (self.deferred.lock(), SystemClock.instant() + timeout);

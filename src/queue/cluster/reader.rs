@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use super::letter_log::LetterLog;
 use super::progress::Progress;
 use super::settings::ClusterQueueSettings;
 use super::state::{QueueState, StateChange};
@@ -168,8 +169,16 @@ impl QueueReader {
         self.tags[0]
     }
 
+    pub(super) fn retry_tag(&self) -> u64 {
+        self.tags[1]
+    }
+
+    pub(super) fn letter_log(&self) -> Option<LetterLog> {
+        self.state.letter_log(self.jobs_tag())
+    }
+
     pub(super) fn id_of(&self, partition: &TopicPartition) -> PartitionId {
-        let tag = if self.queue.topics.is_retry(partition) { self.tags[1] } else { self.jobs_tag() };
+        let tag = if self.queue.topics.is_retry(partition) { self.retry_tag() } else { self.jobs_tag() };
         PartitionId { tag, number: partition.partition() }
     }
 

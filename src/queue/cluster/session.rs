@@ -142,12 +142,14 @@ impl Session {
 
     /// Stores where this member writes its dead letters, unless the state already says so.
     fn record_dead_letter_topic(&mut self, writer: &mut Writer) -> Result<()> {
-        let (topic, known) = (self.settings.dead_letter_topic.as_deref(), self.reader.state().letter_log());
+        let (topic, known) = (self.settings.dead_letter_topic.as_deref(), self.reader.letter_log());
         // A missing topic is created again for the next letter.
-        let log = none_if_unknown(LetterLog::read(self.reader.queue(), topic, known, SystemClock.now()))?;
+        let log = none_if_unknown(LetterLog::read(&self.reader, topic, SystemClock.now()))?;
         let name = topic.filter(|topic| *topic != self.reader.dead_letter_topic()).map(str::to_owned);
-        let changes =
-            [log.filter(|log| Some(*log) != known).map(StateChange::Letters), name.map(StateChange::DeadLetterTopic)];
+        let changes = [
+            log.filter(|log| Some(*log) != known).map(|log| StateChange::Letters(self.reader.jobs_tag(), log)),
+            name.map(StateChange::DeadLetterTopic),
+        ];
         let changes = Vec::from_iter(changes.into_iter().flatten());
         writer.write_state(&changes).map(|()| self.on_state_written(changes))
     }

@@ -114,9 +114,16 @@ impl ClusterQueueSettings {
 
     /// Parses the settings of `queue` from its state topic.
     pub(super) fn from_text(queue: &str, text: &str) -> Result<Self> {
-        let pairs = text.split_whitespace().map(|word| word.split_once('=').unwrap_or((word, "")));
-        let parsed = ShareConsumerConfig::from_properties(pairs)
-            .and_then(|group| Self::new(queue, Some(&QueueConfig::new().group(group))));
+        let parse = |word| match str::split_once(word, '=') {
+            Some(pair) if SUPPORTED_KEYS.contains(&pair.0) => Ok(pair),
+            _ => Err(Error::illegal_argument(format!("this release does not know the setting {word:?}"))),
+        };
+        let parsed = text
+            .split_whitespace()
+            .map(parse)
+            .collect::<Result<Vec<_>>>()
+            .and_then(ShareConsumerConfig::from_properties);
+        let parsed = parsed.and_then(|group| Self::new(queue, Some(&QueueConfig::new().group(group))));
         let advice = "open it with queue_with, whose workers replace them";
         parsed.map_err(|error| {
             cluster_error(format!("the stored settings of queue {queue} are invalid: {error}; {advice}"), false)
@@ -167,4 +174,22 @@ impl ClusterQueueSettings {
 
 fn copy_bytes_max(max_job_bytes: usize) -> usize {
     max_job_bytes.saturating_add(DEAD_LETTER_OVERHEAD_BYTES).min(i32::MAX as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_settings_round_trip_and_unknown_ones_are_refused() {
+        let text = "share.delivery.count.limit=9 errors.deadletterqueue.topic.name=";
+        let settings = ClusterQueueSettings::from_text("q", text).unwrap();
+        assert_eq!(
+            (settings.limit, &settings.dead_letter_topic, &*settings.to_text()),
+            (AttemptLimit::new(9), &None, text)
+        );
+        for text in ["garbage", "share.delivery.count.limt=2", "share.delivery.count.limit=0", "share.order=key"] {
+            assert!(ClusterQueueSettings::from_text("q", text).is_err(), "{text}");
+        }
+    }
 }

@@ -10,8 +10,8 @@
 //! | `dead-letters` | a topic | The workers write dead letters there. |
 //! | `handled <partition> <offset> <end>` | `redriven`, `removed`, or empty | These dead letters were [handled](Handling). |
 //! | `settings <tag>` | `key=value` for each setting | A migration has stored these for the handles that are opened without settings. |
-//! | `letters` | a [`LetterLog`] | The workers have found their dead-letter topic like this. |
-//! | `lost` | a time | A worker has found that the retry topic has deleted unfinished jobs. |
+//! | `letters <tag>` | a [`LetterLog`] | The workers have found their dead-letter topic like this. |
+//! | `lost <tag>` | a time | A worker has found that the retry topic has deleted unfinished jobs. |
 //! | `lanes` | empty | Workers may add [lanes](super::retry_topic) to the retry topic. Release `e2b94075` knows only the first. |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -75,8 +75,8 @@ pub(super) enum StateChange {
     DeadLetterTopic(String),
     Handled(PartitionId, Range<Offset>, Handling),
     Settings(u64, String),
-    Letters(LetterLog),
-    Lost(Timestamp),
+    Letters(u64, LetterLog),
+    Lost(u64, Timestamp),
     Lanes,
 }
 
@@ -115,8 +115,8 @@ impl StateChange {
                 (format!("handled {id} {start} {end}"), Some(word.to_owned()))
             }
             StateChange::Settings(tag, text) => (format!("settings {tag:x}"), Some(text.clone())),
-            StateChange::Letters(log) => ("letters".to_owned(), Some(log.encode())),
-            StateChange::Lost(time) => ("lost".to_owned(), Some(time.to_string())),
+            StateChange::Letters(tag, log) => (format!("letters {tag:x}"), Some(log.encode())),
+            StateChange::Lost(tag, time) => (format!("lost {tag:x}"), Some(time.to_string())),
             StateChange::Lanes => ("lanes".to_owned(), Some(String::new())),
         };
         let record = OwnedRecord::from(&ProducerRecord::new(&topics.state, "").key(&key).partition(0));
@@ -158,8 +158,8 @@ impl StateChange {
                 StateChange::Handled(id(partition)?, offset(start)?..offset(end)?, handling)
             }
             (["settings", topic], Some(text)) => StateChange::Settings(tag(topic)?, text.to_owned()),
-            (["letters"], Some(text)) => StateChange::Letters(LetterLog::decode(text).ok_or(())?),
-            (["lost"], Some(time)) => StateChange::Lost(time.parse().map_err(drop)?),
+            (["letters", topic], Some(text)) => StateChange::Letters(tag(topic)?, LetterLog::decode(text).ok_or(())?),
+            (["lost", topic], Some(time)) => StateChange::Lost(tag(topic)?, time.parse().map_err(drop)?),
             (["lanes"], Some(_)) => StateChange::Lanes,
             _ => return Ok(None),
         }))
@@ -177,8 +177,8 @@ pub(super) struct QueueState {
     dead_letter_topic: Option<String>,
     handled: BTreeSet<(PartitionId, Offset, Offset, Handling)>,
     settings: HashMap<u64, String>,
-    letter_log: Option<LetterLog>,
-    lost_at: Timestamp,
+    letter_logs: HashMap<u64, LetterLog>,
+    lost_at: HashMap<u64, Timestamp>,
     may_add_lanes: bool,
 }
 
@@ -197,8 +197,8 @@ impl QueueState {
                 _ = self.handled.insert((id, offsets.start, offsets.end, handling))
             }
             StateChange::Settings(tag, text) => _ = self.settings.insert(tag, text),
-            StateChange::Letters(log) => self.letter_log = Some(log),
-            StateChange::Lost(time) => self.lost_at = self.lost_at.max(time),
+            StateChange::Letters(tag, log) => _ = self.letter_logs.insert(tag, log),
+            StateChange::Lost(tag, time) => _ = self.lost_at.insert(tag, time.max(self.lost_at(tag))),
             StateChange::Lanes => self.may_add_lanes = true,
         }
     }
@@ -254,13 +254,13 @@ impl QueueState {
         self.settings.get(&tag).map(String::as_str)
     }
 
-    pub(super) fn letter_log(&self) -> Option<LetterLog> {
-        self.letter_log
+    pub(super) fn letter_log(&self, tag: u64) -> Option<LetterLog> {
+        self.letter_logs.get(&tag).copied()
     }
 
     /// Returns when the retry topic was last found to have deleted unfinished jobs, or 0.
-    pub(super) fn lost_at(&self) -> Timestamp {
-        self.lost_at
+    pub(super) fn lost_at(&self, tag: u64) -> Timestamp {
+        self.lost_at.get(&tag).copied().unwrap_or(0)
     }
 
     pub(super) fn may_add_lanes(&self) -> bool {
@@ -330,11 +330,14 @@ mod tests {
             ("handled ab-1 2 5", Some("redriven"), StateChange::Handled(ID, 2..5, Handling::Redriven)),
             ("settings ab", Some("a=1 b="), StateChange::Settings(0xab, "a=1 b=".into())),
             (
-                "letters",
-                Some("ab 1 2 3"),
-                StateChange::Letters(LetterLog { tag: 0xab, tag_since: 1, deleted: 2, deleted_since: 3 }),
+                "letters ab",
+                Some("c d 1 2 3"),
+                StateChange::Letters(
+                    0xab,
+                    LetterLog { tag: 0xc, retry_tag: 0xd, tag_since: 1, deleted: 2, deleted_since: 3 },
+                ),
             ),
-            ("lost", Some("9"), StateChange::Lost(9)),
+            ("lost ab", Some("9"), StateChange::Lost(0xab, 9)),
             ("lanes", Some(""), StateChange::Lanes),
         ] {
             let encoded = change.encode(&QueueTopics::of("q"));

@@ -255,8 +255,11 @@ impl<'a> Lookup<'a> {
         self.reader.catch_up()?; // workers store what they have lost or changed before they commit
         let has_lost_copies =
             |it: &&PartitionBacklog| self.topics.is_retry(&it.name) && it.progress.next_unfinished(0) < it.extent.start;
-        let lost_until =
-            if self.partitions.values().any(has_lost_copies) { Timestamp::MAX } else { self.reader.state().lost_at() };
+        let lost_until = if self.partitions.values().any(has_lost_copies) {
+            Timestamp::MAX
+        } else {
+            self.reader.state().lost_at(self.reader.jobs_tag())
+        };
         let uncertain_until =
             self.index.letters.incomplete_until(self.reader)?.max(lost_until).max(self.index.unreadable_until);
         for id in &self.open {

@@ -132,7 +132,7 @@ impl JobWatcher {
     fn look_up(&self, ids: &[JobId]) -> Result<BTreeMap<JobId, Result<JobStatus>>> {
         let asked_at = SystemClock.now();
         self.backlog.with_partitions(|reader, partitions| {
-            let is_off = reader.state().letter_log().is_some_and(|log| log.tag == 0);
+            let is_off = reader.letter_log().is_some_and(|log| log.tag == 0);
             if is_off || self.settings.in_effect(reader)?.dead_letter_topic.is_none() {
                 return Err(unsupported("the status of a job while dead letters are turned off"));
             }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use thalweg::kafka::{Cluster, MirrorConfig};
-use thalweg::queue::{End, Priority, Queue, QueueConfig};
+use thalweg::queue::{End, Priority, Queue, QueueConfig, ShareConsumerConfig};
 use thalweg::simulation::{Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
@@ -26,6 +26,8 @@ pub(super) const CHECKS: &[Check<str>] = &[
     ("synced", migration_from_a_cluster_syncs_its_jobs_and_checkpoints),
     ("interrupted", interrupted_migration_sends_no_job_twice),
     ("letters", migration_moves_dead_letters_and_settings),
+    ("pending", migration_moves_a_job_whose_dead_letter_is_not_stored_yet),
+    ("triaged", letter_in_the_topic_of_another_queue_moves_once),
     ("early", running_workers_adopt_the_migrated_settings),
     ("old", migration_keeps_jobs_from_the_retention_of_the_target),
 ];
@@ -278,6 +280,33 @@ fn migration_moves_dead_letters_and_settings(address: &str, name: &str) {
     }
 }
 
+fn migration_moves_a_job_whose_dead_letter_is_not_stored_yet(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.queue(name).unwrap().push("dead").unwrap().wait().unwrap();
+    take(&broker.queue(name).unwrap()).reject("never").wait().unwrap();
+    broker.close().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    for _ in 0..2 {
+        migrate(&broker, MirrorConfig::new(address), name).unwrap();
+        let letters = Cluster::connect(address).unwrap().dead_letters(name).unwrap();
+        assert_eq!(Vec::from_iter(letters.into_iter().map(|dead| dead.message)), ["never"]);
+        broker.queue(name).unwrap().work_until_empty(1, |_| ()).unwrap(); // stores the local letter
+    }
+}
+
+fn letter_in_the_topic_of_another_queue_moves_once(address: &str, name: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, triage) = (Broker::open(dir.path()).unwrap(), format!("{name}-letters"));
+    broker.queue(&triage).unwrap();
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name(&triage);
+    let local = broker.queue_with(name, QueueConfig::new().group(group)).unwrap();
+    local.push("dead").unwrap().wait().unwrap();
+    local.work_until_empty(1, |_| End::Reject(String::new())).unwrap();
+    migrate(&broker, MirrorConfig::new(address), &format!("{name}.*")).unwrap();
+    assert_eq!(run_all(&Cluster::connect(address).unwrap().queue(&triage).unwrap()), ["dead 1"]);
+}
+
 fn running_workers_adopt_the_migrated_settings(address: &str, name: &str) {
     let dir = tempfile::tempdir().unwrap();
     let (broker, queue) = (Broker::open(dir.path()).unwrap(), Cluster::connect(address).unwrap().queue(name).unwrap());
@@ -353,6 +382,8 @@ fn preview_lists_what_a_cluster_will_not_honour() {
     };
     assert_eq!(run(&["--preview"])[0], String::from_iter(live.iter().map(|notice| format!("{notice}\n"))));
     assert_eq!(run(&["--preview", "--topics", "plain"])[0], "");
+    assert!(run(&["--preview", "--topics", "plain", "--prefix", "a b"])[0].contains("will fail"));
+    assert!(broker.preview_migration(&MirrorConfig::new("").topics("plane")).is_err());
 
     drop(queue);
     broker.close().unwrap();

@@ -246,6 +246,32 @@ fn job_that_was_deleted_before_it_ran_is_not_done() {
 }
 
 #[test]
+fn job_whose_retry_topic_was_deleted_is_not_done() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let lost = run_job(&cluster, config(), End::Postpone(3600 * SECOND));
+    server.broker().delete_topic("jobs.thalweg-retry").unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    assert_eq!(queue.status(lost).unwrap(), JobStatus::Unknown);
+    let later = run_job(&cluster, config(), End::Accept);
+    assert_eq!([lost, later].map(|id| queue.status(id).unwrap().name()), ["unknown", "done"]);
+}
+
+#[test]
+fn close_waits_for_detached_pushes() {
+    let server = thalweg::testing::server().unwrap();
+    server.broker().create_topic("jobs.thalweg-retry", 10, TopicConfig::new().max_message_bytes(2000)).unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    (0..200).for_each(|_| queue.job(vec![0; 400_000]).push().detach());
+    (0..200).for_each(|_| queue.job("in small batches").delay(3600 * SECOND).push().detach());
+    queue.close(SECOND).and(cluster.close()).unwrap();
+    let end =
+        |topic, number| server.broker().partition(&TopicPartition::new(topic, number)).unwrap().log_end().unwrap();
+    assert_eq!([end("jobs", 0), end("jobs.thalweg-retry", 6)], [200; 2]);
+}
+
+#[test]
 fn workers_remember_that_the_retry_topic_has_lost_jobs() {
     let server = thalweg::testing::server().unwrap();
     let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();

@@ -79,7 +79,13 @@ impl Cluster {
 
         let retry_topic = RetryTopic::new(&queue);
         let role = ProducerRole::Jobs { retry_topic: Arc::clone(&retry_topic), max_job_bytes };
-        let producer = self.producer_for(ClusterQueueSettings::producer_config(max_job_bytes), role)?;
+        // Delayed jobs are batched too, and an administrator may have given their topic a smaller limit.
+        let retry_limit =
+            admin.disclosed_topic_config(&queue.topics.retry).ok().flatten().map(|it| it.get_max_message_bytes());
+        let batch_bytes = ClusterQueueSettings::producer_config(max_job_bytes.min(retry_limit.unwrap_or(usize::MAX)))
+            .get_batch_size();
+        let producer =
+            self.producer_for(ClusterQueueSettings::producer_config(max_job_bytes).batch_size(batch_bytes), role)?;
         producer.partitions_for(name)?; // so that the first push does not block a task
         let prepared = queue.transport.create_own_topics(&queue.topics).and_then(|is_new| {
             retry_topic.refresh()?;
