@@ -19,7 +19,7 @@ pub(crate) struct JobOptions {
 
 /// The options of one job: a priority, a key, and attempts of its own.
 fn options_of(priority: Priority, headers: Headers<'_>) -> [bool; 3] {
-    let has = |name| job_header(headers.clone(), name).is_some();
+    let has = |name| job_header(headers, name).is_some();
     [priority != Priority::Normal, has(KEY_HEADER), has(ATTEMPTS_HEADER)]
 }
 

@@ -473,7 +473,7 @@ impl Simulation {
                             StateAfterDelivery::Archiving => Some((ModelState::Archiving { goes: false }, count)),
                             StateAfterDelivery::Available => Some((FREE, count)),
                             StateAfterDelivery::AvailableUncounted => Some((FREE, count - 1)),
-                            StateAfterDelivery::Suspected { .. } => unreachable!("the model has no other processes"),
+                            StateAfterDelivery::Suspected => unreachable!("the model has no other processes"),
                             StateAfterDelivery::Delayed { until, counts_as_attempt: counts, .. } => {
                                 Some((ModelState::Delayed(until), count - i16::from(!counts)))
                             }
