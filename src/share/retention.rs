@@ -318,7 +318,7 @@ impl ShareGroups {
             let existing = share.writer.lock().large_snapshot_offset();
             match existing.filter(|offset| urgency == SpaceReclaimUrgency::Routine && log.log_start() < *offset) {
                 Some(offset) => end = end.min(offset),
-                None => share.write_snapshot()?,
+                None => share.write_snapshot(urgency == SpaceReclaimUrgency::Full)?,
             }
         }
         self.context.state_log.rewrite_states_of_unreadable_topics(partition, now)?;

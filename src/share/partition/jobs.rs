@@ -144,7 +144,7 @@ impl SharePartition {
             }
         }
         if std::mem::take(&mut self.state.lock().has_unwritten_due_times) {
-            self.write_snapshot().inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
+            self.write_snapshot(true).inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
         }
         self.sync_state().map(|()| count)
     }

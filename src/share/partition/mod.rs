@@ -34,11 +34,11 @@ use super::group::ShareGroup;
 use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
 use super::queue::{QueueEvent, QueueLink};
 use super::settings::rules::GroupRules;
-use super::state::log::StateWriter;
+use super::state::log::{PART_INTERVAL, StateWriter};
 use super::state::record::Update;
 use super::wakeups::DeferredWakeups;
 use crate::error::{Error, ErrorKind, Result};
-use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering, thread};
 use crate::topic::{Partition, PendingWrite, none_if_unknown};
 use crate::types::{Offset, TopicPartition};
 
@@ -386,15 +386,23 @@ impl SharePartition {
         writer.append_snapshot_step(step, now.wall)
     }
 
-    /// Appends a new snapshot, unless the topic is deleted. Workers continue between its parts. The caller must hold no lock of
-    /// this share-partition.
-    pub(super) fn write_snapshot(&self) -> Result<()> {
+    /// Appends a new snapshot, unless the topic is deleted. Workers continue between its parts. Unless it `is_urgent`, busy workers write
+    /// the parts themselves, at their own pace. The caller must hold no lock of this share-partition.
+    pub(super) fn write_snapshot(&self, is_urgent: bool) -> Result<()> {
         let mut writer = self.writer.lock();
-        let epoch = writer.snapshot_epoch();
+        let (epoch, mut seen_bytes) = (writer.snapshot_epoch(), writer.progress.snapshot_and_update_bytes());
         writer.abandon_snapshot();
         while writer.snapshot_epoch() == epoch && none_if_unknown(self.lock_state_if_open().map(drop))?.is_some() {
-            self.advance_snapshot(&mut writer)?;
-            drop(writer);
+            let bytes = writer.progress.snapshot_and_update_bytes();
+            let is_busy =
+                std::mem::replace(&mut seen_bytes, bytes) != bytes && !is_urgent && writer.has_partial_snapshot();
+            if !is_busy || writer.needs_snapshot() {
+                self.advance_snapshot(&mut writer)?;
+            }
+            MutexGuard::unlock_fair(writer);
+            if is_busy {
+                thread::sleep(PART_INTERVAL);
+            }
             writer = self.writer.lock();
         }
         Ok(())

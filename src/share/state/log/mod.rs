@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+pub(in crate::share) use self::parts::PART_INTERVAL;
 use self::parts::PartialSnapshot;
 use super::annotations::{Annotation, AnnotationMap};
 use super::record::{
@@ -561,15 +562,17 @@ impl StateWriter {
         let end = self.append(now)?;
         self.progress.update_bytes += self.buffers.1.len();
         if let Some(partial) = &mut self.partial_snapshot {
-            partial.add_change(update);
+            partial.add_change(update, now);
         }
         Ok(end)
     }
 
-    /// Returns whether the updates have grown large enough for a new snapshot, or one is in progress.
+    /// Returns whether the updates have grown large enough for a new snapshot, or for the next part of one.
     pub(in crate::share) fn needs_snapshot(&self) -> bool {
-        self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS.get()) <= self.progress.update_bytes
-            || self.partial_snapshot.is_some()
+        match &self.partial_snapshot {
+            Some(partial) => partial.is_next_part_due(),
+            None => self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS.get()) <= self.progress.update_bytes,
+        }
     }
 
     /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,

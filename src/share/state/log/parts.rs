@@ -5,6 +5,7 @@
 //! readers use that state. The number of parts is fixed at the start, because the snapshot's first record has it.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use super::{SnapshotContent, SnapshotEpochsAndSizes, StateWriter};
 use crate::cap::Cap;
@@ -19,6 +20,11 @@ const PART_RUNS: Cap<usize> = Cap::new(512, 1);
 
 /// The size of the stored failure reasons at which a part ends.
 const PART_REASON_BYTES: usize = 128 << 10;
+
+/// The time or the number of changes after which the next part is due. A part takes as long as dozens of jobs, so one after each job
+/// would nearly stop the workers.
+pub(in crate::share) const PART_INTERVAL: Duration = Duration::from_millis(2);
+const CHANGES_PER_PART: Cap<usize> = Cap::new(200, 1);
 
 /// A snapshot with up to this many parts is written at once.
 const WHOLE_SNAPSHOT_PARTS_MAX: usize = 2;
@@ -37,6 +43,9 @@ pub(super) struct PartialSnapshot {
     /// The offsets that no part has captured yet. Later ones were not in flight at the start, so the changes cover them.
     offsets_left: Range<Offset>,
     changes: Update,
+    /// When the last part was written, and the number of changes since then, including those that a later part covers.
+    last_part: (Timestamp, usize),
+    is_next_part_due: bool,
 }
 
 /// The next write of a snapshot. It is captured under the lock of the state, and appended without that.
@@ -51,10 +60,18 @@ enum Step {
 }
 
 impl PartialSnapshot {
-    pub(super) fn add_change(&mut self, update: &Update) {
+    pub(super) fn add_change(&mut self, update: &Update, now: Timestamp) {
+        let (written_at, count) = &mut self.last_part;
+        *count += (update.ranges.len() + update.annotations.len()).max(1);
+        self.is_next_part_due =
+            CHANGES_PER_PART.get() <= *count || PART_INTERVAL <= Duration::from_millis(now.abs_diff(*written_at));
         let is_needed = |first, last| first < self.offsets_left.start || self.offsets_left.end <= last;
         self.changes.ranges.extend(update.ranges.iter().filter(|range| is_needed(range.first, range.last)));
         self.changes.annotations.extend(update.annotations.iter().filter(|it| is_needed(it.first, it.last)).cloned());
+    }
+
+    pub(super) fn is_next_part_due(&self) -> bool {
+        self.is_next_part_due
     }
 
     fn has_room_for(&self, content: &Update) -> bool {
@@ -74,6 +91,10 @@ impl StateWriter {
     /// Returns the offset from which the log has the whole state, if a new snapshot would be large.
     pub(in crate::share) fn large_snapshot_offset(&self) -> Option<Offset> {
         self.large_snapshot_offset
+    }
+
+    pub(in crate::share) fn has_partial_snapshot(&self) -> bool {
+        self.partial_snapshot.is_some()
     }
 
     /// Makes the next step start a new snapshot.
@@ -126,6 +147,8 @@ impl StateWriter {
                     parts_left: parts,
                     offsets_left: offsets,
                     changes: Update::default(),
+                    last_part: (now, 0),
+                    is_next_part_due: false,
                 };
                 self.partial_snapshot = Some(Box::new(partial));
             }
@@ -136,6 +159,7 @@ impl StateWriter {
                 let part = Update { ranges, annotations, ..content };
                 self.append_continuation(part, &mut partial.progress, now)?;
                 (partial.parts_left, partial.offsets_left.start) = (partial.parts_left - 1, end);
+                (partial.last_part, partial.is_next_part_due) = ((now, 0), false);
                 match partial.parts_left {
                     0 => (self.progress, self.large_snapshot_offset) = (partial.progress, Some(partial.log_offset)),
                     _ => self.partial_snapshot = Some(partial),

@@ -82,3 +82,26 @@ fn partly_written_snapshot_never_loads_as_a_mixed_state() {
     }
     assert_eq!((first, last), (8, 1));
 }
+
+#[test]
+fn large_snapshot_advances_by_time_or_by_changes_but_not_with_each_update() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    let log = StateLog::new(&broker.engine().topics, &broker.engine().coordinator, &BrokerConfig::new());
+    let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
+    let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), SnapshotEpochsAndSizes::default());
+    let range = |first| StateRange {
+        first,
+        last: first,
+        state: RecordState::Available,
+        delivery_count: 1,
+        deliver_not_before: None,
+    };
+    let now = ClockReading { monotonic: 0, wall: 0 };
+    let in_flight = InFlightRecords::load(0, &Vec::from_iter((0..20_000).step_by(2).map(range)), now, 0);
+    let mut updates_until_next_part = |time| {
+        writer.append_snapshot_step(writer.next_snapshot_step(&in_flight, now), 1000).unwrap();
+        (1..).find(|_| writer.append_update(&mut Update::default(), time).is_ok() && writer.needs_snapshot())
+    };
+    assert_eq!([1001, 1002, 0].map(&mut updates_until_next_part), [Some(200), Some(1), Some(1)]);
+}
