@@ -218,6 +218,7 @@ impl QueueConfig {
         self
     }
 
+    #[cfg(feature = "kafka")]
     pub(super) fn group_settings(&self) -> &ShareConsumerConfig {
         &self.group
     }

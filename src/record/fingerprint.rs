@@ -20,7 +20,6 @@ impl RecordFingerprint {
         RecordFingerprint { offset, crc: crc.finalize() }
     }
 
-    #[cfg(feature = "kafka")]
     pub(crate) fn of(record: &super::Record<'_>) -> Self {
         Self::new(record.offset(), record.timestamp(), record.key(), record.value())
     }

@@ -71,6 +71,7 @@ mod control;
 mod crc;
 mod draft;
 mod filter;
+#[cfg(feature = "kafka")]
 mod fingerprint;
 mod header;
 mod malformed;
@@ -91,6 +92,7 @@ pub(crate) use compress::{DecompressBuffer, Decompressor};
 pub(crate) use control::{ControlType, EndTransaction, ProducerIdAndEpoch};
 pub(crate) use crc::{crc32c, crc32c_append};
 pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
+#[cfg(feature = "kafka")]
 pub(crate) use fingerprint::RecordFingerprint;
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;
