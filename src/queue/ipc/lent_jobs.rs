@@ -17,7 +17,7 @@ use crate::queue::source::{Lease, Pool};
 use crate::random::random_uuid;
 use crate::share::attempts::Blame;
 use crate::share::{AckAction, DeliveryStanding};
-use crate::sync::{Arc, AtomicUsize, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::check_topic_name;
 use crate::wait::Waiter;
 
@@ -27,18 +27,26 @@ const POOLS_MAX: usize = 1000;
 /// The largest number of jobs that a session may hold.
 const DELIVERIES_MAX: usize = 20_000;
 
-/// The number of sessions with workers that each connected process has opened, while any of them lasts.
+/// The connected processes with workers, while any of their sessions lasts.
 #[derive(Debug, Default)]
-pub(crate) struct WorkerProcesses(Mutex<HashMap<u64, Weak<AtomicUsize>>>);
+pub(crate) struct WorkerProcesses(Mutex<HashMap<u64, Weak<WorkerProcess>>>);
+
+#[derive(Debug, Default)]
+struct WorkerProcess {
+    /// The number of sessions with workers that it has opened.
+    sessions: AtomicUsize,
+    /// Whether one of them was lost with jobs. The others end a moment later, and can get further jobs until then.
+    has_crashed: AtomicBool,
+}
 
 impl WorkerProcesses {
-    fn add_session(&self, process: u64) -> Arc<AtomicUsize> {
+    fn add_session(&self, process: u64) -> Arc<WorkerProcess> {
         let mut processes = self.0.lock();
-        processes.retain(|_, sessions| 0 < sessions.strong_count());
-        let sessions = processes.get(&process).and_then(Weak::upgrade).unwrap_or_default();
-        processes.insert(process, Arc::downgrade(&sessions));
-        sessions.fetch_add(1, Ordering::Relaxed);
-        sessions
+        processes.retain(|_, known| 0 < known.strong_count());
+        let known = processes.get(&process).and_then(Weak::upgrade).unwrap_or_default();
+        processes.insert(process, Arc::downgrade(&known));
+        known.sessions.fetch_add(1, Ordering::Relaxed);
+        known
     }
 }
 
@@ -50,7 +58,7 @@ pub(crate) struct LentJobs {
     deliveries: RefCell<HashMap<DeliveryNumber, Lent>>,
     last_delivery: Cell<DeliveryNumber>,
     /// Set if the client claims its jobs from the next owner. Those of release 58814e4d do not.
-    sessions_of_process: OnceCell<Arc<AtomicUsize>>,
+    process: OnceCell<Arc<WorkerProcess>>,
     is_closed: Cell<bool>,
 }
 
@@ -60,6 +68,8 @@ struct Lent {
     pool: u64,
     /// The standing that the client knows.
     reported: DeliveryStanding,
+    /// Whether its process had already crashed, so that the job cannot be the cause.
+    follows_crash: bool,
 }
 
 impl LentJobs {
@@ -69,7 +79,7 @@ impl LentJobs {
             pools: RefCell::default(),
             deliveries: RefCell::default(),
             last_delivery: Cell::new(random_uuid().as_u64_pair().0),
-            sessions_of_process: OnceCell::new(),
+            process: OnceCell::new(),
             is_closed: Cell::new(false),
         })
     }
@@ -108,11 +118,11 @@ impl LentJobs {
     }
 
     fn reclaims(&self) -> bool {
-        self.sessions_of_process.get().is_some()
+        self.process.get().is_some()
     }
 
     pub(crate) fn reclaim(&self, request: &ReclaimJobs, processes: &WorkerProcesses) -> Result<Vec<DeliveryNumber>> {
-        self.sessions_of_process.get_or_init(|| processes.add_session(request.process));
+        self.process.get_or_init(|| processes.add_session(request.process));
         let mut gone = Vec::new();
         for claim in &request.claims {
             let is_acceptable =
@@ -121,7 +131,12 @@ impl LentJobs {
             // A job whose record cannot be read is released by the end of the grace period.
             match is_acceptable.then(|| pool.reclaim(claim).ok().flatten()).flatten() {
                 Some(delivery) => {
-                    let lent = Lent { delivery, pool: request.pool.number, reported: DeliveryStanding::Acquired };
+                    let lent = Lent {
+                        delivery,
+                        pool: request.pool.number,
+                        reported: DeliveryStanding::Acquired,
+                        follows_crash: false,
+                    };
                     self.deliveries.borrow_mut().insert(claim.delivery, lent);
                 }
                 None => gone.push(claim.delivery),
@@ -132,6 +147,7 @@ impl LentJobs {
 
     fn lend(&self, delivery: LocalDelivery, pool: u64) -> LentJob {
         self.last_delivery.set(self.last_delivery.get().wrapping_add(1));
+        let follows_crash = self.process.get().is_some_and(|process| process.has_crashed.load(Ordering::Acquire));
         let terms = LeaseTerms {
             delivery: self.last_delivery.get(),
             id: delivery.id(),
@@ -144,7 +160,7 @@ impl LentJobs {
         let record = delivery.record().to_stored();
         self.deliveries
             .borrow_mut()
-            .insert(terms.delivery, Lent { delivery, pool, reported: DeliveryStanding::Acquired });
+            .insert(terms.delivery, Lent { delivery, pool, reported: DeliveryStanding::Acquired, follows_crash });
         LentJob { record, terms }
     }
 
@@ -241,14 +257,20 @@ impl LentJobs {
 
 impl Drop for LentJobs {
     fn drop(&mut self) {
-        let judged = |lent: Lent| (lent.delivery.is_poison_suspect(), lent.delivery);
+        let judged = |lent: Lent| (lent.delivery.is_poison_suspect(), lent);
         let jobs: Vec<_> = self.deliveries.take().into_values().map(judged).collect();
-        let has_other_sessions =
-            self.sessions_of_process.get().is_some_and(|sessions| 1 < sessions.load(Ordering::Relaxed));
+        let process = self.process.get().filter(|_| !jobs.is_empty());
+        process.inspect(|process| process.has_crashed.store(true, Ordering::Release));
+        let has_other_sessions = process.is_some_and(|process| 1 < process.sessions.load(Ordering::Relaxed));
         let (is_alone, suspects) =
             (jobs.len() == 1 && !has_other_sessions, jobs.iter().filter(|(is_suspect, _)| *is_suspect).count());
-        for (is_suspect, delivery) in jobs {
-            delivery.abandon(AckAction::WorkerCrashed(Blame::of_connected_worker(is_alone, is_suspect, suspects)));
+        for (is_suspect, Lent { delivery, follows_crash, .. }) in jobs {
+            let blame = if follows_crash {
+                Blame::Unproven
+            } else {
+                Blame::of_connected_worker(is_alone, is_suspect, suspects)
+            };
+            delivery.abandon(AckAction::WorkerCrashed(blame));
         }
     }
 }

@@ -206,9 +206,13 @@ fn crash_of_several_queues_uses_no_attempt_until_the_culprit_is_found(target: &W
         assert!(start("together").has_crashed());
     }
     let last = run_until_no_crash(|| start("quick"));
-    assert_eq!(
-        (last.jobs("hangs "), last.jobs("done ")),
-        (vec![(JOBS_BEFORE_HANG, 1), (JOBS_BEFORE_HANG, 2)], vec![(JOBS_BEFORE_HANG, 3)])
+    assert_eq!(last.jobs("hangs "), [(JOBS_BEFORE_HANG, 1), (JOBS_BEFORE_HANG, 2)]);
+    // The owner can give the job to one connection of the crashed process before it notices that this one has ended too.
+    let counts = 3..=if matches!(target, WorkerTarget::Directory(_)) { 4 } else { 3 };
+    assert!(
+        matches!(last.jobs("done ")[..], [(JOBS_BEFORE_HANG, count)] if counts.contains(&count)),
+        "{:?}",
+        last.jobs("done ")
     );
     assert_eq!([name, other].map(|name| dead_jobs(target, name)), [vec![], vec![(POISON, 3)]]);
 }
