@@ -105,9 +105,9 @@ impl Mirror {
         })?;
         let before = DirectorySnapshot::capture(&broker);
         if self.groups && self.to.is_some() {
-            // The migration itself reports a queue that cannot be read.
-            for left in broker.preview_migration(&config).unwrap_or_default() {
-                notice(format_args!("thalweg: not migrated: {left}"));
+            match broker.preview_migration(&config) {
+                Ok(notices) => notices.iter().for_each(|left| notice(format_args!("thalweg: not migrated: {left}"))),
+                Err(error) => notice(format_args!("thalweg: cannot list what is not migrated: {error}")),
             }
         }
         let mirror = broker.mirror(config)?;

@@ -340,9 +340,10 @@ impl Mirror {
             return Err(Error::illegal_state("the mirror is already running on another thread"));
         };
         if self.config_for(mode).moves_queues && !self.config.is_from_cluster {
-            // The migration itself reports a queue that cannot be read.
-            let notices = preview(&self.engine, &self.config).unwrap_or_default();
-            notices.iter().for_each(|notice| tracing::warn!("the migration leaves something behind: {notice}"));
+            match preview(&self.engine, &self.config) {
+                Ok(notices) => notices.iter().for_each(|notice| tracing::warn!("not migrated: {notice}")),
+                Err(error) => tracing::warn!("cannot list what is not migrated: {error}"),
+            }
         }
         self.mark_progress(); // starts the retry timeout
         let outcome = self.run_sessions(mode, &mut rejections);
