@@ -137,7 +137,7 @@ use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 ///
 /// ## The status of a job
 ///
-/// `status` and `finished` read the commits and the dead letters, in about twenty requests for all callers of a handle. `finished` repeats
+/// `status` and `finished` read the commits and the dead letters, with requests that all callers of a handle share. `finished` repeats
 /// that every 50 ms, and every second once nothing happens. They fail if dead letters are turned off.
 ///
 /// - `Done` has no result, and `Retrying` no `last_failure`. The `started_at` of `Running` is the time at which the job became runnable.
