@@ -38,6 +38,8 @@ struct TimerState {
     has_thread: bool,
     /// The number of threads that run no task.
     idle_threads: usize,
+    /// The times at which the sleeping threads wake by themselves.
+    alarms: Vec<Instant>,
     /// The task that was started last, while it runs, and when it counts as slow.
     current: Option<(TaskId, Instant)>,
     stopped: bool,
@@ -78,6 +80,16 @@ impl std::fmt::Debug for Timer {
 impl TimerState {
     fn next_due_time(&self) -> Option<Instant> {
         self.schedule_order.first_key_value().map(|((at, _), _)| *at)
+    }
+
+    /// Returns when an idle thread must start the next task.
+    fn next_start_time(&self) -> Option<Instant> {
+        self.next_due_time().map(|due| self.current.map_or(due, |(_, slow_at)| due.max(slow_at)))
+    }
+
+    /// Returns whether all sleeping threads would miss the start of the next task.
+    fn lacks_alarm(&self) -> bool {
+        self.next_start_time().is_some_and(|start| self.alarms.iter().all(|alarm| start < *alarm))
     }
 
     /// Schedules a task for `at`, unless it is already due earlier. Returns whether it is now the earliest task.
@@ -160,8 +172,9 @@ impl Timer {
     /// Schedules a registered task for `at`, unless it is already due earlier. The timer thread is notified only if it
     /// would otherwise sleep past `at`, so a steady load causes no extra wake-ups.
     pub(crate) fn wake_at(&self, task: &dyn TimerTask, at: Instant) {
-        let is_next = self.state.lock().schedule(std::ptr::from_ref(task).addr(), at);
-        if is_next {
+        let mut state = self.state.lock();
+        if state.schedule(std::ptr::from_ref(task).addr(), at) && state.lacks_alarm() {
+            drop(state);
             self.changed.notify_one();
         }
     }
@@ -205,17 +218,25 @@ impl Timer {
         state.idle_threads += 1;
         while !state.stopped {
             let now = clock.instant();
-            match state.next_due_time().map(|due| state.current.map_or(due, |(_, slow_at)| due.max(slow_at))) {
+            match state.next_start_time() {
                 None => self.changed.wait(&mut state),
-                Some(next) if now < next => _ = self.changed.wait_until(&mut state, next),
+                Some(next) if now < next => {
+                    // If another thread will start the task, this one is needed only in case that task is slow.
+                    let alarm = if state.lacks_alarm() { next } else { next.checked_add(SLOW_TASK).unwrap_or(next) };
+                    state.alarms.push(alarm);
+                    self.changed.wait_until(&mut state, alarm);
+                    if let Some(index) = state.alarms.iter().position(|other| *other == alarm) {
+                        state.alarms.swap_remove(index);
+                    }
+                }
                 Some(_) => {
                     let Some(task) = state.take_due(now) else { continue };
                     state.begin(task.as_ptr().addr(), now);
-                    let (has_idle_thread, has_more) = (0 < state.idle_threads, state.next_due_time().is_some());
+                    let (has_idle_thread, lacks_alarm) = (0 < state.idle_threads, state.lacks_alarm());
                     drop(state);
                     if !has_idle_thread {
                         add_thread();
-                    } else if has_more {
+                    } else if lacks_alarm {
                         self.changed.notify_one();
                     }
                     self.run_task(&task, now);
@@ -261,7 +282,8 @@ impl Timer {
 mod tests {
     use super::*;
     use crate::clock::SystemClock;
-    use crate::sync::{Arc, AtomicU64, Ordering};
+    use crate::scheduler::Simulation;
+    use crate::sync::{Arc, AtomicU64, Ordering, thread};
 
     /// A task that counts its runs and never reschedules itself.
     #[derive(Default)]
@@ -310,5 +332,43 @@ mod tests {
         }
         let state = timer.state.lock();
         assert!(state.tasks.len() < 1000 && state.schedule_order.len() <= state.tasks.len());
+    }
+
+    /// A task that takes a second.
+    struct SlowTask;
+
+    impl TimerTask for SlowTask {
+        fn run(&self, _: Instant) -> Option<Instant> {
+            thread::sleep(Duration::from_secs(1));
+            None
+        }
+    }
+
+    #[test]
+    fn second_thread_wakes_only_for_the_case_that_a_task_is_slow() {
+        let outcome = Simulation::new(1).run(|| {
+            let (timer, slow) = (Timer::default(), Arc::new(SlowTask));
+            timer.add(Arc::<SlowTask>::downgrade(&slow));
+            let (next, due) = (tasks(&timer, 1).remove(0), SystemClock.instant() + SLOW_TASK);
+            timer.wake_at(&*slow, due);
+            timer.wake_at(&*next, due);
+            thread::scope(|scope| {
+                (0..2).for_each(|_| _ = scope.spawn(|| timer.run(&SystemClock)));
+                thread::sleep(SLOW_TASK / 2);
+                assert_eq!(timer.state.lock().alarms, [due, due + SLOW_TASK]);
+                for runs in [0, 1] {
+                    thread::sleep(SLOW_TASK);
+                    assert_eq!(next.0.load(Ordering::Relaxed), runs);
+                }
+                // Both threads now sleep without an alarm. The one that `wake_at` wakes must wake the other.
+                thread::sleep(Duration::from_secs(2));
+                timer.wake_at(&*slow, due);
+                timer.wake_at(&*next, due);
+                thread::sleep(2 * SLOW_TASK);
+                assert_eq!(next.0.load(Ordering::Relaxed), 2);
+                timer.stop();
+            });
+        });
+        assert_eq!(outcome.failure, None);
     }
 }

@@ -42,6 +42,11 @@ impl Log {
         self.is_worth_a_checkpoint(self.view.load().active().unsynced_len())
     }
 
+    /// Returns whether sealing would write in pieces, because there are commits.
+    pub(crate) fn is_background_io_paced(&self) -> bool {
+        self.context.open_files.pacer.is_pacing()
+    }
+
     fn is_worth_a_checkpoint(&self, bytes: FilePos) -> bool {
         self.context.open_files.pacer.scaled(CHECKPOINT_INTERVAL_BYTES) <= u64::from(bytes)
     }

@@ -1,6 +1,6 @@
 //! The queue of partitions that need a background flush, ordered by deadline.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::cleaner_signal::CleanerSignal;
 use super::reclaimer::SpaceReclaimer;
@@ -28,6 +28,8 @@ pub(crate) struct Flusher {
 #[derive(Debug, Default)]
 struct FlusherState {
     requests_by_deadline: DueQueue<FlushRequest>,
+    /// The deadline that [`Flusher::request_within`] has chosen last.
+    shared_deadline: Option<Instant>,
     stopped: bool,
 }
 
@@ -65,6 +67,16 @@ impl Flusher {
     /// Schedules a flush of `partition` at `deadline`. The partition is responsible for avoiding duplicate requests.
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, flush: FlushUrgency, deadline: Instant) {
         self.request_all([partition], flush, deadline);
+    }
+
+    /// Schedules a delayed flush of `partition` for between half of `delay` and `delay` after `now`. Requests that are close in
+    /// time get the same deadline, so that they share one wake-up of the thread and one sync of the journal.
+    pub(in crate::topic) fn request_within(&self, partition: &Arc<Partition>, now: Instant, delay: Duration) {
+        let mut state = self.state.lock();
+        state.shared_deadline.take_if(|deadline| *deadline < now + delay / 2);
+        let deadline = *state.shared_deadline.get_or_insert(now + delay);
+        drop(state);
+        self.request(partition, FlushUrgency::Later, deadline.min(now + delay));
     }
 
     /// Like [`request`](Flusher::request), for several partitions that become due together.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{BACKGROUND_SYNC_DELAY, FLUSH_RETRY_DELAY, Partition};
 use crate::error::Result;
+use crate::log::Log;
 use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
 use crate::topic::background::seal_thread::SealTask;
@@ -22,7 +23,7 @@ impl Partition {
     /// first.
     pub(super) fn schedule_delayed_sync(self: &Arc<Self>, end: Offset) {
         if self.flush_state.try_mark_delayed_sync_pending(end) {
-            self.flusher.request(self, FlushUrgency::Later, self.clock.instant() + BACKGROUND_SYNC_DELAY);
+            self.flusher.request_within(self, self.clock.instant(), BACKGROUND_SYNC_DELAY);
         }
     }
 
@@ -90,6 +91,15 @@ impl Partition {
         } else {
             self.wake_all();
         }
+    }
+
+    /// Leaves a rolled segment to the seal thread while there are commits, and returns whether it has done so. A flush would
+    /// write the whole segment at once, and they would wait for that.
+    #[cold]
+    pub(super) fn try_seal_between_commits(self: &Arc<Self>, log: &Log) -> bool {
+        log.is_background_io_paced()
+            && !log.is_verifying_tail()
+            && self.flusher.seal_thread.request(self, SealTask::SealRolledSegments)
     }
 
     /// Syncs the truncation of a failed write, and seals the rolled segments. After an error, the flush thread retries that or

@@ -366,7 +366,10 @@ impl Partition {
             Durability::Interval => log.is_flush_due(),
             Durability::Os => false,
         };
-        if flush_now || appended.has_rolled_segment {
+        if flush_now
+            || appended.has_rolled_segment
+                && !(durability == Durability::Interval && self.try_seal_between_commits(log))
+        {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         } else if durability == Durability::Interval {
             self.request_flush(FlushUrgency::Later, config.get_flush_interval());
@@ -383,7 +386,7 @@ impl Partition {
 
     /// Appends an encoded batch if that needs neither blocking nor a sync. See [`Log::try_append_mapped`]. As after
     /// [`append`](Partition::append), the caller must wake the waiters.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         self.log.as_ref().ok()?.try_append_mapped(batch, now)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use thalweg::scheduler::{Simulation, elapsed, thread};
 use thalweg::simulation::{Background, SimulatedDisk, SyncPoint};
-use thalweg::{Ack, Broker, BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig};
+use thalweg::{Ack, Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::support::{block_on, in_virtual_time, no_fsync, tp, with_schedules};
 
@@ -52,6 +52,39 @@ fn flush_uses_the_journal_if_only_one_of_its_partitions_is_unsynced() {
     Background::of(&broker).flush();
     unsynced.try_wait().unwrap().unwrap();
     assert_eq!(disk.count(SyncPoint::Commit), 0);
+}
+
+#[test]
+fn records_without_a_waiter_share_a_background_sync_and_are_not_late() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker_with_threads(dir.path(), BrokerConfig::new()).unwrap();
+        let send = start(&broker);
+        let (before, first) = (disk.count(SyncPoint::Journal), send(0));
+        thread::sleep(2 * MILLISECOND);
+        let second = send(1);
+        thread::sleep(4 * MILLISECOND);
+        assert!([first, second].iter().all(|ack| matches!(ack.try_wait(), Some(Ok(_)))));
+        assert_eq!([disk.count(SyncPoint::Journal) - before, disk.count(SyncPoint::Commit)], [1, 0]);
+    });
+}
+
+#[test]
+fn roll_in_mode_interval_is_sealed_between_commits_and_keeps_its_interval() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker_with_threads(dir.path(), BrokerConfig::new()).unwrap();
+        let config = TopicConfig::new().durability(Durability::Interval).internal_segment_bytes(10_000);
+        broker.create_topic("stream", 1, config).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        let send = |topic| producer.send(ProducerRecord::new(topic, &[7; 6000])).unwrap().wait().unwrap();
+        ["t", "stream", "stream"].into_iter().for_each(|topic| _ = send(topic));
+        thread::sleep(100 * MILLISECOND);
+        assert_eq!([SyncPoint::Commit, SyncPoint::SealedSegment].map(|point| disk.count(point)), [1, 1]);
+        thread::sleep(910 * MILLISECOND);
+        assert_eq!(send("stream").durable_offset, 2);
+    });
 }
 
 /// Opens a broker that writes a checkpoint after 2 KiB, or in mode `Fsync` unasked after 16 KiB. Each sync takes a millisecond.
@@ -133,7 +166,7 @@ fn count_during(path: &'static str, has_commits: bool, work: fn(&Broker, &TempDi
 }
 
 fn no_fsync_with(settings: [(&str, &str); 2]) -> TopicConfig {
-    TopicConfig::from_properties(settings).unwrap().durability(thalweg::Durability::Os)
+    TopicConfig::from_properties(settings).unwrap().durability(Durability::Os)
 }
 
 #[test]
