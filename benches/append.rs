@@ -2,6 +2,7 @@
 //!
 //! - `send_N_bytes`: one producer in mode `os` sends all records and flushes once. `bare` writes the same number of
 //!   value bytes with `pwrite`, in chunks of 64 KiB.
+//! - `waited_N_bytes`: sends one record at a time in mode `os`, and waits for each. `bare` calls `pwrite` for each batch.
 //! - `durable_1024_bytes`: sends one record at a time and waits for each. `bare` calls `pwrite` and `fdatasync` for the
 //!   same number of bytes on a growing file.
 //!
@@ -24,7 +25,7 @@ use support::log::{Log, os};
 use support::{Group, directory, latencies, size, time};
 
 fn main() {
-    support::run(&[sends, durable]);
+    support::run(&[sends, waited_sends, durable]);
 }
 
 fn sends(criterion: &mut Criterion) {
@@ -55,6 +56,25 @@ fn sends(criterion: &mut Criterion) {
                 });
             }
         }
+        group.finish();
+    }
+}
+
+fn waited_sends(criterion: &mut Criterion) {
+    const BATCH_OVERHEAD: usize = 70;
+    for len in [100, 1024] {
+        let (count, batch) = (size(50_000, 100), vec![7; len + BATCH_OVERHEAD]);
+        let mut group = Group::new(criterion, format!("waited_{len}_bytes"), Throughput::Elements(count), []);
+        group.bare("bare", || {
+            let directory = directory();
+            let file = File::create(directory.path().join("x")).unwrap();
+            (time(|| (0..count).for_each(|at| file.write_all_at(&batch, at * batch.len() as u64).unwrap())), [])
+        });
+        group.function("thalweg", || {
+            let log = Log::new(os(), ProducerConfig::new());
+            log.append(&[7]); // opens the segment
+            (time(|| (0..count).for_each(|_| log.append(&batch[..len]))), [])
+        });
         group.finish();
     }
 }

@@ -180,11 +180,6 @@ impl Log {
         Log::new(context, Vec::new(), Arc::new(segment), state)
     }
 
-    /// Returns how many threads may share the work on many logs of this log's disk.
-    pub(crate) fn disk_parallelism(&self) -> usize {
-        self.context.disk.parallelism()
-    }
-
     /// Returns the partition that this log belongs to.
     pub(crate) fn partition(&self) -> &TopicPartition {
         &self.context.partition

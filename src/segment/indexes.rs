@@ -55,7 +55,7 @@ impl Indexer {
     ///
     /// As in Kafka's `LogSegment.append`, an entry is due if more than the interval was written **before** this batch.
     /// The first batch therefore never has one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn index_batch(&mut self, base: Offset, file_pos: FilePos, batch: &BatchHeader, indexes: &Indexes) {
         let relative = relative_last_offset(base, batch);
         self.update_largest_timestamp(base, batch);

@@ -11,8 +11,9 @@ use super::reader::{ReaderLivenessToken, SegmentReader};
 use crate::record::{Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak, native};
 use crate::sys::{
-    AccessPattern, AppendFile, AppendFileOptions, CopySource, Disk, DiskFile, Evict, Eviction, FileBytes, HeldMemory,
-    OpenFiles, OpenMode, SyncPoint, WriteFailure, WriteMap, remove_file_paced, replace_with_copy,
+    AccessPattern, AppendFile, AppendFileOptions, CopySource, Disk, DiskFile, DiskSpaceReserve, Evict, Eviction,
+    FileBytes, HeldMemory, OpenFiles, OpenMode, SyncPoint, WriteFailure, WriteMap, WriteMapKind, remove_file_paced,
+    replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -443,12 +444,21 @@ impl Segment {
         batch: &Batch<'_>,
         following: &[Batch<'_>],
         may_use_map: bool,
+        reserve: &DiskSpaceReserve,
     ) -> Result<(), WriteFailure> {
         let (file, batches) = (&writer.active.file, || std::iter::once(batch).chain(following));
         let mut file_pos = file.published_len();
         let appended = match following {
-            [] => file.append_parts(&[IoSlice::new(batch.bytes())], writer.write_map.as_mut().filter(|_| may_use_map)),
-            _ => file.append_parts(&batches().map(|batch| IoSlice::new(batch.bytes())).collect::<Vec<_>>(), None),
+            [] => file.append_parts(
+                &[IoSlice::new(batch.bytes())],
+                writer.write_map.as_mut().filter(|_| may_use_map),
+                reserve,
+            ),
+            _ => file.append_parts(
+                &batches().map(|batch| IoSlice::new(batch.bytes())).collect::<Vec<_>>(),
+                None,
+                reserve,
+            ),
         };
         for batch in batches() {
             if file_pos == file.published_len() {
@@ -468,28 +478,29 @@ impl Segment {
 
     /// Appends one complete batch by copying it into the writable memory map, and makes it visible to readers
     /// immediately. Returns `false` without appending if no map is open or the batch does not fit into it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn append_mapped(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
         let SegmentWriter { active: written, indexer, write_map, .. } = writer;
         let file_pos = written.file.published_len();
         if !write_map.as_mut().is_some_and(|write_map| write_map.try_store_batch(file_pos, batch)) {
             return false;
         }
-        indexer.index_batch(self.base(), file_pos, header, &written.indexes);
+        let base = self.base();
+        indexer.index_batch(base, file_pos, header, &written.indexes);
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish_up_to(end.file_pos);
-        self.written_end.set(self.base(), end);
+        self.written_end.set(base, end);
         // A plain store cannot move `visible_end` backward here. The only thread that can update it concurrently is one
         // that has finished an fsync, and that thread never sets it beyond the end of this batch.
-        self.visible_end.set(self.base(), end);
+        self.visible_end.set(base, end);
         true
     }
 
     /// Opens a writable map for the next appends, up to the file position `to`.
-    pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter, to: u64) -> io::Result<()> {
+    pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter, to: u64, kind: WriteMapKind) -> io::Result<()> {
         writer.write_map = None; // unmap first: maps count against a limit
         self.write_indexes_if_due(writer, self.written_end());
-        writer.write_map = Some(writer.active.file.open_write_map(to)?);
+        writer.write_map = Some(writer.active.file.open_write_map(to, kind)?);
         Ok(())
     }
 
@@ -779,9 +790,14 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Returns whether small batches may be appended through a writable map.
-    pub(crate) fn supports_write_maps(&self) -> bool {
-        self.active.file.supports_write_maps()
+    /// Returns the kind of writable map through which small batches may be appended, if any.
+    pub(crate) fn write_map_kind(&self) -> Option<WriteMapKind> {
+        self.active.file.write_map_kind()
+    }
+
+    /// See [`AppendFile::last_sync_len`].
+    pub(crate) fn last_sync_len(&self) -> FilePos {
+        self.active.file.last_sync_len()
     }
 
     /// See [`AppendFile::choose_write_map_end`].
@@ -791,7 +807,7 @@ impl SegmentWriter {
 
     /// See [`AppendFile::journaled_len`].
     #[inline]
-    pub(crate) fn journaled_len(&self) -> FilePos {
+    pub(crate) fn journaled_len(&self) -> Option<FilePos> {
         self.active.file.journaled_len()
     }
 
@@ -804,6 +820,11 @@ impl SegmentWriter {
     /// See [`AppendFile::continue_after`].
     pub(crate) fn continue_after(&self, previous: &SegmentWriter) {
         self.active.file.continue_after(&previous.active.file);
+    }
+
+    /// Returns whether a writable memory map is open. A failed append closes it.
+    pub(crate) fn has_write_map(&self) -> bool {
+        self.write_map.is_some()
     }
 
     /// Unmaps the writable memory map. `Segment::append_mapped` fails until a new map is opened.

@@ -213,13 +213,13 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns whether bytes already written can safely be overwritten through a [writable map](DiskFile::map_for_writing).
-    fn supports_write_maps(&self) -> bool {
-        false
+    /// Returns the kind of [writable map](DiskFile::map_for_writing) that can safely overwrite the file's bytes, if any.
+    fn write_map_kind(&self) -> Option<WriteMapKind> {
+        None
     }
 
     /// Maps `range` for writing. The range must already have been written, so that its blocks are allocated.
-    fn map_for_writing(&self, _range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
+    fn map_for_writing(&self, _range: Range<FilePos>, _kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -231,8 +231,8 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
 /// ordinary write before it is mapped. A full disk thus fails that write, instead of raising a signal during a write to
 /// the map.
 ///
-/// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash and need no system
-/// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
+/// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash.
+/// A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
 /// every record.
 pub(crate) trait WriteMap: fmt::Debug + Send + Sync {
     /// Copies a record batch to file position `pos`, which must not lie within the bytes that readers can already see. The
@@ -240,6 +240,16 @@ pub(crate) trait WriteMap: fmt::Debug + Send + Sync {
     ///
     /// Returns false if the batch does not fit into the map, or if the data directory may no longer be modified.
     fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool;
+}
+
+/// How a [`WriteMap`] stores a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteMapKind {
+    /// The thread copies the batch. A refused batch has changed nothing.
+    Plain,
+    /// A system call copies the batch, because a store may need disk space. A part of a refused batch may have been stored, so
+    /// the caller must overwrite or truncate all of it.
+    Guarded,
 }
 
 /// The failure of [`DiskFile::write_parts_at`].

@@ -49,7 +49,7 @@ mod unix;
 
 pub(crate) use borrow::BorrowMark;
 pub(crate) use copy_on_write::CopyOnWriteDisk;
-pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode, WriteMap};
+pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode, WriteMap, WriteMapKind};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
@@ -57,6 +57,7 @@ pub(crate) use file::append_file::{AppendFile, AppendFileOptions, CopySource, Wr
 pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
 pub(crate) use file::file_bytes::{AccessPattern, FileBytes};
 pub(crate) use file::followed_file::{FollowedFile, check_reached_device, is_sync_denied};
+pub(crate) use file::huge_page::HugePage;
 pub(crate) use file::open_files::{Evict, Eviction, HeldMemory, OpenFiles};
 pub(crate) use file::pacer::IoPacer;
 #[cfg(test)]

@@ -45,6 +45,57 @@ fn full_xfs_recovers_after_space_is_freed() {
     run_all_scenarios(FileSystem::Xfs);
 }
 
+/// The copy shares the blocks of the mapped zeros, so each store to the map needs a new block.
+#[test]
+fn mapped_append_to_a_copied_segment_on_a_full_xfs_fails_without_a_signal() {
+    let disk = match SmallFileSystem::mount(FileSystem::Xfs) {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped: XFS cannot be mounted here: {reason}"),
+    };
+    let broker = Broker::open(disk.data()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    let send = || producer.send(ProducerRecord::new("t", &[7; 1000])).unwrap().wait();
+    (0..10_000).for_each(|_| _ = send().unwrap());
+    let segment = disk.data().join("t-0/00000000000000000000.log");
+    let mapped_end = std::fs::copy(&segment, disk.data().with_file_name("copy")).unwrap();
+    disk.fill_except(0);
+    disk.fill_completely();
+    let (stored, error) = (10_000..).find_map(|count| Some((count, send().err()?))).unwrap();
+    assert_eq!(*error.kind(), ErrorKind::StorageFull, "{error}");
+    let has_failed_in_map = partition(&broker).size().unwrap() + 2000 < mapped_end;
+    assert!(has_failed_in_map || cfg!(thalweg_portable));
+    disk.remove_ballast();
+    (0..100).for_each(|_| _ = send().unwrap());
+    broker.close().unwrap();
+    let broker = Broker::open(disk.data()).unwrap();
+    assert_eq!((broker.recovery().is_whole(), count_records(&broker)), (true, stored + 100));
+}
+
+/// Recovery cuts the zeros from a block that the two directories share.
+#[test]
+fn copy_of_an_open_directory_is_readable_on_a_full_xfs() {
+    let disk = match SmallFileSystem::mount(FileSystem::Xfs) {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped: XFS cannot be mounted here: {reason}"),
+    };
+    let broker = Broker::open(disk.data()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    (0..1000).for_each(|_| _ = producer.send(ProducerRecord::new("t", &[7; 1000])).unwrap().wait().unwrap());
+    let copy = disk.data().with_file_name("copy");
+    for dir in ["", "t-0"] {
+        std::fs::create_dir(copy.join(dir)).unwrap();
+    }
+    for name in ["meta.properties", "t.topic", ".lock", "t-0/thalweg-checkpoint", "t-0/00000000000000000000.log"] {
+        std::fs::copy(disk.data().join(name), copy.join(name)).unwrap();
+    }
+    std::fs::write(copy.join("thalweg.reserve"), vec![0; 1 << 20]).unwrap();
+    disk.fill_except(0);
+    disk.fill_completely();
+    assert_eq!(count_records(&Broker::open(copy).unwrap()), 1000);
+}
+
 /// Defends D11.
 #[test]
 fn inode_exhaustion_is_reported_and_deletion_still_works() {

@@ -73,6 +73,7 @@ const UNSAFE: &[&str] = &[
     "record/crc.rs",
     "sys/erased_error.rs",
     "sys/unix/barrier.rs",
+    "sys/unix/guarded_map.rs",
     "sys/unix/lease.rs",
     "sys/unix/mapping.rs",
     "sys/prefetch.rs",

@@ -23,7 +23,7 @@ use super::inventory::{Inventory, JournalScope};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, IoPacer, OpenMode, SyncPoint};
+use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoPacer, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
 const JOURNAL_DIRECTORY: &str = "thalweg.journal";
@@ -253,13 +253,15 @@ impl JournalDirectory {
             let file = self.disk.open(&path, OpenMode::Create)?;
             let write_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
             let (zeros, mut start) = (BlockBuffer::zeroed(write_len.min(len)), 0);
+            let mut huge_page = HugePage::default();
+            let zeros = if DIRECT_FILL_BYTES < len { huge_page.contiguous(zeros.bytes()) } else { zeros.bytes() };
             while start < len {
                 let end = pacer
                     .wait_for_turn()
                     .map_or(len, |piece| len.min(start + (piece as usize).next_multiple_of(BLOCK_BYTES)));
                 crate::sync::count_rare_path("a sync is split into pieces", || end < len);
                 for position in (start..end).step_by(write_len) {
-                    file.write_at(zeros.bytes().get(..end - position).unwrap_or(zeros.bytes()), position as u64)?;
+                    file.write_at(zeros.get(..end - position).unwrap_or(zeros), position as u64)?;
                 }
                 file.write_back(start as u64..end as u64)?; // for a file that uses the page cache
                 start = end;

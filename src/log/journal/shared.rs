@@ -26,6 +26,10 @@ const IDLE_TICKS: Cap<usize> = Cap::new(10, 2);
 const FIRST_FILE_BYTES: Cap<usize> = Cap::new(256 << 10, 4096);
 const FILE_BYTES_MAX: Cap<usize> = Cap::new(8 << 20, 4096);
 
+/// The journal triples until its files have this size, and then grows by about a quarter at a time. The device must write the zeros
+/// of each file, also if the load never needs all of it.
+const GROWTH_STEP_BYTES: usize = 2 << 20;
+
 /// A smaller limit disables the journal.
 const LIMIT_BYTES_MIN: u64 = 32 << 10;
 
@@ -223,7 +227,9 @@ impl<O: LogOwner> SharedJournal<O> {
 
     /// Returns the size of the file to add, if the free space may run out before the next retirement has finished.
     fn next_file_bytes(&self, usage: JournalUsage) -> Option<usize> {
-        let len = (2 * usage.total_bytes).min(self.file_bytes_max());
+        let len = (2 * usage.total_bytes)
+            .min(GROWTH_STEP_BYTES * (1 + usage.total_bytes / (4 * GROWTH_STEP_BYTES)))
+            .min(self.file_bytes_max());
         let is_needed = usage.free_bytes <= (usage.unretired_bytes / 2).max(usage.total_bytes.min(len) / 2);
         let fits = usage.total_bytes + len <= self.limit_bytes && self.context.disk_usage.has_space(len as u64);
         (is_needed && fits).then_some(len)

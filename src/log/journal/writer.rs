@@ -19,7 +19,7 @@ use crate::log::flush::sync_groups::{SyncGroups, SyncTurn};
 use crate::log::log::{Log, sync_failure_error};
 use crate::segment::{Segment, SegmentEnd};
 use crate::sync::{Arc, AtomicI64, Mutex, OnceLock, Ordering, Weak, thread};
-use crate::sys::{BLOCK_BYTES, DiskFile, OpenFiles, SyncPoint};
+use crate::sys::{BLOCK_BYTES, DiskFile, HugePage, OpenFiles, SyncPoint};
 use crate::types::FilePos;
 
 /// A log with more unsynced bytes is synced directly, because writing them twice costs more than its own fsync.
@@ -69,6 +69,8 @@ struct WriterState<O> {
     is_last_frame_open: bool,
     /// The frame that was written last. The leader of a group takes it while it writes the next one.
     last_written: FrameBuffer,
+    /// The memory from which large frames are written. The leader takes it likewise.
+    huge_page: HugePage,
     spare_buffers: Vec<FrameBuffer>,
     next_sequence: Sequence,
     /// All frames before this one are retired: their segments are synced.
@@ -130,6 +132,7 @@ impl<O: LogOwner> JournalWriter<O> {
             unwritten: VecDeque::new(),
             is_last_frame_open: false,
             last_written: FrameBuffer::default(),
+            huge_page: HugePage::default(),
             spare_buffers: Vec::new(),
             next_sequence: 0,
             oldest_needed: 0,
@@ -234,6 +237,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let (file, oldest_needed) = (state.files.get(position.file).cloned(), state.oldest_needed.min(sequence));
         let commits = state.pacer.on_sync_started();
         let previous = std::mem::take(&mut state.last_written);
+        let mut huge_page = std::mem::take(&mut state.huge_page);
         let unlisted = std::mem::take(&mut state.unlisted);
         on_taken(sequence);
         drop(state);
@@ -242,7 +246,9 @@ impl<O: LogOwner> JournalWriter<O> {
         let first_block = (position.position / BLOCK_BYTES * BLOCK_BYTES) as u64;
         let watch = Stopwatch::start();
         let written = match file.zip(buffer.whole_blocks_after(&previous)) {
-            Some((file, blocks)) => listed.and_then(|()| file.write_at(blocks, first_block)).map(|()| file),
+            Some((file, blocks)) => {
+                listed.and_then(|()| file.write_at(huge_page.contiguous(blocks), first_block)).map(|()| file)
+            }
             None => Err(io::Error::other("internal error: the frame has no valid position")),
         };
         let file = match written {
@@ -268,7 +274,7 @@ impl<O: LogOwner> JournalWriter<O> {
         state.space.allow_reuse_below(oldest_needed);
         // A burst must not leave megabytes of buffers behind.
         state.spare_buffers.extend(Some(previous).filter(FrameBuffer::is_worth_keeping));
-        state.last_written = buffer;
+        (state.last_written, state.huge_page) = (buffer, huge_page);
     }
 
     /// Syncs the segments that the journal covers, so that their frames are no longer needed. Returns whether that has

@@ -81,7 +81,8 @@ impl LogRecovery<'_> {
             // Truncate the preallocated zeros at the end of the segment, or a torn batch that no reader has seen. The
             // truncation is not synced, so a power cut can undo it. That is safe, because recovery after a power cut
             // scans this part of the log again.
-            let truncated = file.map_or(Ok(()), |file| file.set_len(u64::from(len)));
+            let truncated =
+                file.map_or(Ok(()), |file| self.context.disk_space_reserve.truncate(&*file, u64::from(len)));
             truncated.map_err(|error| {
                 self.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)
             })?;

@@ -90,7 +90,7 @@ impl LogRecovery<'_> {
     pub(in crate::log) fn truncate_in_place(&self, path: &Path, end: SegmentEnd) -> Result<()> {
         let io_error = |error| self.io_error("truncate the segment", path, error);
         let file = self.context.disk.open(path, OpenMode::Write).map_err(io_error)?;
-        file.set_len(u64::from(end.file_pos)).map_err(io_error)?;
+        self.context.disk_space_reserve.truncate(&*file, u64::from(end.file_pos)).map_err(io_error)?;
         file.sync(SyncPoint::CutSegment)
             .map_err(|error| sync_failure_error(path, error).in_partition(&self.context.partition))
     }

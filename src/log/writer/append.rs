@@ -204,9 +204,13 @@ impl Log {
             segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
         }
         let durability = config.get_durability();
-        let may_use_map = Durability::Os < durability
-            && following.is_empty()
-            && self.prepare_journaled_map(&mut writer, &config, batch.size() as u64);
+        let may_use_map = following.is_empty()
+            && match durability {
+                Durability::Os => self.prepare_guarded_map(&mut writer, batch.size() as u64),
+                Durability::Interval | Durability::Fsync => {
+                    self.prepare_journaled_map(&mut writer, &config, batch.size() as u64)
+                }
+            };
         let LogWriter {
             active,
             segment_writer: Some(segment_writer),
@@ -220,7 +224,8 @@ impl Log {
             return Err(Error::illegal_state("there is no segment to append to").in_partition(self.partition()));
         };
         let mut write = || {
-            let written = active.append(segment_writer, &batch, &following, may_use_map);
+            let written =
+                active.append(segment_writer, &batch, &following, may_use_map, &self.context.disk_space_reserve);
             *failed_batch_crc = None;
             written.map_err(|failure| {
                 let end = active.written_end().offset;

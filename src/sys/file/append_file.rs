@@ -11,10 +11,10 @@ use super::open_files::OpenFiles;
 use crate::cap::Cap;
 use crate::sync::native::AtomicU32 as NativeAtomicU32;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
-use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
-use crate::sys::space::reserve::is_disk_full_error;
+use crate::sys::space::reserve::{DiskSpaceReserve, is_disk_full_error};
 use crate::sys::sync::sync_point::SyncPoint;
+use crate::sys::{WriteMap, WriteMapKind};
 use crate::types::{FilePos, ReadMode};
 
 /// An append-only file, written with `pwrite` and read through a read-only map or with `pread`.
@@ -315,7 +315,7 @@ impl AppendFile {
     #[cfg(test)]
     pub(crate) fn append(&self, bytes: &[u8]) -> Result<FilePos, WriteFailure> {
         let start = self.published_len();
-        self.append_parts(&[IoSlice::new(bytes)], None).map(|()| start)
+        self.append_parts(&[IoSlice::new(bytes)], None, &DiskSpaceReserve::default()).map(|()| start)
     }
 
     /// Appends `parts`, with one system call if possible. They are readable on return, and durable after the next
@@ -325,11 +325,12 @@ impl AppendFile {
     /// [`published_len`](AppendFile::published_len) shows. Undoing them would be unsafe: the truncation is not synced,
     /// so a power cut could bring back a complete part that was reported as failed.
     ///
-    /// A single part, which must then be a record batch, is copied into `map` instead if it fits.
+    /// A single part, which must then be a record batch, is copied into `map` instead, unless that refuses it.
     pub(crate) fn append_parts(
         &self,
         parts: &[IoSlice<'_>],
         map: Option<&mut Box<dyn WriteMap>>,
+        reserve: &DiskSpaceReserve,
     ) -> Result<(), WriteFailure> {
         let mut tail = self.append_lock.lock();
         let start = self.published_len();
@@ -353,7 +354,7 @@ impl AppendFile {
             if !is_disk_full_error(&error) {
                 self.handle.open_files.running_marker.remove();
             }
-            match file.set_len(u64::from(end)) {
+            match reserve.truncate(&*file, u64::from(end)) {
                 Ok(()) => {
                     self.journal_tail.on_append_undone();
                     tail.on_truncated(u64::from(end));
@@ -372,7 +373,7 @@ impl AppendFile {
         self.published_len.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended_bytes += u64::from(end - start);
-        if u64::from(start) < tail.zeroed_end {
+        if !is_stored && u64::from(start) < tail.zeroed_end {
             tail.write_map_len = 0; // the last map saw little use, so start small again
         }
         if written.is_ok() && self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
@@ -404,15 +405,20 @@ impl AppendFile {
         }
     }
 
-    /// Returns whether the file system can safely append through a memory map.
-    pub(crate) fn supports_write_maps(&self) -> bool {
-        self.handle.get().is_ok_and(|file| file.supports_write_maps())
+    /// Returns the kind of memory map through which the file system can safely append, if any.
+    pub(crate) fn write_map_kind(&self) -> Option<WriteMapKind> {
+        self.handle.get().ok()?.write_map_kind()
     }
 
-    /// Returns the number of unsynced bytes if the journal makes the appends durable, and otherwise 0.
+    /// Returns the number of unsynced bytes if the journal makes the appends durable.
     #[inline]
-    pub(crate) fn journaled_len(&self) -> FilePos {
-        if self.journal_tail.is_journaled() { self.unsynced_len() } else { 0 }
+    pub(crate) fn journaled_len(&self) -> Option<FilePos> {
+        self.journal_tail.is_journaled().then(|| self.unsynced_len())
+    }
+
+    /// Returns the number of bytes that the last sync covered.
+    pub(crate) fn last_sync_len(&self) -> FilePos {
+        self.bytes_in_last_sync.load(Ordering::Relaxed)
     }
 
     /// Returns whether callers keep syncing the file after few bytes. Appends should then use `pwrite`, after which a sync writes
@@ -439,11 +445,11 @@ impl AppendFile {
     }
 
     /// Creates a writable memory map from the end of the appended bytes up to the position `to`, or the capacity. The
-    /// file must [support writable maps](AppendFile::supports_write_maps).
+    /// file must [support](AppendFile::write_map_kind) the `kind`.
     ///
     /// Do not access the map again after anything that can truncate the file: a failed `append_parts`, or a call to `preallocate`,
     /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
-    pub(crate) fn open_write_map(&self, to: u64) -> io::Result<Box<dyn WriteMap>> {
+    pub(crate) fn open_write_map(&self, to: u64, kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
         let mut tail = self.append_lock.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
         let to = to.min(u64::from(self.capacity()));
@@ -451,7 +457,7 @@ impl AppendFile {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         tail.write_zeros(&*file, end, to).inspect_err(|_| tail.write_map_len = 0)?; // the disk is probably almost full
-        file.map_for_writing(end as FilePos..to as FilePos) // both are within the capacity
+        file.map_for_writing(end as FilePos..to as FilePos, kind) // both are within the capacity
     }
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.

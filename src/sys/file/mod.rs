@@ -6,7 +6,7 @@
 //! - `journal_tail` keeps the newest appends to a file until the journal has copied them.
 //! - `pacer` keeps background I/O from delaying commits, and `removal` deletes a large file at that pace.
 //! - `replace` replaces a small file so that a power loss leaves either the old or the new content.
-//! - `block_buffer` is aligned memory for direct I/O.
+//! - `block_buffer` is aligned memory for direct I/O, and `huge_page` makes it contiguous.
 //! - `deferred_drop` postpones slow drops, and `full_io` retries short reads and writes.
 
 pub(super) mod append_file;
@@ -16,6 +16,7 @@ pub(super) mod file_bytes;
 pub(super) mod followed_file;
 pub(super) mod full_io;
 mod handle;
+pub(super) mod huge_page;
 mod journal_tail;
 pub(super) mod open_files;
 pub(super) mod pacer;

@@ -242,7 +242,13 @@ impl SimulatedDisk {
     /// fault makes it fail, and no hold blocks it.
     #[doc(hidden)]
     pub fn enable_write_maps(&self) {
-        self.state.lock().has_write_maps = true;
+        self.state.lock().write_map_kind = Some(crate::sys::WriteMapKind::Plain);
+    }
+
+    /// Lets the engine append through maps whose stores can fail halfway, as on XFS. Some of them do.
+    #[doc(hidden)]
+    pub fn enable_guarded_write_maps(&self) {
+        self.state.lock().write_map_kind = Some(crate::sys::WriteMapKind::Guarded);
     }
 
     /// Lets a broker divide the work on hundreds of partitions among up to `threads` threads, as it does on a real disk.

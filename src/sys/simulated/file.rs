@@ -15,7 +15,7 @@ use super::observer::{Attempt, ObserverSlot};
 use super::state::{DiskState, RestOfSync};
 use super::write_map::SimulatedWriteMap;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint, WriteMap};
+use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint, WriteMap, WriteMapKind};
 use crate::types::{FilePos, Timestamp};
 
 /// An open file of the simulated disk. Reads come from the real file. Writes go to the real file and into the change
@@ -283,13 +283,21 @@ impl DiskFile for SimulatedFile {
         if cached == stored { Err(io::ErrorKind::Unsupported.into()) } else { Ok(false) }
     }
 
-    fn supports_write_maps(&self) -> bool {
-        self.state.lock().has_write_maps
+    fn write_map_kind(&self) -> Option<WriteMapKind> {
+        self.state.lock().write_map_kind
     }
 
-    fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
+    fn map_for_writing(&self, range: Range<FilePos>, kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
         let (state, file, observer) = (Arc::clone(&self.state), Arc::downgrade(&self.file), self.observer.clone());
-        Ok(Box::new(SimulatedWriteMap { state, inode: self.inode, path: self.path.clone(), file, range, observer }))
+        Ok(Box::new(SimulatedWriteMap {
+            state,
+            inode: self.inode,
+            path: self.path.clone(),
+            file,
+            range,
+            kind,
+            observer,
+        }))
     }
 
     fn as_file(&self) -> &File {

@@ -52,7 +52,7 @@ pub(super) struct DiskState {
     pub(super) ignores_drop_cache: bool,
     pub(super) has_page_cache_identity: bool,
     pub(super) is_page_cache_pinned: bool,
-    pub(super) has_write_maps: bool,
+    pub(super) write_map_kind: Option<crate::sys::WriteMapKind>,
     pub(super) parallelism: usize,
     pub(super) background_size_divisor: u32,
     /// How long each sync takes.
@@ -139,7 +139,7 @@ impl DiskState {
             ignores_drop_cache: false,
             has_page_cache_identity: true,
             is_page_cache_pinned: false,
-            has_write_maps: false,
+            write_map_kind: None,
             parallelism: 1,
             background_size_divisor: 1,
             sync_time: Duration::ZERO,

@@ -112,6 +112,12 @@ impl DiskSpaceReserve {
         self.retry_within_allowance(DiskReserveAllowance::All, work, is_disk_full_error)
     }
 
+    /// Shortens `file` to `len` bytes, with reserved space if necessary. The file system zeroes the rest of the last block, for which
+    /// it needs a new block if a copy of the file shares that one.
+    pub(crate) fn truncate(&self, file: &dyn DiskFile, len: u64) -> io::Result<()> {
+        self.retry_io_releasing_space(|| file.set_len(len))
+    }
+
     /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), but leaves half of
     /// `store.reserve.bytes` reserved for other operations. Use it for work that could otherwise consume all reserved
     /// disk space.

@@ -8,6 +8,9 @@ mod direct_io;
 mod directory_lock;
 mod directory_scope;
 mod file_system_sync;
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "a map of a memory file; see the SAFETY comment")]
+mod guarded_map;
 mod held_directory;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment")]

@@ -10,8 +10,11 @@ use memmap2::{MmapMut, MmapOptions};
 use super::held_directory::PinnedDirectory;
 use super::map_count::MmapPermit;
 use crate::sync::Arc;
-use crate::sys::WriteMap;
+use crate::sys::{WriteMap, WriteMapKind};
 use crate::types::{FilePos, Offset};
+
+pub(super) const SIZE_FIELD_POSITION: usize = size_of::<Offset>();
+pub(super) const LOG_OVERHEAD: usize = SIZE_FIELD_POSITION + size_of::<i32>();
 
 /// The [`WriteMap`] of a real file.
 #[derive(Debug)]
@@ -25,7 +28,7 @@ pub(super) struct RealWriteMap {
 }
 
 impl RealWriteMap {
-    /// Maps `range` of `file` and prefaults its pages. [`overwrites_in_place`] must be true for the file.
+    /// Maps `range` of `file` and prefaults its pages. The caller must guard the map if [`write_map_kind`] says so.
     pub(super) fn open(
         file: &File,
         range: Range<FilePos>,
@@ -34,7 +37,7 @@ impl RealWriteMap {
         let permit = MmapPermit::try_acquire(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
-        // SAFETY: `try_store_batch` is the only access to the map, and only the file's single appender uses it. It writes
+        // SAFETY: `destination` is the only access to the map, and only the file's single appender uses it. It writes
         // only after the published end, so no other reference to those bytes exists in this process. The map is never
         // accessed after a truncation: the writer drops it before it trims or stops using the file, and immediately
         // after a failed append, which truncates. Other processes that read these bytes verify their CRCs.
@@ -46,15 +49,20 @@ impl RealWriteMap {
         }
         Ok(RealWriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: permit })
     }
+
+    /// Returns the `len` bytes at the file position `pos`, if they are mapped and the data directory may be modified.
+    #[inline(always)]
+    pub(super) fn destination(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
+        if self.data_dir.as_ref().is_some_and(|data_dir| !data_dir.is_owned()) {
+            return None;
+        }
+        self.map.get_mut(pos.checked_sub(self.start)? as usize..)?.get_mut(..len)
+    }
 }
 
 impl WriteMap for RealWriteMap {
     fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool {
-        if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check_not_lost_or_forked().is_err()) {
-            return false;
-        }
-        let rest = pos.checked_sub(self.start).and_then(|start| self.map.get_mut(start as usize..));
-        let Some(destination) = rest.and_then(|rest| rest.get_mut(..batch.len())) else { return false };
+        let Some(destination) = self.destination(pos, batch.len()) else { return false };
         copy_batch_writing_size_last(destination, batch);
         true
     }
@@ -67,8 +75,6 @@ impl WriteMap for RealWriteMap {
 /// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
 #[inline]
 fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
-    const SIZE_FIELD_POSITION: usize = size_of::<Offset>();
-    const LOG_OVERHEAD: usize = SIZE_FIELD_POSITION + size_of::<i32>();
     let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
     let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())
     else {
@@ -82,21 +88,26 @@ fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
     size.copy_from_slice(batch_size);
 }
 
-/// Returns whether the file system overwrites blocks in place, so that a mapped write never needs new disk space. A
-/// copy-on-write file system can need new blocks, for example if the file was reflinked after it was opened.
-pub(super) fn overwrites_in_place(file: &File) -> bool {
+/// Returns the kind of map that suits the file system. A plain one needs blocks to be overwritten in place, so that a store never
+/// needs new disk space.
+pub(super) fn write_map_kind(file: &File) -> Option<WriteMapKind> {
     #[cfg(target_os = "linux")]
     {
         const EXT_SUPER_MAGIC: i64 = 0xef53;
         const TMPFS: i64 = 0x0102_1994;
+        const XFS: i64 = 0x5846_5342;
         #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
         let found = rustix::fs::fstatfs(file).map(|found| found.f_type as i64);
-        matches!(found, Ok(EXT_SUPER_MAGIC | TMPFS))
+        match found {
+            Ok(EXT_SUPER_MAGIC | TMPFS) => Some(WriteMapKind::Plain),
+            Ok(XFS) => Some(WriteMapKind::Guarded),
+            _ => None,
+        }
     }
     #[cfg(not(target_os = "linux"))]
     {
         let _ = file;
-        false
+        None
     }
 }
 

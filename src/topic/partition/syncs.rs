@@ -140,9 +140,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns how many threads may share the writes to many partitions on this partition's disk.
-    pub(crate) fn disk_parallelism(&self) -> usize {
-        self.opened_log().map_or(1, Log::disk_parallelism)
+    /// See [`Log::append_parallelism`].
+    pub(crate) fn append_parallelism(&self) -> usize {
+        self.opened_log().map_or(1, Log::append_parallelism)
     }
 
     /// Returns the end (exclusive) of the synced records, or 0 if the log could not be opened.

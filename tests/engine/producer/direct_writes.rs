@@ -1,4 +1,4 @@
-//! Without writable maps, as on XFS, a sender that waits for each record appends it with a system call in `send`.
+//! Without writable maps, as on Btrfs, a sender that waits for each record appends it with a system call in `send`.
 
 use std::time::Duration;
 

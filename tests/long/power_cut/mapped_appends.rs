@@ -1,7 +1,7 @@
-//! Power cuts while small batches are appended through a memory map, and made durable by the journal.
+//! Power cuts while small batches are appended through a memory map.
 
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
-use thalweg::{Broker, BrokerConfig, TopicConfig};
+use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
 use super::journal::{Acknowledged, create_topic, open_with_journal, try_send};
 use super::scenario::Scenario;
@@ -87,4 +87,52 @@ fn map_is_not_used_after_a_failed_write() {
     (0..2).for_each(|_| acknowledged.send(&scenario, &broker, 0, 100));
     assert_eq!(mapped_batches(&scenario), 1);
     scenario.check_every_cut(from, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
+}
+
+/// Appends in mode `Os` through guarded maps, some of whose stores fail halfway. The disk is full for a while, so that the write
+/// which replaces one of them fails too. Two records ask for a sync.
+fn life_of_a_guarded_map(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let mut scenario = Scenario::begin(skipped_sync);
+    create_topic(&mut scenario, TopicConfig::new().durability(Durability::Os));
+    scenario.disk.enable_guarded_write_maps();
+    let broker = scenario.open();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    let (from, mut stored, mut synced) = (scenario.now(), Vec::new(), Vec::new());
+    for number in 0..50 {
+        if number == 24 {
+            scenario.disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).written(100).for_ever());
+        }
+        let value = format!("{number:.<1501}");
+        let durability = if number % 22 == 21 { Durability::Fsync } else { Durability::Os };
+        match producer.send(ProducerRecord::new("t", &value).partition(0).durability(durability)).unwrap().wait() {
+            Ok(_) => stored.push(value),
+            Err(_) => scenario.disk.heal(),
+        }
+        if durability == Durability::Fsync {
+            synced.push((scenario.now(), stored.len()));
+        }
+    }
+    assert!(
+        stored.len() == 49 && 20 < mapped_batches(&scenario),
+        "{} stored, {} mapped",
+        stored.len(),
+        mapped_batches(&scenario)
+    );
+    scenario.check_every_cut(from, |crashed| {
+        let (found, required) =
+            (crashed.values()?, synced.iter().rfind(|(at, _)| *at <= crashed.at).map_or(0, |it| it.1));
+        let is_intact = stored.starts_with(&found) && required <= found.len();
+        is_intact.then_some(()).ok_or_else(|| format!("{} records, of {required} synced", found.len()))
+    })
+}
+
+#[test]
+fn guarded_appends_survive_every_power_cut() {
+    life_of_a_guarded_map(None).unwrap();
+}
+
+#[test]
+fn negative_control_guarded_appends_need_their_sync() {
+    let failure = life_of_a_guarded_map(Some(SyncPoint::Commit)).unwrap_err();
+    assert!(failure.ends_with("of 22 synced"), "{failure}");
 }

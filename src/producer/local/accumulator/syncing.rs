@@ -27,7 +27,8 @@ impl PartitionQueue {
     pub(in crate::producer) fn sync_pending_records(self: &Arc<Self>, batch: &SentBatch) -> Result<()> {
         let Some(core) = self.core.upgrade() else { return Ok(()) };
         let (was_listed, others) = self.take_other_unsynced_queues(&core);
-        let parts = ParallelParts::new(&others, batch.partition.disk_parallelism());
+        let threads_max = if others.is_empty() { 1 } else { batch.partition.append_parallelism() };
+        let parts = ParallelParts::new(&others, threads_max);
         let mut targets =
             if parts.count() > 1 { write_in_parallel(&core, &parts) } else { write_one_by_one(&core, &others) };
         if !targets.is_empty() {
