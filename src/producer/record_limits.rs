@@ -64,7 +64,7 @@ impl RecordLimits {
     /// Returns whether `record` has headers that the topic does not store.
     #[inline(always)]
     pub(super) fn must_remove_job_headers(&self, record: &ProducerRecord<'_>) -> bool {
-        self.reserves_job_headers && record.has_job_headers()
+        self.reserves_job_headers && !record.headers.is_empty() && record.has_job_headers()
     }
 
     /// Returns whether `record` is valid as it is if it fits into a batch of [`batch_size_max`](Self::batch_size_max)

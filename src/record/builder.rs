@@ -591,7 +591,7 @@ pub(crate) fn set_max_timestamp(batch: &mut [u8], timestamp_type: TimestampType,
 }
 
 /// Computes the CRC of a batch and stores it in the header.
-#[inline]
+#[inline(always)]
 pub(crate) fn update_crc(batch: &mut [u8]) {
     let crc = crc32c(batch.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
     if let Some(header) = header_mut(batch) {

@@ -130,7 +130,7 @@ impl BatchHeader {
 
     /// Serializes the header. The part that the CRC covers is written in the same 8-byte words that the CRC computation
     /// later reads, because the CPU stalls on a load that spans several recent stores.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write(&self, destination: &mut [u8; HEADER_LEN]) {
         let attributes = u64::from(self.attributes.get() as u16);
         let last_offset_delta = u64::from(self.last_offset_delta.get() as u32);

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
@@ -109,20 +110,21 @@ fn append_and_read(turn: &mut WorkloadRun<'_>) -> Result<()> {
         }
         turn.rate(format!("scan {name}, every byte summed"), count, elapsed);
 
-        let elapsed = read_points(&*log, &records, count, point_reads)?;
-        log.close()?;
-        if let Some(elapsed) = elapsed {
-            turn.rate(format!("point read {name}"), point_reads, elapsed);
+        for (what, first) in [("point read", 0), ("later point read", point_reads)] {
+            if let Some(elapsed) = read_points(&*log, &records, count, first..first + point_reads)? {
+                turn.rate(format!("{what} {name}"), point_reads, elapsed);
+            }
         }
+        log.close()?;
     }
     Ok(())
 }
 
 /// Reads records by number in a scattered order, and returns the time. Returns `None` if the engine has no point reads.
-fn read_points(log: &dyn Log, records: &Records, count: u64, reads: u64) -> Result<Option<Duration>> {
-    let (mut number, mut is_right, began) = (0, true, Instant::now());
-    for _ in 0..reads {
-        number = (number + 0x9e37_79b9) % count;
+fn read_points(log: &dyn Log, records: &Records, count: u64, reads: Range<u64>) -> Result<Option<Duration>> {
+    let (mut is_right, began) = (true, Instant::now());
+    for read in reads {
+        let number = (read + 1) * 0x9e37_79b9 % count;
         let expected = records.get(number);
         if !log.read(number, &mut |record| is_right &= record == expected)? {
             return Ok(None);

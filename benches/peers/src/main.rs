@@ -22,7 +22,8 @@
 //! | `append`, one a call | one thread appends each record after the previous one is acknowledged; `thalweg, streamed` waits for all at the end, within the measured time |
 //! | `append`, 100 a call | the same with 100 records at a time, through the engine's batch API |
 //! | `scan` | reopens that log, reads all of it in order and sums every byte |
-//! | `point read` | reads records by number, in a scattered order |
+//! | `point read` | reads 50,000 records by number, in a scattered order |
+//! | `later point read` | then reads as many other records |
 //! | `durable` | like `append`, but acknowledged after a sync, with the given number of threads appending to one log |
 //! | `16 partitions` | each thread sends keyed records of 300 bytes to the partitions in turn, and waits for a sync after each call |
 //! | `transactions` | each thread durably commits nine such records in three partitions, together with its position in an input |

@@ -246,6 +246,7 @@ pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<
         Some(chunk) => {
             let [start, end] = chunk?;
             let chunk = bytes.get(start.position as usize..end.position as usize)?;
+            prefetch(chunk.get(..PREFETCH_DISTANCE).unwrap_or(chunk)); // the cache misses then overlap
             (crc32c_append(start.crc, chunk) == end.crc).then_some([start, end])
         }
         None if delta == 0 => None,

@@ -94,7 +94,7 @@ impl QueuesByTopic {
     #[inline(always)]
     pub(super) fn last_lookup(&self, core: &ProducerCore, name: &str) -> Option<TopicLookup> {
         let last = LAST_TOPIC_LOOKUP.try_with(Cell::take).ok()??;
-        if last.0.0 == LookupKey::current(core) && *last.queues().name == *name {
+        if last.0.0 == LookupKey::current(core) && is_same_name(last.queues().name.as_bytes(), name.as_bytes()) {
             return Some(last);
         }
         last.keep_for_next_send();
@@ -277,5 +277,34 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
         durability: topic.get_durability(),
         is_job_queue: topic.is_job_queue(),
         uses_log_append_time: topic.get_message_timestamp_type() == TimestampType::LogAppendTime,
+    }
+}
+
+/// Compares two topic names. For most of them, calling `memcmp` would take longer than the comparison.
+#[inline(always)]
+fn is_same_name(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len()
+        && match a.len() {
+            4..8 => a.first_chunk::<4>() == b.first_chunk() && a.last_chunk::<4>() == b.last_chunk(),
+            8..=16 => a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk(),
+            _ => a == b,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_differ_in_any_byte_or_in_length_are_not_the_same() {
+        for len in 0..20 {
+            let name = vec![b'a'; len];
+            assert!(is_same_name(&name, &name) && !is_same_name(&name, &vec![b'a'; len + 1]));
+            for position in 0..len {
+                let mut other = name.clone();
+                other[position] = b'b';
+                assert!(!is_same_name(&name, &other), "byte {position} of {len}");
+            }
+        }
     }
 }

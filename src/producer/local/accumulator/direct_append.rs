@@ -1,8 +1,8 @@
 //! The fast path for synchronous senders: a record is appended as a batch of its own, if no batch precedes it.
 //!
-//! The append normally copies the batch into a memory map. If that keeps failing, as on XFS, it makes a system call instead.
+//! The append normally copies the batch into a memory map. If that keeps failing, as on XFS or Btrfs, it makes a system call instead.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::time::Instant;
 
 use super::writing::{WriterState, fail_partition_on_panic};
@@ -112,8 +112,8 @@ impl DirectAppendBackoff {
 
 thread_local! {
     /// The buffer for encoding directly appended records. It is per thread, because one per partition would use
-    /// unbounded memory.
-    static BUILDER: RefCell<BatchBuilder> = const { RefCell::new(BatchBuilder::new()) };
+    /// unbounded memory. An append takes it out, so that its code need not be in a closure that the compiler does not inline.
+    static BUILDER: Cell<Option<Box<BatchBuilder>>> = const { Cell::new(None) };
 }
 
 impl PartitionQueue {
@@ -164,8 +164,12 @@ impl PartitionQueue {
             };
             return self.write_directly(state, writer, core, append);
         }
-        let append = |builder: &mut _| append_unbatched(partition, builder, record, timestamp, now, len_max);
-        let Some((offset, len)) = self.append_next_in_sequence(&mut writer, append) else {
+        let appended = self.append_next_in_sequence(
+            &mut writer,
+            #[inline(always)]
+            |builder| append_unbatched(partition, builder, record, timestamp, now, len_max),
+        );
+        let Some((offset, len)) = appended else {
             writer.direct_append_backoff.on_failure();
             return DirectAttempt::NeedsBatch(state);
         };
@@ -247,15 +251,14 @@ impl PartitionQueue {
         writer: &mut WriterState,
         append: impl FnOnce(&mut BatchBuilder) -> Option<Offset>,
     ) -> Option<(Offset, usize)> {
-        let encode_and_append = |builder: &RefCell<BatchBuilder>| {
-            let mut builder = builder.try_borrow_mut().ok()?;
-            builder.clear();
-            if let Some(sequence_state) = &writer.sequence_state {
-                sequence_state.write_to_batch_header(&mut builder);
-            }
-            append(&mut builder).map(|offset| (offset, builder.len()))
-        };
-        let (offset, len) = BUILDER.try_with(encode_and_append).ok()??;
+        let mut builder = BUILDER.try_with(Cell::take).ok()?.unwrap_or_else(|| Box::new(BatchBuilder::new()));
+        builder.clear();
+        if let Some(sequence_state) = &writer.sequence_state {
+            sequence_state.write_to_batch_header(&mut builder);
+        }
+        let (offset, len) = (append(&mut builder), builder.len());
+        let _ = BUILDER.try_with(|kept| kept.replace(Some(builder)));
+        let offset = offset?;
         if let Some(sequence_state) = &mut writer.sequence_state {
             sequence_state.advance(1);
         }
