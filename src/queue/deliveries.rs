@@ -9,6 +9,7 @@ use super::end::{End, IntoEnd, catch_job_panic};
 use super::ipc::IpcPool;
 use super::local::{ExchangeSlot, IdleWorkers, WorkerPool};
 use super::source::Pool;
+use super::yielding::BusyWorker;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
@@ -180,6 +181,7 @@ impl Deliveries {
         is_done: impl Fn() -> Result<bool>,
     ) -> Result<()> {
         let (slot, mut next) = (ExchangeSlot::default(), None);
+        let mut worker = BusyWorker::new();
         loop {
             let job = match next.take() {
                 Some(job) => job,
@@ -196,6 +198,7 @@ impl Deliveries {
                 },
             };
             let end = run_handler(&job, &mut handler);
+            worker.on_job_ended();
             match (job.0, &self.0) {
                 (Acquired::Local(job), Source::Local(pool)) => {
                     next = pool.exchange(&slot, job, end).map(|job| Delivery(Acquired::Local(job)))
