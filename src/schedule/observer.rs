@@ -2,7 +2,7 @@
 
 use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry, sent_early_id, target_topic_of};
 use super::id::ScheduledId;
-use super::overdue::for_each_record;
+use super::overdue::{for_each_record, for_each_record_within};
 use super::schedule::{Schedule, single_batch_fetch_options};
 use super::slot::hour_of;
 use super::targets::SlotTargets;
@@ -141,27 +141,18 @@ impl Schedule {
             match log.loaded() {
                 Ok(log) => {
                     report.unread.add_truncation(number, log.first_truncation()?);
-                    slots.push((slot, self.known_targets.lock().first_offset_for(number, is_wanted)));
+                    let (known, offset) = self.known_targets.lock().find(number, log.log_start(), is_wanted);
+                    slots.push((slot, known, offset));
                 }
                 Err(error) => report.unread.add(number, due_slots.contains(&number), now, error),
             }
         }
         // The second pass finds the records that were copied to a slot which the first pass had already read.
         for _ in 0..2 {
-            for (slot, offset) in &mut slots {
-                *offset = slot.log_start()?.max(*offset);
-                let (number, end) = (slot.name().partition(), slot.log_end()?);
-                if end <= *offset {
-                    continue;
-                }
-                match slot.sync_to_with_callback(end, Partition::handle_sync_result_under_lock) {
-                    Err(error) if error.is_retriable() => return Err(error),
-                    _ => {} // the unsynced records of a failed slot were not acknowledged
-                }
-                let (end, progress) = (end.min(slot.high_watermark()?), left.progress_of(number, wheel));
-                let mut targets = SlotTargets::default();
-                let read = for_each_record(slot, *offset..end, |entry| {
-                    targets.add(target_topic_of(entry));
+            for (slot, known, offset) in &mut slots {
+                let number = slot.name().partition();
+                let progress = left.progress_of(number, wheel);
+                let mut visit_entry = |entry: &Record<'_>| {
                     match sent_early_id(entry) {
                         Some(id) => _ = report.sent_early.insert(id),
                         None => report.cancelled.extend(cancelled_id(entry)),
@@ -174,15 +165,43 @@ impl Schedule {
                     {
                         visit(stored);
                     }
-                })?;
-                if !read.has_skipped {
-                    let log_start = slot.log_start()?;
-                    self.known_targets.lock().add(number, log_start, *offset..read.next_offset, targets);
+                };
+                let mut has_skipped = false;
+                for offsets in known.drain(..) {
+                    has_skipped |= for_each_record_within(slot, offsets, &mut visit_entry)?.has_skipped;
                 }
-                *offset = read.next_offset;
-                report.unread.add_truncation(number, read.has_skipped.then_some(0));
+                has_skipped |= self.scan_new_entries(slot, offset, &mut visit_entry)?;
+                report.unread.add_truncation(number, has_skipped.then_some(0));
             }
         }
         Ok(report)
+    }
+
+    /// Syncs and visits the entries from `offset` on, notes their topics, and advances `offset`. Returns whether any was unreadable.
+    fn scan_new_entries(
+        &self,
+        slot: &Arc<Partition>,
+        offset: &mut Offset,
+        visit: &mut dyn FnMut(&Record<'_>),
+    ) -> Result<bool> {
+        let (start, end) = (slot.log_start()?.max(*offset), slot.log_end()?);
+        if end <= start {
+            return Ok(false);
+        }
+        match slot.sync_to_with_callback(end, Partition::handle_sync_result_under_lock) {
+            Err(error) if error.is_retriable() => return Err(error),
+            _ => {} // the unsynced records of a failed slot were not acknowledged
+        }
+        let mut targets = SlotTargets::default();
+        let read = for_each_record(slot, start..end.min(slot.high_watermark()?), |entry| {
+            targets.add(target_topic_of(entry), entry.offset());
+            visit(entry);
+        })?;
+        if !read.has_skipped {
+            let log_start = slot.log_start()?;
+            self.known_targets.lock().add(slot.name().partition(), log_start, start..read.next_offset, targets);
+        }
+        *offset = read.next_offset;
+        Ok(read.has_skipped)
     }
 }

@@ -313,20 +313,23 @@ impl Schedule {
 /// Reads the records of a partition from `offset`. If they are corrupt or deleted, returns an empty result whose next
 /// offset is past them. Corruption is logged.
 pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
-    read_noting_corruption(slot, offset, &mut false)
+    read_noting_corruption(slot, offset, &FetchOptions::new(), &mut false)
 }
 
-fn read_noting_corruption(slot: &Partition, offset: Offset, has_skipped: &mut bool) -> Result<Records> {
-    slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
-        match error.kind() {
-            ErrorKind::CorruptRecord { offset, .. } => {
-                tracing::warn!("skipping a corrupt record while counting or indexing records: {error}");
-                *has_skipped = true;
-                Ok(Records::empty(slot.name().clone(), offset + 1))
-            }
-            ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
-            _ => Err(error),
+fn read_noting_corruption(
+    slot: &Partition,
+    offset: Offset,
+    options: &FetchOptions,
+    has_skipped: &mut bool,
+) -> Result<Records> {
+    slot.fetch(offset, options).and_then(|fetched| fetched.decode(true)).or_else(|error| match error.kind() {
+        ErrorKind::CorruptRecord { offset, .. } => {
+            tracing::warn!("skipping a corrupt record while counting or indexing records: {error}");
+            *has_skipped = true;
+            Ok(Records::empty(slot.name().clone(), offset + 1))
         }
+        ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
+        _ => Err(error),
     })
 }
 
@@ -340,12 +343,36 @@ pub(crate) struct RangeRead {
 /// returns.
 pub(crate) fn for_each_record(
     partition: &Partition,
-    mut offsets: Range<Offset>,
+    offsets: Range<Offset>,
     mut visit: impl FnMut(&Record<'_>),
+) -> Result<RangeRead> {
+    read_range(partition, offsets, &FetchOptions::new(), &mut visit)
+}
+
+/// Like [`for_each_record`], but visits no later record, and fetches little more than a short range needs.
+pub(super) fn for_each_record_within(
+    partition: &Partition,
+    offsets: Range<Offset>,
+    visit: &mut dyn FnMut(&Record<'_>),
+) -> Result<RangeRead> {
+    const BYTES_PER_RECORD: usize = 256;
+    let (end, count) = (offsets.end, (offsets.end - offsets.start).clamp(0, 4096) as usize);
+    read_range(partition, offsets, &FetchOptions::new().max_bytes(count * BYTES_PER_RECORD), &mut |record| {
+        if record.offset() < end {
+            visit(record);
+        }
+    })
+}
+
+fn read_range(
+    partition: &Partition,
+    mut offsets: Range<Offset>,
+    options: &FetchOptions,
+    visit: &mut dyn FnMut(&Record<'_>),
 ) -> Result<RangeRead> {
     let mut has_skipped = false;
     while !offsets.is_empty() {
-        let records = read_noting_corruption(partition, offsets.start, &mut has_skipped)?;
+        let records = read_noting_corruption(partition, offsets.start, options, &mut has_skipped)?;
         has_skipped |= records.next_offset() <= offsets.start && partition.log_start()? <= offsets.start;
         for record in &records {
             visit(&record);

@@ -1,7 +1,7 @@
-//! Freeing the space of entries that will never be sent, before the wheel reaches their hour.
+//! Freeing the space of entries that will not be sent any more, before the wheel leaves their hour.
 //!
-//! An entry is obsolete if its topic's entries were [dropped](super::deletions), if its job is durably cancelled, or if it was sent
-//! early. It is removed like a finished job of a queue: the other entries keep their offsets, and thus their ids.
+//! An entry is obsolete if its topic's entries were [dropped](super::deletions), if its job is durably cancelled, or if it is durable
+//! in its topic. It is removed like a finished job of a queue: the other entries keep their offsets, and thus their ids.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,6 +10,7 @@ use super::entry::{ScheduledEntry, sent_early_id};
 use super::id::ScheduledId;
 use super::overdue::for_each_record;
 use super::schedule::Schedule;
+use super::slot::wheel_slot_of_hour;
 use crate::collections::HashSet;
 use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
@@ -25,6 +26,13 @@ impl Schedule {
     /// Notes that the entry of `id` has become obsolete.
     pub(crate) fn on_entry_obsolete(&self, id: ScheduledId) {
         self.slots_to_reclaim.lock().insert(id.wheel_slot(), None);
+    }
+
+    /// Notes that the wheel has sent entries of `slot`. They are worth removing only if space is short.
+    pub(super) fn on_entries_sent(&self, slot: i32) {
+        if let Some(last) = self.slots_to_reclaim.lock().entry(slot).or_insert(Some(SpaceReclaimUrgency::Routine)) {
+            *last = SpaceReclaimUrgency::Routine;
+        }
     }
 
     /// Removes obsolete entries, and returns the bytes freed and the first error. Waking a task must be deferred during the call.
@@ -68,9 +76,12 @@ impl Schedule {
         if !sent_early.is_empty() {
             slot.sync_to_with_callback(marked_end, Partition::handle_sync_result_under_lock)?;
         }
+        // The progress need not be committed, as at the end of an hour: a wheel that restarts earlier only finds less to send again.
+        let progress = Some(self.overdue.lock().wheel_progress()).filter(|it| wheel_slot_of_hour(it.hour) == number);
         let is_obsolete = |entry: &Record<'_>| {
             ScheduledEntry::decode(entry, number).is_some_and(|ScheduledEntry { topic, id, .. }| {
                 sent_early.contains(&id)
+                    || progress.is_some_and(|it| it.is_sent_or_moved((entry.timestamp(), entry.offset())))
                     || self.is_dropped(topic, number, entry.offset())
                     || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))
             })

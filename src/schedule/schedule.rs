@@ -337,7 +337,7 @@ impl Schedule {
 
     /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
     pub(crate) fn may_have_stored(&self, id: ScheduledId) -> Result<bool> {
-        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id))
+        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id, self.clock.now()))
     }
 
     /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
@@ -747,7 +747,7 @@ fn topic_deleted_error(topic: &str) -> Error {
 
 /// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also
 /// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
-fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
+fn was_scheduled(topic: &Topic, id: ScheduledId, now: Timestamp) -> Result<bool> {
     let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
     if slot.availability().loaded()?.log_end() <= id.offset() {
         return Ok(false);
@@ -759,7 +759,9 @@ fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
         Err(_) if id.offset() < slot.log_start()? => return Ok(true), // it has moved since the check
         fetched => fetched?.decode(true)?,
     };
-    Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_original_entry(&entry, id)))
+    // The entry of a due record may have been sent and then freed.
+    let entry = found.iter().next().filter(|entry| entry.offset() == id.offset());
+    Ok(entry.map_or(id.at() <= now, |entry| is_original_entry(&entry, id)))
 }
 
 /// Returns fetch options that read a single batch.

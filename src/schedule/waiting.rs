@@ -84,6 +84,10 @@ impl UnsentEntries {
         self.by_due_time.is_empty() && self.added_after_due_time.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.by_due_time.len() + self.added_after_due_time.len()
+    }
+
     /// Returns whether the index is full of records that were already overdue when they were added. Such records cannot
     /// be evicted, so they must be sent before more records are added.
     pub(super) fn is_full(&self) -> bool {

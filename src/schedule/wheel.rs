@@ -22,7 +22,7 @@ use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
 use crate::types::{Offset, Timestamp};
 
@@ -38,6 +38,9 @@ const MAX_FETCHES_BEFORE_YIELD: Cap<usize> = Cap::new(8, 1);
 /// The maximum number of scheduled records per batch when they are copied within the schedule topic. It is small,
 /// because each record is later read individually, which reads its whole batch.
 const MAX_MOVED_ENTRIES_PER_BATCH: Cap<usize> = Cap::new(32, 2);
+
+/// The first delay after a full store has refused due records. It grows while none can be sent.
+const SPACE_RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct TimingWheel {
@@ -74,6 +77,9 @@ pub(super) struct TimingWheel {
     max_entries_in_memory: usize,
     /// Whether the progress cannot be committed until the next open. The sent records then show that open what was sent.
     has_progress_failed: bool,
+    /// The last delay for a full store and the number of records that were sent before it, until the wheel has caught up.
+    space_retry: Option<(Duration, u64)>,
+    sent_at_last_report: Option<u64>,
 }
 
 /// The sending of the entries of a left slot whose hour the wheel has already reached.
@@ -116,6 +122,8 @@ impl TimingWheel {
             send_count: 0,
             max_entries_in_memory: MAX_ENTRIES_IN_MEMORY.get(),
             has_progress_failed: false,
+            space_retry: None,
+            sent_at_last_report: None,
         }
     }
 
@@ -143,12 +151,14 @@ impl TimingWheel {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.advance(schedule, &topic)).transpose());
         if !self.is_sending() && self.unsynced_move_targets.is_empty() {
             schedule.overdue.lock().set_wheel_progress(self.progress);
+            self.report_sent_entries(schedule);
         }
         let obstacle = outcome.as_ref().err().cloned().or_else(|| self.full_index_error(schedule));
         let previous_error = std::mem::replace(&mut *schedule.wheel_error.lock(), obstacle.clone());
         let error = match outcome {
             Ok(next_delay) => {
                 obstacle.filter(|_| previous_error.is_none()).inspect(|error| tracing::error!("{error}"));
+                self.space_retry.take_if(|_| next_delay != Some(Duration::ZERO));
                 return next_delay;
             }
             Err(error) => error,
@@ -159,10 +169,35 @@ impl TimingWheel {
         if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) && !self.has_progress_failed {
             schedule.observer().inspect(|observer| observer.release_sent_records()); // the wheel may be waiting for their space
         }
-        if previous_error.is_none() {
-            tracing::error!("cannot send scheduled records; retrying every second: {error}");
+        let is_store_full = matches!(error.kind(), ErrorKind::StoreFull { .. });
+        if previous_error.is_none() && !(is_store_full && self.space_retry.is_some()) {
+            tracing::error!("cannot send scheduled records; retrying at least once a second: {error}");
         }
-        Some(CLOCK_CHECK_INTERVAL)
+        Some(if is_store_full { self.request_space(schedule) } else { CLOCK_CHECK_INTERVAL })
+    }
+
+    /// Lets a full store free the sent entries. That reads the whole slot, so it waits until they are a noticeable part of it.
+    fn report_sent_entries(&mut self, schedule: &Schedule) {
+        let sent = schedule.counts.sent.load(Ordering::Relaxed);
+        if self.sent_at_last_report.is_none_or(|before| self.unsent.len() as u64 / 8 < sent - before) {
+            self.sent_at_last_report = Some(sent);
+            schedule.on_entries_sent(wheel_slot_of_hour(self.progress.hour));
+        }
+    }
+
+    /// Asks the cleaner to free the space of finished jobs, and returns the delay until the next attempt. In a full store, a queue gets its
+    /// next batch only after the last one is freed, so a fixed delay would limit the rate of its workers.
+    fn request_space(&mut self, schedule: &Schedule) -> Duration {
+        let sent = schedule.counts.sent.load(Ordering::Relaxed);
+        let delay = match self.space_retry {
+            Some((delay, sent_before)) if sent_before == sent => (delay + delay / 2).min(CLOCK_CHECK_INTERVAL),
+            _ => SPACE_RETRY_DELAY_MIN,
+        };
+        if SPACE_RETRY_DELAY_MIN < delay && delay < CLOCK_CHECK_INTERVAL {
+            schedule.topics.flusher().cleaner_signal.request_space(); // it looks once a second anyway
+        }
+        self.space_retry = Some((delay, sent));
+        delay
     }
 
     /// Returns an error while no further entry can be read, because the index is full of entries that cannot be sent yet.

@@ -39,6 +39,8 @@ pub(in crate::broker) struct PeriodicTasks {
     schedule: Mutex<TaskSchedule>,
     /// The time of the latest wall-clock jump, as seen by the previous call to `has_clock_jumped`.
     clock_jumped_at: Mutex<Option<Timestamp>>,
+    /// The groups of queues that an earlier process may have deleted as topics. A short life never sees their delay pass.
+    groups_without_topic: Vec<Arc<str>>,
 }
 
 /// Omits the topics and groups, whose output can be megabytes long.
@@ -67,6 +69,7 @@ impl PeriodicTasks {
             config: config.clone(),
             schedule: Mutex::new(TaskSchedule::new(config, opened_at, neglect)),
             clock_jumped_at: Mutex::default(),
+            groups_without_topic: shares.groups_without_topic(),
         }
     }
 
@@ -141,9 +144,7 @@ impl PeriodicTasks {
             self.panic_counter().catch("retention enforcement", || {
                 let _ = self.topics.enforce_retention_until(deadline);
                 self.coordinator.report_records_deleted_before_consumed();
-                let delete_state =
-                    |topic: &str| delete_topic_state(&self.shares, &self.scheduled_records, &self.coordinator, topic);
-                self.shares.delete_remains_of_queues(&|topic| self.topics.delete(topic, None, delete_state).map(drop));
+                self.shares.delete_remains_of_queues(&|topic| self.delete_topic(topic));
             });
         }
         if due.job_deletion {
@@ -197,12 +198,21 @@ impl PeriodicTasks {
             let due =
                 DueTasks { retention: true, producer_expiry: true, committed_offset_expiry, ..DueTasks::default() };
             self.run_tasks(due, deadline);
+            for group in self.groups_without_topic.iter().take_while(|_| self.topics.is_before(deadline)) {
+                self.shares.delete_remains_of_queue(group, &|topic| self.delete_topic(topic));
+            }
             self.topics.roll_by_wall_clock(deadline);
             since_all = self.topics.is_before(deadline).then_some(Duration::ZERO);
         } else if let Some(time) = without_retention {
             self.topics.enforce_short_retention(time, deadline);
         }
         since_all.inspect(|time| self.topics.record_maintenance(*time));
+    }
+
+    fn delete_topic(&self, name: &str) -> crate::error::Result<()> {
+        let delete_state =
+            |topic: &str| delete_topic_state(&self.shares, &self.scheduled_records, &self.coordinator, topic);
+        self.topics.delete(name, None, delete_state).map(drop)
     }
 
     /// Returns whether the wall clock has jumped since the previous call.

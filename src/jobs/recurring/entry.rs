@@ -147,6 +147,12 @@ impl Entry {
     pub(super) fn add_job(&mut self, id: JobId) {
         let record = &mut self.record;
         let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX.get();
+        if is_needed && record.earlier_jobs.len() + 1 == EARLIER_JOBS_MAX.get() {
+            let count = EARLIER_JOBS_MAX.get();
+            tracing::warn!(
+                "a recurring job has {count} unfinished runs, so a later occurrence may overlap those from job {id} on"
+            );
+        }
         record.earlier_jobs.extend(record.last_job.replace(id).filter(|_| is_needed));
         self.is_unwritten = true;
     }

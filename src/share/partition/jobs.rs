@@ -131,11 +131,13 @@ impl SharePartition {
             let mut state = self.lock_state_if_open()?;
             let next = end.min(state.in_flight.end_of_runs_from(start, RUNS_PER_LOCK.get()));
             let ranges = state.in_flight.end_delays(std::mem::replace(&mut start, next)..next, now);
-            self.queue_due_retries(&mut state);
+            // This also queues the retries that were just due, for which the timer then wakes no member.
+            if self.queue_due_retries(&mut state) || !ranges.is_empty() {
+                wakeups.wake_members(&self.group);
+            }
             drop(state);
             if !ranges.is_empty() {
                 count += ranges.iter().map(|range| range.last.abs_diff(range.first) + 1).sum::<u64>();
-                wakeups.wake_members(&self.group);
                 let appended = writer.append_update(&mut Update { ranges, ..Update::default() }, now.wall);
                 appended.inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
                 if writer.needs_snapshot() {

@@ -3,6 +3,7 @@
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::groups::ShareGroups;
 use crate::share::redrive_tracking_group_id;
+use crate::sync::Arc;
 use crate::topic::none_if_unknown;
 
 /// How long the group of a queue outlives its topic and its last handle, at least.
@@ -52,11 +53,22 @@ impl ShareGroups {
             let is_unused = group.members.lock().by_member_number.is_empty()
                 && matches!(context.topics.find(&group.name), Ok(None));
             let since = group.members.lock().note_topic_missing(is_unused, now);
-            if since.is_some_and(|since| since + REMAINS_DELAY <= now)
-                && let Err(error) = self.delete_remains(&group.name, delete_topic)
-            {
-                tracing::warn!("cannot delete what is left of the queue {}; it is tried again: {error}", group.name);
+            if since.is_some_and(|since| since + REMAINS_DELAY <= now) {
+                self.delete_remains_of_queue(&group.name, delete_topic);
             }
+        }
+    }
+
+    /// Returns the groups that may be left of a queue that was deleted as a topic.
+    pub(crate) fn groups_without_topic(&self) -> Vec<Arc<str>> {
+        let names = self.all().into_iter().map(|group| Arc::clone(&group.name));
+        names.filter(|name| matches!(self.context.topics.find(name), Ok(None))).collect()
+    }
+
+    /// Like [`delete_remains_of_queues`](ShareGroups::delete_remains_of_queues), for one group and without a delay.
+    pub(crate) fn delete_remains_of_queue(&self, name: &str, delete_topic: &dyn Fn(&str) -> Result<()>) {
+        if let Err(error) = self.delete_remains(name, delete_topic) {
+            tracing::warn!("cannot delete what is left of the queue {name}; it is tried again: {error}");
         }
     }
 

@@ -46,7 +46,7 @@ impl CleanerSignal {
     }
 
     /// Wakes the cleaner because the reclaimer has work.
-    pub(in crate::topic) fn request_space(&self) {
+    pub(crate) fn request_space(&self) {
         self.state.lock().is_space_requested = true;
         self.changed.notify_all();
     }

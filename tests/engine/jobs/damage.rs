@@ -106,13 +106,15 @@ fn store_full_of_scheduled_jobs_with_ids_drains_in_several_batches() {
     let w = World::with_broker(broker_config().store_max_bytes(Some(2 << 20)), QueueConfig::new());
     let pushed = (0..100).map_while(|_| w.q.job(vec![b'x'; 50_000]).delay(MINUTE).push().wait().ok()).count();
     assert!((20..100).contains(&pushed), "{pushed}");
+    let other = w.broker.queue("other").unwrap();
     let run_next_batch = |_| {
         w.advance(MINUTE);
         let count = w.run_all().len();
-        w.q.job(vec![b'x'; 500_000]).push().wait().unwrap_err(); // frees the space of finished jobs
+        let _ = other.job(vec![b'x'; 500_000]).push().wait(); // frees the space of finished jobs
         count
     };
     assert_eq!((0..10).map(run_next_batch).sum::<usize>(), pushed);
+    assert!(!other.is_empty().unwrap());
 }
 
 #[test]

@@ -429,3 +429,38 @@ fn async_take_yields_while_it_passes_over_a_busy_key() {
     };
     assert!(job.text() == "free" && 10 <= yields, "{yields}");
 }
+
+#[test]
+fn run_now_wakes_a_worker_for_a_retry_whose_timer_is_about_to_run() {
+    let (w, wakes) = (World::with(slow_retries()), crate::support::WakeCounter::new());
+    w.push_failing(1);
+    let mut taking = Box::pin(w.q.take_async());
+    (0..2).for_each(|_| assert!(wakes.poll(&mut taking).is_pending())); // one poll may only yield
+    let before = wakes.count();
+    w.disk.clock().advance(2 * HOUR);
+    w.q.run_all_now(JobState::Retrying).unwrap();
+    assert!(before < wakes.count());
+}
+
+#[test]
+fn delayed_jobs_that_have_run_free_a_full_store_within_their_hour() {
+    for restart in RESTARTS {
+        let w = World::with_broker(broker_config().store_max_bytes(Some(4 << 20)), QueueConfig::new());
+        w.advance(HOUR - Duration::from_millis(w.now() as u64 % 3_600_000));
+        let (kept, payload) = (w.push_later("kept", 50 * MINUTE), vec![b'j'; 100_000]);
+        let ids = Vec::from_iter(std::iter::from_fn(|| Some(w.q.job(&payload).delay(MINUTE).push().wait().ok()?.id)));
+        let run_next_batch = |_| {
+            w.advance(MINUTE);
+            let count = w.run_all().len();
+            Background::of(&w.broker).run().unwrap();
+            count
+        };
+        assert_eq!((0..12).map(run_next_batch).sum::<usize>(), ids.len());
+        (0..30).for_each(|_| _ = w.q.job(&payload).push().wait().unwrap());
+        assert!(ids.iter().all(|id| w.status(*id) == DONE));
+        let w = w.restart(restart);
+        assert!(ids.iter().all(|id| w.status(*id) == DONE));
+        w.advance(40 * MINUTE);
+        assert_eq!((w.run_all().len(), w.status(kept)), (31, DONE));
+    }
+}

@@ -114,3 +114,19 @@ fn close_writes_a_postponement_that_arrives_while_it_waits_for_another_write() {
         assert_eq!(jobs.each_ref().map(Delivery::delivery_count), [1, 1]);
     });
 }
+
+#[test]
+fn store_that_delayed_jobs_have_filled_drains_without_long_pauses() {
+    in_virtual_time(|| {
+        let (dir, config) = (tempfile::tempdir().unwrap(), broker_config().store_max_bytes(Some(6 << 20)));
+        let broker = SimulatedDisk::new().open_broker_with_threads(dir.path(), config).unwrap();
+        let (queue, payload) = (broker.queue("q").unwrap(), vec![7; 300_000]);
+        let pushed = std::iter::from_fn(|| queue.job(&payload).delay(10 * SECOND).push().wait().ok()).count();
+        assert_eq!(pushed, 20);
+        for number in 0..pushed {
+            let job = queue.take(if number == 0 { 11 * SECOND } else { SECOND / 10 }).unwrap();
+            job.unwrap_or_else(|| panic!("job {number} is late")).accept().detach();
+            assert!(broker.stats().bytes < 7 << 20);
+        }
+    });
+}

@@ -150,3 +150,21 @@ fn close_expires_committed_offsets() {
         assert_eq!([count_groups(), count_groups()], [1, 0]);
     });
 }
+
+#[test]
+fn later_run_removes_the_group_of_a_queue_that_was_deleted_as_a_topic() {
+    in_virtual_time(|| {
+        let program = Program::with_topic(no_fsync());
+        program.run(|broker| {
+            let queue = broker.queue("q").unwrap();
+            queue.job("done").push().wait().unwrap();
+            queue.take(HOUR).unwrap().unwrap().accept().wait().unwrap();
+            drop(queue);
+            broker.delete_topic("q").unwrap();
+        });
+        let has_group = || program.run(|broker| broker.groups().iter().any(|it| it.group == "q"));
+        assert!(has_group());
+        thread::sleep(HOUR);
+        assert_eq!([has_group(), has_group()], [true, false]);
+    });
+}
