@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::entry::{ScheduledEntry, sent_early_id};
+use super::entry::{ScheduledEntry, cancelled_id, sent_early_id};
 use super::id::ScheduledId;
 use super::overdue::for_each_record;
 use super::schedule::Schedule;
-use super::slot::wheel_slot_of_hour;
+use super::slot::{hour_of, wheel_slot_of_hour};
 use crate::collections::HashSet;
 use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
@@ -70,18 +70,27 @@ impl Schedule {
     fn reclaim_slot(&self, slot: &Arc<Partition>, urgency: SpaceReclaimUrgency) -> Result<Option<u64>> {
         let (number, observer) = (slot.name().partition(), self.observer());
         let offsets = slot.log_start()?..slot.high_watermark()?;
-        let mut sent_early = HashSet::<ScheduledId>::default();
-        let marked_end =
-            for_each_record(slot, offsets.clone(), |entry| sent_early.extend(sent_early_id(entry)))?.next_offset;
+        let (mut sent_early, mut cancelled) = (HashSet::<ScheduledId>::default(), HashSet::<ScheduledId>::default());
+        let note_marker = |entry: &Record<'_>| match sent_early_id(entry) {
+            Some(id) => _ = sent_early.insert(id),
+            None => cancelled.extend(cancelled_id(entry)),
+        };
+        let marked_end = for_each_record(slot, offsets.clone(), note_marker)?.next_offset;
         if !sent_early.is_empty() {
             slot.sync_to_with_callback(marked_end, Partition::handle_sync_result_under_lock)?;
         }
         // The progress need not be committed, as at the end of an hour: a wheel that restarts earlier only finds less to send again.
         let progress = Some(self.overdue.lock().wheel_progress()).filter(|it| wheel_slot_of_hour(it.hour) == number);
+        // After the clock was set back, it can seem to cover entries of a later revolution.
+        let is_sent = |entry: &Record<'_>| {
+            progress.is_some_and(|it| {
+                hour_of(entry.timestamp()) <= it.hour && it.is_sent_or_moved((entry.timestamp(), entry.offset()))
+            })
+        };
         let is_obsolete = |entry: &Record<'_>| {
             ScheduledEntry::decode(entry, number).is_some_and(|ScheduledEntry { topic, id, .. }| {
                 sent_early.contains(&id)
-                    || progress.is_some_and(|it| it.is_sent_or_moved((entry.timestamp(), entry.offset())))
+                    || is_sent(entry) && !cancelled.contains(&id) // a cancelled job may still need its outcome
                     || self.is_dropped(topic, number, entry.offset())
                     || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))
             })

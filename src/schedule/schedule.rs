@@ -337,7 +337,8 @@ impl Schedule {
 
     /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
     pub(crate) fn may_have_stored(&self, id: ScheduledId) -> Result<bool> {
-        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id, self.clock.now()))
+        let was_due = || id.at() <= self.clock.now() || self.may_have_started_sending(id); // the clock may have been set back
+        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id, was_due))
     }
 
     /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
@@ -747,7 +748,7 @@ fn topic_deleted_error(topic: &str) -> Error {
 
 /// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also
 /// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
-fn was_scheduled(topic: &Topic, id: ScheduledId, now: Timestamp) -> Result<bool> {
+fn was_scheduled(topic: &Topic, id: ScheduledId, was_due: impl FnOnce() -> bool) -> Result<bool> {
     let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
     if slot.availability().loaded()?.log_end() <= id.offset() {
         return Ok(false);
@@ -761,7 +762,7 @@ fn was_scheduled(topic: &Topic, id: ScheduledId, now: Timestamp) -> Result<bool>
     };
     // The entry of a due record may have been sent and then freed.
     let entry = found.iter().next().filter(|entry| entry.offset() == id.offset());
-    Ok(entry.map_or(id.at() <= now, |entry| is_original_entry(&entry, id)))
+    Ok(entry.map_or_else(was_due, |entry| is_original_entry(&entry, id)))
 }
 
 /// Returns fetch options that read a single batch.
