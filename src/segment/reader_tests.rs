@@ -99,7 +99,7 @@ fn failure_beside_first_append(open: fn(&Arc<Segment>) -> (Arc<SegmentReader>, S
             scope.spawn(|| {
                 let options = AppendOptions { capacity: 1 << 20, preallocate: false, requires_sync: false };
                 let batch = Batch::parse_first(bytes).unwrap().unwrap();
-                segment.append(&mut segment.writer(options).unwrap(), &batch, &[], false).unwrap();
+                segment.append(&mut segment.writer(options).unwrap(), &batch, &[], false, &Default::default()).unwrap();
             });
             let (reader, end) = open(&segment);
             assert!(matches!(reader.find_batch(end.offset - 1, end), Ok(Some(_))));
