@@ -69,7 +69,7 @@ impl PeriodicTasks {
             config: config.clone(),
             schedule: Mutex::new(TaskSchedule::new(config, opened_at, neglect)),
             clock_jumped_at: Mutex::default(),
-            groups_without_topic: shares.groups_without_topic(),
+            groups_without_topic: shares.load_groups_without_topic(),
         }
     }
 

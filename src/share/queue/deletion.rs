@@ -59,10 +59,12 @@ impl ShareGroups {
         }
     }
 
-    /// Returns the groups that may be left of a queue that was deleted as a topic.
-    pub(crate) fn groups_without_topic(&self) -> Vec<Arc<str>> {
-        let names = self.all().into_iter().map(|group| Arc::clone(&group.name));
-        names.filter(|name| matches!(self.context.topics.find(name), Ok(None))).collect()
+    /// Returns the groups that may be left of a queue that was deleted as a topic. It loads them, which an open does only for
+    /// groups with state, so that [`delete_remains_of_queues`](ShareGroups::delete_remains_of_queues) finds them too.
+    pub(crate) fn load_groups_without_topic(&self) -> Vec<Arc<str>> {
+        let mut groups = self.context.coordinator.topics_with_share_state_by_group();
+        groups.retain(|(name, topics)| topics.is_empty() && matches!(self.context.topics.find(name), Ok(None)));
+        groups.iter().flat_map(|(name, _)| self.existing_group(name)).map(|group| Arc::clone(&group.name)).collect()
     }
 
     /// Like [`delete_remains_of_queues`](ShareGroups::delete_remains_of_queues), for one group and without a delay.
