@@ -9,6 +9,8 @@
 
 #[path = "kafka/mod.rs"]
 mod kafka;
+#[path = "../../tests/long/random.rs"]
+mod random;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -16,30 +18,21 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::random::Random;
 use kafka::Kafka;
 use kafka::relay::DropDirection;
 use thalweg::kafka::MirrorConfig;
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
+
+fn sleep_up_to(ms_max: u64, rng: &mut Random) {
+    std::thread::sleep(Duration::from_millis(rng.below_u64(ms_max)));
+}
 
 const CHILD: &str = "THALWEG_SOAK_CHILD";
 
 fn seconds() -> Option<u64> {
     let long = std::env::var_os("THALWEG_LONG").filter(|long| !long.is_empty()).map(|_| 600);
     std::env::var("THALWEG_SOAK").ok().map(|seconds| seconds.parse().unwrap()).or(long)
-}
-
-/// A deterministic pseudo-random number generator.
-struct SeededRng(u64);
-
-impl SeededRng {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-
-    fn sleep(&mut self, ms_max: u64) {
-        std::thread::sleep(Duration::from_millis(self.below(ms_max)));
-    }
 }
 
 /// The child process. It sends `life number` records until it is killed, and prints each acknowledged number. `life`
@@ -82,20 +75,20 @@ fn start(data: &Path, address: &str, life: usize) -> Child {
 }
 
 /// Injects a random fault for a random time, and returns its name.
-fn inject_fault(kafka: &Kafka, application: &Child, rng: &mut SeededRng) -> &'static str {
+fn inject_fault(kafka: &Kafka, application: &Child, rng: &mut Random) -> &'static str {
     let signal = |name: &str| {
         assert!(Command::new("kill").args([name, &application.id().to_string()]).status().unwrap().success())
     };
-    match rng.below(10) {
+    match rng.below_u64(10) {
         0 => {
             kafka.kill();
-            rng.sleep(20_000);
+            sleep_up_to(20_000, rng);
             assert!(kafka.start_process());
             "cluster killed"
         }
         1 | 2 => {
             kafka.signal("STOP");
-            rng.sleep(40_000);
+            sleep_up_to(40_000, rng);
             kafka.signal("CONT");
             "cluster frozen"
         }
@@ -105,16 +98,16 @@ fn inject_fault(kafka: &Kafka, application: &Child, rng: &mut SeededRng) -> &'st
                 (DropDirection::Responses, "responses cut off"),
                 (DropDirection::Both, "both ways cut off"),
             ];
-            let (lost, name) = ways[rng.below(3) as usize];
+            let (lost, name) = ways[rng.below_u64(3) as usize];
             kafka.relay().start_dropping(lost);
-            let ms_max = [2_000, 10_000, 20_000, 80_000][rng.below(4) as usize];
-            rng.sleep(ms_max);
+            let ms_max = [2_000, 10_000, 20_000, 80_000][rng.below_u64(4) as usize];
+            sleep_up_to(ms_max, rng);
             kafka.relay().restore();
             name
         }
         7 | 8 => {
             signal("-STOP");
-            rng.sleep(20_000);
+            sleep_up_to(20_000, rng);
             signal("-CONT");
             "application frozen"
         }
@@ -132,7 +125,7 @@ fn mirror_loses_and_duplicates_no_record_under_injected_faults() {
     let dir = tempfile::tempdir().unwrap().keep();
     println!("the application is in {}", dir.display());
     let (data, end) = (dir.join("data"), Instant::now() + Duration::from_secs(seconds));
-    let (mut rng, mut acknowledged) = (SeededRng(1), Vec::new());
+    let (mut rng, mut acknowledged) = (Random(1), Vec::new());
     let (mut faults, mut failed_mirrors) = (BTreeMap::<_, u32>::new(), 0);
     while Instant::now() < end {
         let mut child = start(&data, &kafka.address(), acknowledged.len());
@@ -141,10 +134,10 @@ fn mirror_loses_and_duplicates_no_record_under_injected_faults() {
             let numbers = lines.map_while(Result::ok).filter_map(|line| line.parse::<u64>().ok());
             numbers.last().map_or(0, |last| last + 1)
         });
-        rng.sleep(10_000);
+        sleep_up_to(10_000, &mut rng);
         let fault = inject_fault(&kafka, &child, &mut rng);
         *faults.entry(fault).or_default() += 1;
-        rng.sleep(12_000);
+        sleep_up_to(12_000, &mut rng);
         child.kill().unwrap();
         failed_mirrors += u32::from(child.wait().unwrap().code().is_some());
         let count = reading.join().unwrap();

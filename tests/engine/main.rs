@@ -9,6 +9,8 @@ fn read_mode() -> thalweg::ReadMode {
     if has_maps && !is_pread { thalweg::ReadMode::Mmap } else { thalweg::ReadMode::Pread }
 }
 
+#[path = "../long/random.rs"]
+mod random;
 #[path = "../../src/search_size.rs"]
 mod search_size;
 mod support;

@@ -25,6 +25,8 @@ use thalweg::{
 
 use crate::read_mode;
 
+pub(crate) use crate::random::Random;
+
 /// Runs `test` and the threads that it starts in virtual time, with fixed random numbers. A thread runs until it blocks, so a
 /// sleep of any length lets all others get as far as they can.
 ///
@@ -428,22 +430,6 @@ pub(crate) fn values_before_error(partition: &Partition) -> (BTreeMap<i64, Strin
         }
     }
     (found, Ok(()))
-}
-
-/// A xorshift generator. The seed must not be zero.
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    pub(crate) fn below(&mut self, limit: usize) -> usize {
-        (self.next() >> 11) as usize % limit.max(1)
-    }
 }
 
 /// Returns true if the test `name` is the only test in this process. Otherwise runs it in a child process, asserts that it

@@ -12,6 +12,7 @@ mod model;
 mod mutations;
 mod power_cut;
 mod process_kill;
+mod random;
 #[path = "../../src/search_size.rs"]
 mod search_size;
 

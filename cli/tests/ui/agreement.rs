@@ -11,18 +11,14 @@ use super::client::{Ui, between};
 use super::kill_job;
 use crate::Directory;
 
+use self::random::Random;
+
+#[path = "../../../tests/long/random.rs"]
+mod random;
+
 const QUEUES: [&str; 3] = ["mails", "bills", "scans"];
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT_DELAY: Duration = Duration::from_secs(1);
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) % end
-    }
-}
 
 /// The first two queues share the dead-letter topic of the first.
 fn open_queue(broker: &Broker, name: &str) -> Queue {
@@ -33,15 +29,15 @@ fn open_queue(broker: &Broker, name: &str) -> Queue {
 
 /// Returns the backlog and the number of dead letters.
 fn fill_queue(broker: &Broker, name: &str, random: &mut Random) -> (u64, u64) {
-    let (queue, dead, mut backlog) = (open_queue(broker, name), 1 + random.below(4), 0);
+    let (queue, dead, mut backlog) = (open_queue(broker, name), 1 + random.below_u64(4), 0);
     (0..dead).for_each(|_| _ = kill_job(&queue, "dead", "no"));
     super::eventually(|| queue.is_empty().unwrap());
     queue.push("retrying").unwrap().wait().unwrap();
     backlog += queue.run_due(|_| Err::<(), _>("later")).unwrap() as u64;
-    for _ in 0..random.below(20) {
+    for _ in 0..random.below_u64(20) {
         let job =
-            queue.job("job").priority([Priority::Low, Priority::Normal, Priority::High][random.below(3) as usize]);
-        match random.below(5) {
+            queue.job("job").priority([Priority::Low, Priority::Normal, Priority::High][random.below_u64(3) as usize]);
+        match random.below_u64(5) {
             4 => _ = queue.cancel(job.delay(HOUR).push().wait().unwrap()).unwrap(),
             0 => _ = queue.cancel(job.push().wait().unwrap()).unwrap(),
             1 => _ = job.delay(HOUR).push().wait().unwrap(),
@@ -114,7 +110,7 @@ fn pages_command_and_metrics_agree_while_running_and_closed() {
         let broker = Broker::open(dir.path().join("data")).unwrap();
         let mut queues = BTreeMap::from(QUEUES.map(|name| (name, fill_queue(&broker, name, &mut random))));
         broker.create_topic("orders", 3, TopicConfig::new()).unwrap();
-        let ends = [(); 3].map(|()| 1 + random.below(9));
+        let ends = [(); 3].map(|()| 1 + random.below_u64(9));
         let records = (0..3).flat_map(|number| {
             (0..ends[number]).map(move |_| ProducerRecord::new("orders", "x").partition(number as i32))
         });

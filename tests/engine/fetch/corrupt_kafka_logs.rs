@@ -12,22 +12,8 @@ use thalweg::{
     Broker, BrokerConfig, FetchOptions, IsolationLevel, Offset, Partition, ReadMode, ReadOnlyBroker, TopicPartition,
 };
 
+use crate::random::Random;
 use crate::search_size::search_size;
-
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit.max(1) as u64) as usize
-    }
-}
 
 const TOPICS: [&str; 4] = ["mixed-0", "trimmed-0", "compacted-0", "zstd-0"];
 
@@ -54,7 +40,7 @@ fn logs(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Mutates one batch of the segment at `path`, and recomputes its checksum three times out of four.
-fn mutate_batch(path: &Path, rng: &mut Rng) {
+fn mutate_batch(path: &Path, rng: &mut Random) {
     let mut content = std::fs::read(path).unwrap();
     let (mut at, mut positions) = (0, Vec::new());
     while at + 61 <= content.len() {
@@ -158,7 +144,7 @@ fn mmap_and_pread_modes_read_corrupt_kafka_logs_identically() {
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(2, 15), |rounds| rounds.parse().unwrap());
     let (done, is_done) = channel();
     std::thread::spawn(move || {
-        let mut rng = Rng(seed * 7919 + 999);
+        let mut rng = Random(seed * 7919 + 999);
         for round in 0..rounds {
             let dir = copy();
             for topic in TOPICS {

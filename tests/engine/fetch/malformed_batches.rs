@@ -12,6 +12,7 @@ use thalweg::{
     Partition, ProducerConfig, ProducerRecord, ReadMode, TopicConfig, TopicPartition,
 };
 
+use crate::random::Random;
 use crate::search_size::search_size;
 
 fn dir() -> tempfile::TempDir {
@@ -99,21 +100,6 @@ fn record(time: i64, delta: i64, key: Option<&[u8]>, value: Option<&[u8]>, heade
     varint(body.len() as i64, &mut record);
     record.extend(body);
     record
-}
-
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit.max(1) as u64) as usize
-    }
 }
 
 /// Creates a cleanly closed log with five records per batch. Returns the data directory and the segment's path.
@@ -314,7 +300,7 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(5, 15), |rounds| rounds.parse().unwrap());
     let step = std::env::var("THALWEG_TEST_STEP").map_or(5, |step| step.parse().unwrap());
-    let mut rng = Rng(seed * 7919 + 12345);
+    let mut rng = Random(seed * 7919 + 12345);
     let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
     for compression in codecs.into_iter().filter(|codec| codec.is_supported()) {
         let (dir, log) = create_log(compression, 4);
@@ -361,7 +347,7 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
 fn read_apis_agree_on_randomly_corrupted_files() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(8, 25), |rounds| rounds.parse().unwrap());
-    let mut rng = Rng(seed * 7919 + 54321);
+    let mut rng = Random(seed * 7919 + 54321);
     for round in 0..rounds {
         let (dir, log) = create_log([Compression::None, Compression::Lz4][round % 2], 6);
         let mut what = Vec::new();

@@ -14,24 +14,13 @@ use std::time::Duration;
 use thalweg::scheduler::{self, thread};
 use thalweg::{Broker, Compression, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
+use crate::random::Random;
 use crate::search_size::search_size;
 use crate::support::{block_on, used_memory, with_schedules};
 
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const THREADS: u64 = 8;
 const RECORDS: u64 = 150;
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
-    }
-}
 
 #[derive(Default)]
 struct Counts {
@@ -55,8 +44,8 @@ fn all_sends_complete_without_leaking_buffer_memory_under_random_load() {
 }
 
 fn topic(random: &mut Random) -> TopicConfig {
-    let config = TopicConfig::new().max_message_bytes([300, 2000, 1 << 20][random.below(3) as usize]);
-    if random.below(3) == 0 { config.compression_type(Compression::Lz4) } else { config }
+    let config = TopicConfig::new().max_message_bytes([300, 2000, 1 << 20][random.below_u64(3) as usize]);
+    if random.below_u64(3) == 0 { config.compression_type(Compression::Lz4) } else { config }
 }
 
 fn round(seed: u64, counts: &Arc<Counts>) {
@@ -66,13 +55,13 @@ fn round(seed: u64, counts: &Arc<Counts>) {
     let mut random = Random(seed);
     broker.create_topic("stays", 2, topic(&mut random)).unwrap();
     let config = ProducerConfig::new()
-        .buffer_memory([1500, 4000, 20_000][random.below(3) as usize])
-        .batch_size([0, 500, 16_384][random.below(3) as usize])
-        .linger(Duration::from_millis([0, 5][random.below(2) as usize]))
+        .buffer_memory([1500, 4000, 20_000][random.below_u64(3) as usize])
+        .batch_size([0, 500, 16_384][random.below_u64(3) as usize])
+        .linger(Duration::from_millis([0, 5][random.below_u64(2) as usize]))
         .max_block(Duration::from_millis(300));
     let producer = broker.producer(config).unwrap();
     let is_over = AtomicBool::new(false);
-    let closes_early = random.below(3) == 0;
+    let closes_early = random.below_u64(3) == 0;
     thread::scope(|scope| {
         let senders: Vec<_> = (0..THREADS)
             .map(|thread| {
@@ -83,11 +72,11 @@ fn round(seed: u64, counts: &Arc<Counts>) {
         scope.spawn(|| change_topics(&broker, &is_over, Random(!seed)));
         scope.spawn(|| {
             let mut random = Random(seed ^ 0xf1);
-            for _ in 0..random.below(20) {
+            for _ in 0..random.below_u64(20) {
                 let _ = producer.flush(); // a topic may go meanwhile
             }
             if closes_early {
-                let timeout = Duration::from_millis(random.below(20));
+                let timeout = Duration::from_millis(random.below_u64(20));
                 let _ = producer.close_timeout(timeout);
             }
         });
@@ -113,8 +102,8 @@ fn change_topics(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
     let mut partitions = 2;
     while !is_over.load(Ordering::Acquire) {
         let config = topic(&mut random);
-        match random.below(5) {
-            0 => _ = broker.create_topic("comes", 1 + random.below(3) as i32, config),
+        match random.below_u64(5) {
+            0 => _ = broker.create_topic("comes", 1 + random.below_u64(3) as i32, config),
             1 => _ = broker.delete_topic("comes"),
             2 if partitions < 6 => {
                 partitions += 1;
@@ -122,7 +111,7 @@ fn change_topics(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
             }
             _ => _ = broker.alter_topic("stays", config).unwrap(),
         }
-        thread::sleep(Duration::from_millis(random.below(20)));
+        thread::sleep(Duration::from_millis(random.below_u64(20)));
     }
 }
 
@@ -130,9 +119,9 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
     let value = vec![b'v'; 1200];
     let mut acks = Vec::new();
     for _ in 0..RECORDS {
-        let topic = if random.below(4) == 0 { "comes" } else { "stays" };
-        let record = ProducerRecord::new(topic, &value[..random.below(1200) as usize]).key("k");
-        let sent = match random.below(5) {
+        let topic = if random.below_u64(4) == 0 { "comes" } else { "stays" };
+        let record = ProducerRecord::new(topic, &value[..random.below_u64(1200) as usize]).key("k");
+        let sent = match random.below_u64(5) {
             0 => producer.try_send(record).map_err(|rejected| rejected.error),
             1 => block_on(producer.send_async(record)),
             2 => {
@@ -150,7 +139,7 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
             _ => producer.send(record),
         };
         match sent {
-            Ok(ack) if random.below(3) == 0 => {
+            Ok(ack) if random.below_u64(3) == 0 => {
                 counts.registered.fetch_add(1, Ordering::AcqRel);
                 let counts = Arc::clone(counts);
                 ack.on_complete(move |outcome| {
@@ -165,7 +154,7 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
                 counts.rejected.fetch_add(1, Ordering::Relaxed);
             }
         }
-        if random.below(20) == 0 {
+        if random.below_u64(20) == 0 {
             for ack in acks.drain(..) {
                 counts.record(block_on(ack).map(drop));
             }

@@ -21,24 +21,24 @@ fn queue_backlog_counts_each_due_scheduled_job_exactly_once() {
         let (mut random, mut world, mut jobs) = (Random(seed), ScheduleFixture::new(1, no_fsync()), Vec::new());
         drop(world.broker().queue("t").unwrap());
         for step in 0..120 {
-            let span = [2000, HOUR_MS, 3 * HOUR_MS, 400 * HOUR_MS][random.below(4) as usize] as u64;
-            match random.below(12) {
+            let span = [2000, HOUR_MS, 3 * HOUR_MS, 400 * HOUR_MS][random.below_u64(4) as usize] as u64;
+            match random.below_u64(12) {
                 0..=4 => {
-                    let at = now(&world.disk) + random.below(span) as i64 - 500;
+                    let at = now(&world.disk) + random.below_u64(span) as i64 - 500;
                     jobs.push(schedule(world.broker(), "v", at));
                 }
                 5 if !jobs.is_empty() => {
-                    let index = random.below(jobs.len() as u64) as usize;
+                    let index = random.below_u64(jobs.len() as u64) as usize;
                     if world.broker().cancel_scheduled(jobs[index]).unwrap() {
                         jobs.remove(index);
                     }
                 }
-                6 | 7 => world.disk.clock().advance(Duration::from_millis(random.below(span))),
+                6 | 7 => world.disk.clock().advance(Duration::from_millis(random.below_u64(span))),
                 8 => {
                     world.stop(false);
                     world.broker = Some(world.disk.open_broker(world.store.dir.path(), config()).unwrap());
                 }
-                _ => (0..random.below(5)).for_each(|_| super::Background::of(world.broker()).run_timers()),
+                _ => (0..random.below_u64(5)).for_each(|_| super::Background::of(world.broker()).run_timers()),
             }
             let due = jobs.iter().filter(|id| id.at() <= now(&world.disk)).count();
             assert_eq!(backlog(world.broker()), due as i64, "seed {seed}, step {step}");

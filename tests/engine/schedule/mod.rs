@@ -16,6 +16,7 @@ use thalweg::{
     TopicPartition,
 };
 
+use crate::random::Random;
 use crate::read_mode;
 use crate::search_size::search_size;
 use crate::support::{HOUR, TestDir, all_values, consumer, eventually, no_fsync, open, producer, tp, with_schedules};
@@ -683,7 +684,7 @@ fn concurrent_scheduling_across_hour_boundaries_delivers_each_record_once() {
         let (producer, mut random, mut kept) = (producer(broker), Random(worker), Vec::new());
         for number in 0..400 {
             let (value, at) =
-                (format!("{worker} {number}"), now(disk) + random.below(3 * HOUR_MS as u64) as i64 - 60_000);
+                (format!("{worker} {number}"), now(disk) + random.below_u64(3 * HOUR_MS as u64) as i64 - 60_000);
             let ack = producer.schedule(ProducerRecord::new("t", &value), at).unwrap();
             if number % 4 != 0 || !broker.cancel_scheduled(ack.id()).unwrap() {
                 kept.push(value);
@@ -711,16 +712,6 @@ fn concurrent_scheduling_across_hour_boundaries_delivers_each_record_once() {
     assert_eq!(entries(broker).1, 0);
 }
 
-/// A deterministic pseudo-random generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-}
-
 /// Runs random operations. Due records must be delivered, and records that are cancelled or not yet due must not.
 ///
 /// Defends D20.
@@ -738,15 +729,15 @@ fn random_schedule(seed: u64, sets_clock: bool) {
     let mut due = BTreeMap::new();
     let (mut kills, mut number, mut seen) = (0, 0, 0);
     for _ in 0..50 {
-        match random.below(11) {
+        match random.below_u64(11) {
             0..=4 => {
-                let ahead = [10_000, HOUR_MS, 30 * HOUR_MS, 700 * HOUR_MS][random.below(4) as usize];
-                let at = now(&world.disk) + random.below(ahead as u64) as i64 - 2000;
+                let ahead = [10_000, HOUR_MS, 30 * HOUR_MS, 700 * HOUR_MS][random.below_u64(4) as usize];
+                let at = now(&world.disk) + random.below_u64(ahead as u64) as i64 - 2000;
                 due.insert(number.to_string(), (at, schedule(world.broker(), &number.to_string(), at)));
                 number += 1;
             }
             5 => {
-                let Some((value, (at, id))) = due.iter().nth(random.below(due.len().max(1) as u64) as usize) else {
+                let Some((value, (at, id))) = due.iter().nth(random.below_u64(due.len().max(1) as u64) as usize) else {
                     continue;
                 };
                 let (value, at, is_delivered) = (value.clone(), *at, values(world.broker()).contains(value));
@@ -763,17 +754,17 @@ fn random_schedule(seed: u64, sets_clock: bool) {
                     due.remove(&value);
                 }
             }
-            6 => world.advance(Duration::from_millis(random.below(5000))),
-            7 => world.advance(Duration::from_millis(random.below(40 * HOUR_MS as u64))),
-            8 => world.reopen(false, Duration::from_millis(random.below(400 * HOUR_MS as u64))),
+            6 => world.advance(Duration::from_millis(random.below_u64(5000))),
+            7 => world.advance(Duration::from_millis(random.below_u64(40 * HOUR_MS as u64))),
+            8 => world.reopen(false, Duration::from_millis(random.below_u64(400 * HOUR_MS as u64))),
             9 if sets_clock => {
-                let most = [2, 40, 800][random.below(3) as usize] * HOUR_MS;
-                world.disk.clock().set_wall_clock(random.below(2 * most as u64) as i64 - most);
+                let most = [2, 40, 800][random.below_u64(3) as usize] * HOUR_MS;
+                world.disk.clock().set_wall_clock(random.below_u64(2 * most as u64) as i64 - most);
                 world.advance(Duration::from_secs(2)); // lets the scheduler notice the change
             }
             _ => {
                 kills += 1;
-                world.reopen(true, Duration::from_millis(random.below(3 * HOUR_MS as u64)));
+                world.reopen(true, Duration::from_millis(random.below_u64(3 * HOUR_MS as u64)));
             }
         }
         for _ in 0..10 {

@@ -17,15 +17,14 @@ mod member;
 mod model;
 mod polls;
 mod process;
-mod random;
 mod regressions;
 mod step;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::random::Random;
 use crate::search_size::search_size;
-use random::Random;
 use step::{ConsumerSpec, StormStep};
 use world::Storm;
 

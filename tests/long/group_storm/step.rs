@@ -3,8 +3,8 @@
 use thalweg::simulation::Survival;
 
 use super::model::{GROUPS, TOPICS};
-use super::random::Random;
 use super::world::MEMBERS;
+use crate::random::Random;
 
 /// The number of equally likely values from which a step is drawn.
 const STEP_WEIGHT_TOTAL: usize = 110;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::runner::decode::decode;
 use super::runner::run;
+use crate::random::Random;
 use crate::search_size::is_full_search;
 
 /// The environment variable with the duration in seconds.
@@ -57,17 +58,5 @@ impl Drop for SeedPrinter {
         if std::thread::panicking() {
             eprintln!("rerun this script with {SEED}={}", self.0);
         }
-    }
-}
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }

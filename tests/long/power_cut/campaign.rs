@@ -8,9 +8,9 @@ use std::time::Instant;
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 
 use super::crash_state::check_cut;
-use super::random::Random;
 use super::workload::Workload;
 use super::workload_kind::WorkloadKind;
+use crate::random::Random;
 use crate::search_size::{is_full_search, search_size};
 
 /// Number of worker threads.

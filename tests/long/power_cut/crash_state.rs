@@ -8,9 +8,9 @@ use thalweg::{Broker, ConsumerConfig, Finding, ProducerConfig, Severity};
 
 use super::metadata_files;
 use super::model::{CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
-use super::random::Random;
 use super::shares;
 use super::workload::{self, Workload, broker_config};
+use crate::random::Random;
 
 /// Checks one power cut of a workload. The error describes the failure and how to reproduce it.
 pub(crate) fn check_cut(workload: &Workload, seed: u64, cut: Cut) -> Result<(), String> {

@@ -11,8 +11,8 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use super::random::Random;
 use super::workload::broker_config;
+use crate::random::Random;
 use crate::search_size::search_size;
 
 /// When the simulated disk honors a request to drop a file's cached pages.

@@ -31,7 +31,6 @@ mod model;
 mod negative_controls;
 mod parallel_files;
 mod possible_losses;
-mod random;
 mod removed_segments;
 mod scenario;
 mod scenarios;

@@ -12,8 +12,8 @@ use thalweg::{
 };
 
 use super::model::{BackupModel, CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
-use super::random::Random;
 use super::workload_kind::{WorkloadKind, WorkloadStep};
+use crate::random::Random;
 
 const MS: Duration = Duration::from_millis(1);
 

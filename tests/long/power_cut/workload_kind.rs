@@ -1,6 +1,6 @@
 //! The kinds of workloads, each a weighted mix of steps.
 
-use super::random::Random;
+use crate::random::Random;
 
 /// One action of the simulated application or its environment.
 #[derive(Clone, Copy, Debug)]

@@ -16,7 +16,8 @@ use thalweg::{
     ProducerRecord, RecordMetadata, TopicConfig, TopicPartition,
 };
 
-use super::values::{LANES, Random, id, value};
+use super::values::{LANES, id, value};
+use crate::random::Random;
 use crate::search_size::search_size;
 
 /// The topics that the consumer group reads. Offsets of the deletable topic are committed by another group.
@@ -105,7 +106,7 @@ struct LaneSender<'a> {
 
 impl<'a> LaneSender<'a> {
     fn new(producer: &'a Producer, run: u64, number: u64) -> Self {
-        LaneSender { producer, run, number, sequences: [0; LANES.len()], random: Random::new(run * 16 + number) }
+        LaneSender { producer, run, number, sequences: [0; LANES.len()], random: Random(run * 16 + number) }
     }
 
     /// Sends the next record of a lane.
@@ -118,7 +119,7 @@ impl<'a> LaneSender<'a> {
     }
 
     fn send_to_random_lane(&mut self) -> (u64, Ack) {
-        let lane = self.random.below(SHARED_LANES as u64) as usize;
+        let lane = self.random.below_u64(SHARED_LANES as u64) as usize;
         self.send(lane).unwrap()
     }
 }
@@ -126,7 +127,7 @@ impl<'a> LaneSender<'a> {
 /// Repeatedly sends a group of records and waits for all of them.
 fn send_in_rounds(mut sender: LaneSender<'_>) {
     loop {
-        let count = 1 + sender.random.below(30);
+        let count = 1 + sender.random.below_u64(30);
         let acks: Vec<_> = (0..count).map(|_| sender.send_to_random_lane()).collect();
         for (id, ack) in acks {
             report_ack(id, &ack.wait().unwrap());
@@ -184,9 +185,9 @@ fn consume(broker: &Broker) {
 /// Deletes records, alters settings, and creates or deletes a topic, in a loop. It also sends between these steps, so
 /// that sends are not starved.
 fn administrate(broker: &Broker, mut sender: LaneSender<'_>) {
-    let mut random = Random::new(sender.run);
+    let mut random = Random(sender.run);
     loop {
-        match random.below(8) {
+        match random.below_u64(8) {
             0 => alter(broker),
             1 => create_or_delete(broker, &mut sender),
             2..5 => _ = broker.enforce_retention().unwrap(),
@@ -208,7 +209,7 @@ fn alter(broker: &Broker) {
 fn delete_records(broker: &Broker, number: i32, random: &mut Random) {
     let partition = broker.partition(&TopicPartition::new("kept", number)).unwrap();
     let (start, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
-    let before = end - random.below((end - start).min(500) as u64 + 1) as i64;
+    let before = end - random.below_u64((end - start).min(500) as u64 + 1) as i64;
     report(&format!("asked kept {number} {before};"));
     let start = partition.delete_records(before).unwrap();
     report(&format!("deleted kept {number} {start};"));

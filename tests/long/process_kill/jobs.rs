@@ -10,8 +10,8 @@ use thalweg::queue::{Delivery, JobId, JobStatus, Priority, Queue, QueueConfig};
 use thalweg::{Broker, Durability};
 
 use super::shares::{CHILD, report, start};
-use super::values::Random;
 use super::was_killed;
+use crate::random::Random;
 use crate::search_size::search_size;
 
 const WINDOW: Duration = Duration::from_secs(3600);
@@ -52,20 +52,20 @@ fn acknowledged_job_state_survives_kills() {
         run_until_killed(Path::new(&directory));
     }
     let dir = tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap());
-    let mut random = Random::new(search_size(1, std::process::id().into()));
+    let mut random = Random(search_size(1, std::process::id().into()));
     // For each job: its number, and whether its cancellation was acknowledged.
     let mut jobs = BTreeMap::<JobId, (u64, bool)>::new();
     for _ in 0..search_size(6, 25) {
         let mut child = start("process_kill::jobs::acknowledged_job_state_survives_kills", dir.path());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let mut reports_before_kill = 10 + random.below(30);
+        let mut reports_before_kill = 10 + random.below_u64(30);
         for line in lines {
             let mut words = line.trim_end_matches(';').rsplit(' ').filter(|_| line.ends_with(';'));
             let (Some(number), Some(id), Some(event)) = (words.next(), words.next(), words.next()) else { continue };
             jobs.insert(id.parse().unwrap(), (number.parse().unwrap(), event == "cancelled"));
             reports_before_kill = reports_before_kill.wrapping_sub(1);
             if reports_before_kill == 0 {
-                thread::park_timeout(Duration::from_micros(random.below(2000)));
+                thread::park_timeout(Duration::from_micros(random.below_u64(2000)));
                 child.kill().unwrap();
             }
         }

@@ -19,11 +19,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::random::Random;
 use crate::search_size::search_size;
 use expected::ExpectedState;
 use recovered::RecoveredState;
 use thalweg::{Broker, Durability, TopicConfig};
-use values::Random;
 
 /// The number of data directories. Together they cover every durability mode, with and without `preallocate`.
 const DIRECTORIES: u64 = 30;
@@ -130,7 +130,7 @@ fn on_disk() -> tempfile::TempDir {
 }
 
 fn test_directory(seed: u64, number: u64) -> KillCoverage {
-    let mut random = Random::new(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut random = Random(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let in_memory = || tempfile::tempdir_in("/dev/shm").ok().filter(|_| search_size(2, DIRECTORIES_ON_DISK) <= number);
     let (dir, latest_us) =
         in_memory().map_or_else(|| (on_disk(), KILL_DELAY_MAX_US[0]), |dir| (dir, KILL_DELAY_MAX_US[1]));
@@ -140,7 +140,7 @@ fn test_directory(seed: u64, number: u64) -> KillCoverage {
     for kill in 0..search_size(6, KILLS_PER_DIRECTORY) {
         let before = expected.acknowledged;
         let run = seed ^ (number * 1000 + kill * 2);
-        let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
+        let after = random.below_u64(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
         run_and_kill(dir.path(), run, KillTime::AfterOpen(Duration::from_micros(after)), &mut expected);
         let had_work = expected.acknowledged > before;
         // Increase the delay on a slow machine. These factors settle where five of six kills follow some work.
@@ -149,7 +149,7 @@ fn test_directory(seed: u64, number: u64) -> KillCoverage {
         counts.kills_with_work += u64::from(had_work);
         if kill % 6 == 5 {
             // Also kill the next child during its recovery. The directory is only checked after both kills.
-            let kill_time = KillTime::AfterSpawn(Duration::from_micros(random.below(30_000)));
+            let kill_time = KillTime::AfterSpawn(Duration::from_micros(random.below_u64(30_000)));
             counts.kills_while_opening += u64::from(!run_and_kill(dir.path(), run + 1, kill_time, &mut expected));
             counts.kills += 1;
         }

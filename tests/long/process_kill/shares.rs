@@ -11,8 +11,8 @@ use std::time::Duration;
 use thalweg::queue::{Deliveries, ShareConsumerConfig};
 use thalweg::{Broker, Durability, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use super::values::Random;
 use super::{has_aborted, was_killed};
+use crate::random::Random;
 use crate::search_size::search_size;
 
 pub(crate) const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
@@ -89,7 +89,7 @@ fn kill_redelivers_only_unaccepted_records() {
     drop(pool(&broker, i16::MAX.into()));
     broker.close().unwrap();
     let kills: u64 = search_size(10, 25);
-    let mut random = Random::new(search_size(1, std::process::id().into()));
+    let mut random = Random(search_size(1, std::process::id().into()));
     let (mut done, mut end, mut latest_us) = (BTreeSet::new(), 0, 40_000);
     for kill in 0..kills {
         let mut child = start(NAME, dir.path());
@@ -101,7 +101,7 @@ fn kill_redelivers_only_unaccepted_records() {
             lines.collect::<Vec<_>>()
         });
         assert!(started.recv().unwrap(), "the child failed to start");
-        thread::park_timeout(Duration::from_micros(random.below(latest_us)));
+        thread::park_timeout(Duration::from_micros(random.below_u64(latest_us)));
         child.kill().unwrap();
         assert!(was_killed(child.wait().unwrap()), "the child exited before it was killed");
         let lines = reader.join().unwrap();

@@ -1,5 +1,6 @@
 //! Self-describing record values, which encode their sender, destination and sequence number.
 
+use crate::random::Random;
 use thalweg::TopicPartition;
 
 /// The *lanes*, which are the partitions that records are sent to, as topic and partition number.
@@ -25,8 +26,8 @@ pub(crate) fn lane_name(id: u64) -> Option<TopicPartition> {
 
 /// Returns the value of the record with this id: the id, followed by up to 300 bytes derived from it.
 pub(crate) fn value(id: u64) -> Vec<u8> {
-    let mut random = Random::new(id);
-    let words = random.below(38);
+    let mut random = Random(id);
+    let words = random.below_u64(38);
     let mut value = id.to_be_bytes().to_vec();
     for _ in 0..words {
         value.extend_from_slice(&random.next().to_be_bytes());
@@ -38,26 +39,4 @@ pub(crate) fn value(id: u64) -> Vec<u8> {
 pub(crate) fn id_of(bytes: &[u8]) -> Option<u64> {
     let id = u64::from_be_bytes(*bytes.first_chunk()?);
     (bytes == value(id)).then_some(id)
-}
-
-/// A xorshift generator, which is good enough for kill times and filler bytes.
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Self {
-        let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        random.next();
-        random
-    }
-
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
-        (self.next() >> 16) % limit
-    }
 }

@@ -1,6 +1,8 @@
-//! A seeded random number generator, so that storms are reproducible.
+//! The random numbers of the tests. They use SplitMix64, so a seed gives the same sequence on every machine.
 
-/// SplitMix64.
+#![allow(dead_code, reason = "not every test binary uses every function")]
+
+#[derive(Clone, Debug)]
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -11,12 +13,20 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Returns a random number below `end`.
+    /// Returns a random number in `0..end`, or 0 if `end` is 0.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         (self.next() % end.max(1) as u64) as usize
     }
 
+    pub(crate) fn below_u64(&mut self, end: u64) -> u64 {
+        self.next() % end.max(1)
+    }
+
     pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
+    }
+
+    pub(crate) fn percent(&mut self, percent: usize) -> bool {
+        self.below(100) < percent
     }
 }
