@@ -1,7 +1,7 @@
 //! Sends every line of a file to a topic, waits until all are acknowledged, consumes what is new and commits.
 //!
 //! ```text
-//! cargo run --example quickstart -- [--dir DIR] [--topic NAME] [--partitions N] [--group G] [FILE]
+//! cargo run -p thalweg-quickstart --example quickstart -- [--dir DIR] [--topic NAME] [--partitions N] [--group G] [FILE]
 //! ```
 //!
 //! `--bootstrap-server HOST:PORT` does the same on a Kafka cluster, if it is built with `--features kafka`.
