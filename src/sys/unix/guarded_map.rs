@@ -10,12 +10,12 @@ use std::os::unix::fs::FileExt;
 
 use memmap2::{MmapMut, MmapOptions};
 use rustix::fs::{CWD, Mode, OFlags, openat};
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::page_cache::is_on_tmpfs;
 use super::process::ForkGuard;
 use super::write_map::{LOG_OVERHEAD, RealWriteMap, SIZE_FIELD_POSITION};
-use crate::sync::native::{AtomicUsize, Mutex, OnceLock};
+use crate::sync::native::{AtomicBool, AtomicUsize, Mutex, OnceLock};
 use crate::sync::{Arc, CachePadded, Ordering};
 use crate::sys::WriteMap;
 use crate::types::FilePos;
@@ -52,6 +52,7 @@ struct StagingFile {
     map_count: AtomicUsize,
     /// A forked child shares the file, but not the locks.
     fork_guard: ForkGuard,
+    has_warned: AtomicBool,
 }
 
 impl StagingFile {
@@ -70,7 +71,21 @@ impl StagingFile {
             let map = unsafe { MmapOptions::new().offset((slot * SLOT_BYTES) as u64).len(SLOT_BYTES).map_mut(&file) }?;
             slots.push(Mutex::new(map).into());
         }
-        Ok(StagingFile { file, slots, map_count: AtomicUsize::new(0), fork_guard: ForkGuard::current() })
+        Ok(StagingFile {
+            file,
+            slots,
+            map_count: AtomicUsize::new(0),
+            fork_guard: ForkGuard::current(),
+            has_warned: AtomicBool::new(false),
+        })
+    }
+
+    /// Warns once. `EFAULT` is a failure of the disk, which the caller's `pwrite` reports.
+    #[cold]
+    fn log_failure(&self, error: Errno) {
+        if error != Errno::FAULT && !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!("preadv2 has failed, so small appends on XFS are slower: {error}");
+        }
     }
 }
 
@@ -102,7 +117,9 @@ impl GuardedWriteMap {
         for part in [0..SIZE_FIELD_POSITION, LOG_OVERHEAD..batch.len(), SIZE_FIELD_POSITION..LOG_OVERHEAD] {
             staged.split_off_mut(..part.len())?.copy_from_slice(batch.get(part)?);
         }
-        preadv2(&self.staging.file, &mut buffers, (self.slot * SLOT_BYTES) as u64, ReadWriteFlags::empty()).ok()
+        let stored =
+            preadv2(&self.staging.file, &mut buffers, (self.slot * SLOT_BYTES) as u64, ReadWriteFlags::empty());
+        stored.map_err(|error| self.staging.log_failure(error)).ok()
     }
 }
 
@@ -117,6 +134,14 @@ mod tests {
     use super::*;
 
     const LEN: usize = 256 << 10;
+
+    fn staging() -> Option<SharedStaging> {
+        let has_tmpfs = tempfile::tempfile_in("/dev/shm").is_ok_and(|file| is_on_tmpfs(&file));
+        if !has_tmpfs {
+            println!("skipped: /dev/shm is not a writable tmpfs");
+        }
+        has_tmpfs.then(SharedStaging::default)
+    }
 
     fn mapped_file(shared: &SharedStaging) -> (File, GuardedWriteMap) {
         let file = tempfile::tempfile().unwrap();
@@ -133,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_slot_stores_the_batches_that_fit() {
-        let shared = SharedStaging::default();
+        let Some(shared) = staging() else { return };
         for number in 0..=SLOT_COUNT {
             let (file, mut map) = mapped_file(&shared);
             for (pos, len) in [(100, 61), (4090, SLOT_BYTES), (LEN - 70, 70)] {
@@ -146,10 +171,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn failed_system_call_is_logged() {
+        let Some(shared) = staging() else { return };
+        let unreadable = File::options().write(true).open("/dev/null").unwrap();
+        shared.0.set(Some(Arc::new(StagingFile { file: unreadable, ..StagingFile::create().unwrap() }))).unwrap();
+        let (_file, mut map) = mapped_file(&shared);
+        assert!(!map.try_store_batch(100, &[7; 100]) && map.staging.has_warned.load(Ordering::Relaxed));
+    }
+
     /// A page after the end of the file faults like one for which the disk has no block.
     #[test]
     fn fault_raises_no_signal_and_leaves_the_batch_without_a_size() {
-        let (file, mut map) = mapped_file(&SharedStaging::default());
+        let Some(shared) = staging() else { return };
+        let (file, mut map) = mapped_file(&shared);
         file.set_len(LEN as u64 / 2).unwrap();
         let pos = LEN / 2 - 500;
         assert!(!map.try_store_batch(pos as FilePos, &[7; 1000]));
