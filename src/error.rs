@@ -77,7 +77,11 @@ impl Error {
     /// Creates the timeout error that `wait_timeout` returns when `subject` was not acknowledged within `timeout`.
     #[cold]
     pub(crate) fn not_acknowledged_within(subject: &str, timeout: std::time::Duration) -> Self {
-        Error::new(ErrorKind::Timeout { what: format!("{subject} was not acknowledged within {timeout:?}") })
+        Error::timeout(format!("{subject} was not acknowledged within {timeout:?}"))
+    }
+
+    pub(crate) fn timeout(what: impl Into<String>) -> Self {
+        Error::new(ErrorKind::Timeout { what: what.into() })
     }
 
     pub(crate) fn illegal_state(reason: impl Into<String>) -> Self {

@@ -206,7 +206,7 @@ impl Producer {
     ///
     /// [`BufferExhausted`](ErrorKind::BufferExhausted) or an error of [`send`](Producer::send), together with the record.
     pub fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        dispatch!(&self.backend, try_send(record))
+        dispatch!(&self.backend, try_send(&record)).map_err(|error| TrySendError { record, error })
     }
 
     /// Sends a record like [`send`](Producer::send), but waits asynchronously instead of blocking.
@@ -260,10 +260,7 @@ impl Producer {
 
     /// Writes the batches that a local producer has not written yet, without waiting for a sync or for other threads.
     pub(crate) fn write_open_batches(&self) {
-        match &*self.backend {
-            ProducerBackend::Local(producer) => producer.write_open_batches(),
-            ProducerBackend::Transport(producer) => producer.write_open_batches(),
-        }
+        dispatch!(&self.backend, write_open_batches());
     }
 
     /// Returns the producer's statistics.
@@ -293,7 +290,7 @@ impl Producer {
     ///
     /// The same as [`flush`](Producer::flush).
     pub fn close(&self) -> Result<()> {
-        dispatch!(&self.backend, close())
+        dispatch!(&self.backend, close(None))
     }
 
     /// Closes the producer like [`close`](Producer::close), but waits for at most about `timeout` for records to be
@@ -305,6 +302,6 @@ impl Producer {
     ///
     /// The errors of [`close`](Producer::close), and [`Timeout`](ErrorKind::Timeout) if records were still pending.
     pub fn close_timeout(&self, timeout: Duration) -> Result<()> {
-        dispatch!(&self.backend, close_timeout(timeout))
+        dispatch!(&self.backend, close(Some(timeout)))
     }
 }

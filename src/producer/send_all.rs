@@ -121,7 +121,7 @@ impl SentAll {
         if is_in_callback() {
             return self.try_wait().unwrap_or_else(|| Err(callback_deadlock_error()));
         }
-        let result = self.collect_results(|ack| ack.wait_until(deadline));
+        let result = self.collect_results(&|ack| ack.wait_until(deadline));
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("at least one record", timeout)))
     }
 
@@ -133,22 +133,19 @@ impl SentAll {
         if self.records_by_batch.back().is_some_and(|run| run.ack.try_wait().is_none()) {
             return None;
         }
-        self.collect_results(Ack::try_wait)
+        self.collect_results(&Ack::try_wait)
     }
 
     /// Collects the results of all records without consuming them. Returns `None` as soon as `result_of` does.
     fn collect_results(
         &self,
-        result_of: impl Fn(&Ack) -> Option<Result<RecordMetadata>>,
+        result_of: &dyn Fn(&Ack) -> Option<Result<RecordMetadata>>,
     ) -> Option<Result<Vec<RecordMetadata>>> {
-        let runs = self
-            .records_by_batch
-            .iter()
-            .map(|run| SameBatchRecords {
-                ack: run.ack.duplicate(),
-                following_record_sizes: run.following_record_sizes.clone(),
-            })
-            .collect();
+        let duplicate = |run: &SameBatchRecords| SameBatchRecords {
+            ack: run.ack.duplicate(),
+            following_record_sizes: run.following_record_sizes.clone(),
+        };
+        let runs = self.records_by_batch.iter().map(duplicate).collect();
         let mut copy = SentAll { len: self.len, records_by_batch: runs, results: self.results.clone() };
         while let Some(run) = copy.records_by_batch.pop_front() {
             let first = result_of(&run.ack)?;

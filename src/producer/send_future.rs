@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use super::ack::Ack;
@@ -114,27 +114,19 @@ enum AwaitedResource<'a> {
 }
 
 impl LocalSend<'_> {
-    /// Tries to add the record to a batch. Returns `None` if it must wait, with the task registered for a wake-up.
-    fn attempt(&mut self, context: &mut Context<'_>) -> Option<Result<Ack>> {
+    /// Tries to add the record to a batch. Is pending if it must wait, with the task registered for a wake-up.
+    fn attempt(&mut self, context: &mut Context<'_>) -> Poll<Result<Ack>> {
         let mut state = match self.state {
             Some(state) => state,
-            None => match self.start() {
-                Ok(state) => state,
-                Err(error) => return Some(Err(error)),
-            },
+            None => self.start()?,
         };
         let mut granted = None;
         loop {
-            let Poll::Ready(freed) = Offloaded::poll_slot(&mut self.freeing_space, context) else { return None };
-            if let Some(Err(error)) = freed.map(|freed| self.core.check_open().and(freed)) {
-                return Some(Err(error));
+            if let Some(freed) = ready!(Offloaded::poll_slot(&mut self.freeing_space, context)) {
+                self.core.check_open().and(freed)?;
             }
             if let Some(wait) = &self.wait {
-                match wait.poll(self.core, state.deadline, context) {
-                    Poll::Pending => return None,
-                    Poll::Ready(Ok(reservation)) => granted = reservation,
-                    Poll::Ready(Err(error)) => return Some(Err(error)),
-                }
+                granted = ready!(wait.poll(self.core, state.deadline, context))?;
                 self.cancel_wait();
             }
             let version = self.core.engine.topics.topic_map_version();
@@ -151,11 +143,11 @@ impl LocalSend<'_> {
             };
             self.state = Some(state);
             let failure = match placed {
-                Ok(ack) => return Some(Ok(ack)),
+                Ok(ack) => return Poll::Ready(Ok(ack)),
                 Err(failure) => *failure,
             };
             let resource = match failure {
-                SendFailure::Rejected(error) => return Some(Err(error)),
+                SendFailure::Rejected(error) => return Poll::Ready(Err(error)),
                 SendFailure::Blocked(NeededResource::StoreSpace(size)) => {
                     let engine = Arc::clone(&self.core.engine);
                     let free = move || ensure_store_space(&engine, Some(engine.clock.instant()), size);
@@ -260,21 +252,17 @@ impl LocalSend<'_> {
             // Polling again must not send the record twice.
             return Poll::Ready(Err(Error::illegal_state("the send future was polled after it completed")));
         }
-        match self.attempt(context) {
-            Some(outcome) => {
-                self.cancel_wait(); // now, not on drop, because other senders are queued after this one
-                self.is_done = true;
-                let sent = match self.state {
-                    Some(state) => self.core.finish_send(state.txn, outcome),
-                    None => outcome, // an error that `send` returns directly
-                };
-                Poll::Ready(match self.intercepted_record.take() {
-                    Some(owned) => self.core.report_result_to_interceptors(owned, sent),
-                    None => sent,
-                })
-            }
-            None => Poll::Pending,
-        }
+        let outcome = ready!(self.attempt(context));
+        self.cancel_wait(); // now, not on drop, because other senders are queued after this one
+        self.is_done = true;
+        let sent = match self.state {
+            Some(state) => self.core.finish_send(state.txn, outcome),
+            None => outcome, // an error that `send` returns directly
+        };
+        Poll::Ready(match self.intercepted_record.take() {
+            Some(owned) => self.core.report_result_to_interceptors(owned, sent),
+            None => sent,
+        })
     }
 }
 

@@ -3,15 +3,13 @@
 //! Partitions are chosen here, with the same partitioners as for a local broker.
 
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use super::ack::{Ack, DeliveryReport};
 use super::interceptors::Interceptors;
 use super::local::callbacks::is_in_callback;
 use super::partitioner::{StickyPartitioner, choose_partition};
-use super::producer::{Producer, ProducerBackend, TrySendError};
+use super::producer::{Producer, ProducerBackend};
 use super::schedule::{check_can_schedule, must_choose_partition_when_scheduling};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
@@ -23,12 +21,14 @@ use crate::collections::HashMap;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::Client;
-use crate::schedule::{ScheduleAck, ScheduledId};
+use crate::schedule::ScheduleAck;
+#[cfg(feature = "kafka")]
+use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
-use crate::wait::{CompletionFuture, Deadlines, OneShot, Reply, block_on, check_may_wait_for_replies};
+use crate::wait::{CompletionFuture, Deadlines, OneShot, block_on, check_may_wait_for_replies};
 
 /// The result of a metadata request: the topic's partition count, or `None` if the topic does not exist.
 pub(crate) type PartitionCount = Result<Option<i32>>;
@@ -72,6 +72,7 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     }
 
     /// Returns the id and the stored form of a scheduled record, if it is a job that waits in an ordinary topic.
+    #[cfg(feature = "kafka")]
     fn delayed_job(&self, _record: &ProducerRecord<'_>, _at: Timestamp) -> Result<Option<(ScheduledId, OwnedRecord)>> {
         Ok(None)
     }
@@ -183,15 +184,12 @@ impl TransportProducer {
         block_on(self.send_inner(record, true))
     }
 
-    pub(super) fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        let result = block_on(self.send_inner(&record, false));
-        result.map_err(|error| TrySendError { record, error })
+    pub(super) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
+        block_on(self.send_inner(record, false))
     }
 
     pub(super) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
-        let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> =
-            Box::pin(async move { self.send_inner(&record, true).await });
-        SendFuture::for_remote_broker(sending)
+        SendFuture::for_remote_broker(Box::pin(async move { self.send_inner(&record, true).await }))
     }
 
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
@@ -232,8 +230,9 @@ impl TransportProducer {
     pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         self.check_open()?;
         check_can_schedule(&self.config)?;
+        #[cfg(feature = "kafka")]
         if let Some((id, delayed)) = self.transport.delayed_job(&record, at)? {
-            let (reply, slot) = Reply::pending();
+            let (reply, slot) = crate::wait::Reply::pending();
             self.send(&delayed.as_record())?.on_complete(move |sent| slot.complete(sent.map(drop)));
             return Ok(ScheduleAck::from_reply(id, reply));
         }
@@ -278,15 +277,8 @@ impl TransportProducer {
         Err(Error::illegal_state("cannot flush on the thread that completes the records, because that would deadlock"))
     }
 
-    pub(super) fn close(&self) -> Result<()> {
-        self.close_until(None)
-    }
-
-    pub(super) fn close_timeout(&self, timeout: Duration) -> Result<()> {
-        self.close_until(SystemClock.instant().checked_add(timeout))
-    }
-
-    fn close_until(&self, deadline: Option<Instant>) -> Result<()> {
+    pub(super) fn close(&self, timeout: Option<Duration>) -> Result<()> {
+        let deadline = timeout.and_then(|timeout| SystemClock.instant().checked_add(timeout));
         let deadline = if is_in_callback() { Some(SystemClock.instant()) } else { deadline };
         if self.closed.swap(true, Ordering::AcqRel) {
             self.transport.flush(deadline); // the first call reports errors
@@ -300,9 +292,9 @@ impl TransportProducer {
         if is_flushed {
             return Ok(());
         }
-        let what =
-            "the producer was closed before all records were acknowledged; the remaining records failed".to_owned();
-        Err(Error::new(ErrorKind::Timeout { what }))
+        Err(Error::timeout(
+            "the producer was closed before all records were acknowledged; the remaining records failed",
+        ))
     }
 
     fn check_open(&self) -> Result<()> {
@@ -417,9 +409,9 @@ impl TransportProducer {
             let response = if self.transport.can_wait_for_metadata() {
                 CompletionFuture::new(response).await
             } else {
-                let what = "the broker cannot be reached".to_owned();
+                let what = "the broker cannot be reached";
                 let response = response.wait_async(self.transport.deadlines(), deadline).await;
-                response.unwrap_or_else(|| Err(Error::new(ErrorKind::Timeout { what })))
+                response.unwrap_or_else(|| Err(Error::timeout(what)))
             };
             let missing = match response {
                 Ok(Some(partitions)) => {
@@ -444,7 +436,7 @@ impl TransportProducer {
             let now = SystemClock.instant();
             if deadline.is_some_and(|deadline| deadline <= now) {
                 let what = format!("the topic or partition was not found within {:?}", self.config.get_max_block());
-                return Err(Error::new(ErrorKind::Timeout { what }).caused_by(missing));
+                return Err(Error::timeout(what).caused_by(missing));
             }
             let retry_at = Some(deadline.map_or(now + RETRY_INTERVAL, |deadline| deadline.min(now + RETRY_INTERVAL)));
             let _ = OneShot::<()>::default().wait_async(self.transport.deadlines(), retry_at).await;
@@ -478,7 +470,7 @@ impl Drop for TransportProducer {
         if self.transport.sends_after_drop() && !self.closed.swap(true, Ordering::AcqRel) {
             self.transport.flush(SystemClock.instant().checked_add(Client::DROP_TIMEOUT)); // the process may be about to exit
             self.transport.on_closed();
-        } else if let Err(error) = self.close_until(SystemClock.instant().checked_add(CLOSE_ON_DROP_TIMEOUT)) {
+        } else if let Err(error) = self.close(Some(CLOSE_ON_DROP_TIMEOUT)) {
             tracing::warn!("error while dropping a producer: {error}");
         }
     }

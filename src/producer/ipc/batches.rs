@@ -399,8 +399,8 @@ impl ProducerTransport for IpcTransport {
 
     fn fail_undelivered_records(&self) {
         let (mut state, mut finished) = (self.0.state.lock(), Finished::new());
-        let what = "the producer was closed before the record was acknowledged; it may be stored".to_owned();
-        let (timeout, closed) = (Error::new(ErrorKind::Timeout { what }), Error::new(ErrorKind::Closed));
+        let what = "the producer was closed before the record was acknowledged; it may be stored";
+        let (timeout, closed) = (Error::timeout(what), Error::new(ErrorKind::Closed));
         finished.extend(std::mem::take(&mut state.in_flight).into_values().map(|sent| (sent, Err(timeout.clone()))));
         for (name, queue) in &mut state.queues {
             finished.extend(queue.waiting.drain(..).map(|batch| fail(name, batch, closed.clone())));

@@ -118,8 +118,7 @@ impl IpcTransport {
         if self.flush(SystemClock.instant().checked_add(timeout)) {
             return Ok(());
         }
-        let what = "the records of the transaction were not written within max.block.ms; try again".to_owned();
-        Err(Error::new(ErrorKind::Timeout { what }))
+        Err(Error::timeout("the records of the transaction were not written within max.block.ms; try again"))
     }
 
     /// Aborts with a new epoch, because a failed batch has left a gap in the sequence numbers.

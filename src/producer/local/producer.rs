@@ -9,9 +9,8 @@ use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashSet;
 use crate::config::ProducerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::producer::ack::Ack;
-use crate::producer::producer::TrySendError;
 use crate::producer::send_all::SentAll;
 use crate::producer::send_future::SendFuture;
 use crate::producer::stats::ProducerStats;
@@ -61,21 +60,15 @@ impl LocalProducer {
         core.report_result_to_interceptors(owned, sent)
     }
 
-    pub(in crate::producer) fn try_send<'a>(
-        &self,
-        record: ProducerRecord<'a>,
-    ) -> std::result::Result<Ack, TrySendError<'a>> {
+    pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let core = &*self.core;
-        let result = match core.check_open() {
-            Err(error) => Err(error),
-            Ok(()) if core.interceptors.is_empty() => core.try_send(&record),
-            Ok(()) => {
-                let owned = core.interceptors.on_send(&record);
-                let result = core.try_send(&owned.as_record());
-                core.report_result_to_interceptors(owned, result)
-            }
-        };
-        result.map_err(|error| TrySendError { record, error })
+        core.check_open()?;
+        if core.interceptors.is_empty() {
+            return core.try_send(record);
+        }
+        let owned = core.interceptors.on_send(record);
+        let result = core.try_send(&owned.as_record());
+        core.report_result_to_interceptors(owned, result)
     }
 
     pub(in crate::producer) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
@@ -166,15 +159,7 @@ impl LocalProducer {
         }
     }
 
-    pub(in crate::producer) fn close(&self) -> Result<()> {
-        self.close_until(None)
-    }
-
-    pub(in crate::producer) fn close_timeout(&self, timeout: Duration) -> Result<()> {
-        self.close_until(Some(timeout))
-    }
-
-    fn close_until(&self, timeout: Option<Duration>) -> Result<()> {
+    pub(in crate::producer) fn close(&self, timeout: Option<Duration>) -> Result<()> {
         let core = &*self.core;
         core.engine.check_not_forked()?;
         let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
@@ -200,15 +185,10 @@ impl LocalProducer {
         match flushed {
             Ok(true) if is_in_callback() => Ok(()),
             Ok(true) if core.queues.all().iter().all(|queue| queue.wait_for_direct_append(deadline)) => Ok(()),
-            Ok(true) => {
-                let what = "the producer was closed while another thread was still writing a record".to_owned();
-                Err(Error::new(ErrorKind::Timeout { what }))
-            }
-            Ok(false) => {
-                let what =
-                    "the producer was closed before all records were written; the remaining records failed".to_owned();
-                Err(Error::new(ErrorKind::Timeout { what }))
-            }
+            Ok(true) => Err(Error::timeout("the producer was closed while another thread was still writing a record")),
+            Ok(false) => Err(Error::timeout(
+                "the producer was closed before all records were written; the remaining records failed",
+            )),
             Err(error) => Err(error),
         }
     }

@@ -186,7 +186,7 @@ impl ProducerCore {
     #[cold]
     pub(super) fn delivery_timeout_error(&self, cause: &Error) -> Error {
         let what = format!("the batch could not be written within {:?}", self.config.get_delivery_timeout());
-        Error::new(ErrorKind::Timeout { what }).caused_by(cause.clone())
+        Error::timeout(what).caused_by(cause.clone())
     }
 
     /// Returns when to retry a batch that was opened at `batch_opened_at`, has been retried `attempts` times and has now failed

@@ -603,7 +603,7 @@ impl ProducerCore {
             self.config.get_max_block(),
             self.similar_names_hint(&missing)
         );
-        Error::new(ErrorKind::Timeout { what }).caused_by(missing)
+        Error::timeout(what).caused_by(missing)
     }
 
     /// Writes all batches in `queues`. Returns whether they all completed by `deadline`.

@@ -276,8 +276,7 @@ fn write_all_and_wait(core: &ProducerCore) -> Result<()> {
     if core.write_and_wait(&core.queues.all(), core.max_block_deadline()) {
         return Ok(());
     }
-    let what = "the records of the transaction were not written within max.block.ms; try again".to_owned();
-    Err(Error::new(ErrorKind::Timeout { what }))
+    Err(Error::timeout("the records of the transaction were not written within max.block.ms; try again"))
 }
 
 fn group_member_identity(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>> {
