@@ -13,7 +13,7 @@ impl BrokerConfig {
     /// Creates a configuration with the defaults. Keys that Kafka also has use Kafka's default, unless their setter
     /// says otherwise.
     pub fn new() -> Self {
-        BrokerConfig::defaults()
+        BrokerConfig::default()
     }
 
     /// Parses keys and values, such as `("store.max.bytes", "1073741824")`. Missing keys keep their default. If a key
@@ -112,12 +112,6 @@ impl BrokerConfig {
     /// Returns `offsets.retention.minutes` as a duration.
     pub(crate) fn get_offsets_retention(&self) -> Duration {
         Duration::from_secs(self.offsets_retention_minutes * 60)
-    }
-}
-
-impl Default for BrokerConfig {
-    fn default() -> Self {
-        BrokerConfig::new()
     }
 }
 

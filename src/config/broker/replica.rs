@@ -1,6 +1,7 @@
 //! The location and the credentials of a broker's replica.
 
 use std::path::PathBuf;
+#[cfg(feature = "s3")]
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -18,7 +19,7 @@ pub(crate) enum ReplicaLocation<'a> {
 
 /// The settings of an S3-compatible store. An empty text means the default.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "s3"), expect(dead_code, reason = "only that store reads them"))]
+#[cfg(feature = "s3")]
 pub(crate) struct S3Settings<'a> {
     pub(crate) endpoint: &'a str,
     pub(crate) region: &'a str,
@@ -102,11 +103,7 @@ impl BrokerConfig {
         self
     }
 
-    pub(crate) fn get_replica_url(&self) -> &str {
-        &self.replica_url
-    }
-
-    #[cfg_attr(not(feature = "s3"), allow(dead_code, reason = "only the S3 store reads these"))]
+    #[cfg(feature = "s3")]
     pub(crate) fn get_replica_s3(&self) -> S3Settings<'_> {
         S3Settings {
             endpoint: &self.replica_s3_endpoint,

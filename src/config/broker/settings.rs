@@ -48,8 +48,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "fetch.max.bytes" in "1024 to 2147483647 bytes" if |bytes| (1024..=I32_MAX as usize).contains(bytes);
-        fetch_max_bytes: usize = 57_671_680;
-        fn fetch_max_bytes(bytes: usize) = bytes, get_fetch_max_bytes;
+        fetch_max_bytes(bytes): usize = 57_671_680, get_fetch_max_bytes;
 
         /// `fetch.cross.segments` (not a Kafka key): whether a fetch continues into the next segment until it reaches its
         /// limits. Default true. With false, a fetch reads one segment, as in Kafka.
@@ -60,8 +59,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "fetch.cross.segments" in "true or false";
-        fetch_cross_segments: bool = true;
-        fn fetch_cross_segments(cross: bool) = cross, get_fetch_cross_segments;
+        fetch_cross_segments(cross): bool = true, get_fetch_cross_segments;
 
         /// `read.mode` (not a Kafka key): how segments are read. Default `mmap`.
         ///
@@ -83,8 +81,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "read.mode" in "mmap or pread";
-        read_mode: ReadMode = ReadMode::Mmap;
-        fn read_mode(mode: ReadMode) = mode, get_read_mode;
+        read_mode(mode): ReadMode = ReadMode::Mmap, get_read_mode;
 
         /// `max.mapped.segments` (not a Kafka key): the maximum number of finished segments that are mapped for reading.
         /// Default 1024, range 1 to 2147483647. A value below the default also limits the number of mapped active segments.
@@ -103,8 +100,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "max.mapped.segments" in "1 to 2147483647" if is_count;
-        max_mapped_segments: usize = 1024;
-        fn max_mapped_segments(count: usize) = count, get_max_mapped_segments;
+        max_mapped_segments(count): usize = 1024, get_max_mapped_segments;
 
         /// `max.open.files` (not a Kafka key): the maximum number of files that are open for writing. The default, `None` (-1),
         /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647. The value
@@ -137,8 +133,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "portable.topic.names" in "true or false";
-        portable_topic_names: bool = false;
-        fn portable_topic_names(portable: bool) = portable, get_portable_topic_names;
+        portable_topic_names(portable): bool = false, get_portable_topic_names;
 
         /// `sync.barrier` (not a Kafka key): whether a sync on macOS only orders writes (`F_BARRIERFSYNC`) instead of flushing
         /// the drive's cache (`F_FULLFSYNC`). Default false. It has no effect on other systems.
@@ -152,8 +147,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "sync.barrier" in "true or false";
-        sync_barrier: bool = false;
-        fn sync_barrier(barrier: bool) = barrier, get_sync_barrier;
+        sync_barrier(barrier): bool = false, get_sync_barrier;
 
         /// `lock.timeout.ms` (not a Kafka key): how long an open waits for another broker to close the directory. Default 0,
         /// range 0 to 2147483647.
@@ -166,8 +160,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "lock.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        lock_timeout: Duration = Duration::ZERO;
-        fn lock_timeout(timeout: Duration) = in_whole_millis(timeout), get_lock_timeout;
+        lock_timeout(timeout): Duration = Duration::ZERO, get_lock_timeout;
 
         /// `local.socket.enable` (not a Kafka key): whether [other processes](crate::manual::processes) can use the
         /// broker through the socket `thalweg.sock` in the data directory. Default true.
@@ -178,8 +171,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "local.socket.enable" in "true or false";
-        local_socket_enable: bool = true;
-        fn local_socket_enable(is_enabled: bool) = is_enabled, get_local_socket_enable;
+        local_socket_enable(is_enabled): bool = true, get_local_socket_enable;
 
         /// `local.socket.max.connections` (not a Kafka key): how many connections the local socket accepts. Each has a
         /// thread and two file descriptors. Default 100, range 1 to 2147483647.
@@ -190,8 +182,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "local.socket.max.connections" in "1 to 2147483647" if is_count;
-        local_socket_max_connections: usize = 100;
-        fn local_socket_max_connections(count: usize) = count, get_local_socket_max_connections;
+        local_socket_max_connections(count): usize = 100, get_local_socket_max_connections;
 
         /// `local.socket.request.max.bytes` (not a Kafka key): the size limit of a request on the local socket, and
         /// therefore of a record or job from another process. Default 8 MiB, range 65536 to 2147483647.
@@ -202,8 +193,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "local.socket.request.max.bytes" in "65536 to 2147483647 bytes" if |len| (1 << 16..=I32_MAX as usize).contains(len);
-        local_socket_request_max_bytes: usize = 8 << 20;
-        fn local_socket_request_max_bytes(len: usize) = len, get_local_socket_request_max_bytes;
+        local_socket_request_max_bytes(len): usize = 8 << 20, get_local_socket_request_max_bytes;
 
         /// `local.socket.timeout.ms` (not a Kafka key): how long another process may be unresponsive, for example
         /// stopped in a debugger, before the broker releases its jobs and ends its connection. Default 30 seconds, range 100 to
@@ -215,8 +205,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "local.socket.timeout.ms" in "100 to 2147483647 milliseconds" if |time| is_int_millis(time) && 100 <= time.as_millis();
-        local_socket_timeout: Duration = Duration::from_secs(30);
-        fn local_socket_timeout(timeout: Duration) = in_whole_millis(timeout), get_local_socket_timeout;
+        local_socket_timeout(timeout): Duration = Duration::from_secs(30), get_local_socket_timeout;
 
         /// `metrics.file` (not a Kafka key): whether the broker writes its [metrics](crate::manual::metrics) to `thalweg.prom`
         /// in the data directory, in Prometheus's text format. `thalweg top` and textfile collectors read that file. Default
@@ -228,8 +217,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "metrics.file" in "true or false";
-        metrics_file: bool = false;
-        fn metrics_file(is_written: bool) = is_written, get_metrics_file;
+        metrics_file(is_written): bool = false, get_metrics_file;
 
         /// `metrics.interval.ms` (not a Kafka key): how often the broker writes the metrics file and, with the feature
         /// `metrics`, reports to the recorder. Default 5000, range 100 to 2147483647.
@@ -237,8 +225,7 @@ settings! {
         /// Shorter: fresher metrics, but more work if there are many groups and partitions.
         "metrics.interval.ms" in "100 to 2147483647 milliseconds"
             if |interval| Duration::from_millis(100) <= *interval && is_int_millis(interval);
-        metrics_interval: Duration = Duration::from_secs(5);
-        fn metrics_interval(interval: Duration) = in_whole_millis(interval), get_metrics_interval;
+        metrics_interval(interval): Duration = Duration::from_secs(5), get_metrics_interval;
 
         /// `log.flush.offset.checkpoint.interval.ms`: how often the broker checks how much of each log would need recovery
         /// after a crash. If that is more than a few MiB, it syncs the log and advances the recovery point. It checks
@@ -253,8 +240,8 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "log.flush.offset.checkpoint.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
-        checkpoint_interval: Duration = Duration::from_secs(60);
-        fn log_flush_offset_checkpoint_interval(interval: Duration) = in_whole_millis(interval), get_checkpoint_interval;
+        checkpoint_interval: Duration = Duration::from_secs(60), get_checkpoint_interval;
+        fn log_flush_offset_checkpoint_interval(interval: Duration) = in_whole_millis(interval);
 
         /// `log.retention.check.interval.ms`: how often the broker applies the retention settings of topics. Default 300000 (5
         /// minutes), range 1 ms to no limit, which also keeps rolls, a lack of space and a close from applying them.
@@ -269,8 +256,8 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "log.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
-        retention_check_interval: Duration = Duration::from_secs(5 * 60);
-        fn log_retention_check_interval(interval: Duration) = in_whole_millis(interval), get_retention_check_interval;
+        retention_check_interval: Duration = Duration::from_secs(5 * 60), get_retention_check_interval;
+        fn log_retention_check_interval(interval: Duration) = in_whole_millis(interval);
 
         /// `log.cleaner.backoff.ms`: how long the cleaner sleeps when no log needs compaction. Default 15000, range 1 ms to no
         /// limit, which turns background compaction off.
@@ -285,8 +272,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "log.cleaner.backoff.ms" in "1 to 9223372036854775807 milliseconds" if |backoff| !backoff.is_zero();
-        log_cleaner_backoff: Duration = Duration::from_secs(15);
-        fn log_cleaner_backoff(backoff: Duration) = in_whole_millis(backoff), get_log_cleaner_backoff;
+        log_cleaner_backoff(backoff): Duration = Duration::from_secs(15), get_log_cleaner_backoff;
 
         /// `log.cleaner.dedupe.buffer.size`: the maximum memory for the keys of the log that is being compacted. Each key takes
         /// 33 to 67 bytes. Default 134217728 (128 MiB), range 1048576 (1 MiB) to 2147483647.
@@ -302,8 +288,7 @@ settings! {
         /// ```
         "log.cleaner.dedupe.buffer.size" in "1048576 to 2147483647 bytes"
             if |bytes| (1 << 20..=I32_MAX as usize).contains(bytes);
-        log_cleaner_dedupe_buffer_size: usize = 128 << 20;
-        fn log_cleaner_dedupe_buffer_size(bytes: usize) = bytes, get_log_cleaner_dedupe_buffer_size;
+        log_cleaner_dedupe_buffer_size(bytes): usize = 128 << 20, get_log_cleaner_dedupe_buffer_size;
 
         /// `log.cleaner.io.buffer.load.factor`: how full the hash table in
         /// [`log.cleaner.dedupe.buffer.size`](BrokerConfig::log_cleaner_dedupe_buffer_size) may become. Despite Kafka's name,
@@ -373,25 +358,22 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "offsets.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
-        offsets_retention_check_interval: Duration = Duration::from_secs(10 * 60);
-        fn offsets_retention_check_interval(interval: Duration)
-            = in_whole_millis(interval), get_offsets_retention_check_interval;
+        offsets_retention_check_interval(interval): Duration = Duration::from_secs(10 * 60),
+            get_offsets_retention_check_interval;
 
         /// `group.min.session.timeout.ms`: the minimum `session.timeout.ms` of a member with the classic protocol. Default
         /// 6000, range 0 to 2147483647.
         ///
         /// Shorter: a brief pause of a process can exceed a member's timeout. Longer: dead members are detected later.
         "group.min.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        group_min_session_timeout: Duration = Duration::from_secs(6);
-        fn group_min_session_timeout(time: Duration) = in_whole_millis(time), get_group_min_session_timeout;
+        group_min_session_timeout(time): Duration = Duration::from_secs(6), get_group_min_session_timeout;
 
         /// `group.max.session.timeout.ms`: the maximum `session.timeout.ms` of a member with the classic protocol. Default
         /// 1800000 (30 minutes), range [`group_min_session_timeout`](Self::group_min_session_timeout) to 2147483647.
         ///
         /// Longer: the partitions of a dead member can stay unread for longer.
         "group.max.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        group_max_session_timeout: Duration = Duration::from_secs(30 * 60);
-        fn group_max_session_timeout(time: Duration) = in_whole_millis(time), get_group_max_session_timeout;
+        group_max_session_timeout(time): Duration = Duration::from_secs(30 * 60), get_group_max_session_timeout;
 
         /// `group.initial.rebalance.delay.ms`: how long an empty group with the classic protocol waits for more members before
         /// its first assignment. Default 0, range 0 to 2147483647.
@@ -399,14 +381,12 @@ settings! {
         /// Kafka's default is 3000. Within one process, members join almost simultaneously and rebalances are cheap. Longer:
         /// fewer rebalances when many consumers start, but the first record arrives later.
         "group.initial.rebalance.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        group_initial_rebalance_delay: Duration = Duration::ZERO;
-        fn group_initial_rebalance_delay(time: Duration) = in_whole_millis(time), get_group_initial_rebalance_delay;
+        group_initial_rebalance_delay(time): Duration = Duration::ZERO, get_group_initial_rebalance_delay;
 
         /// `group.max.size`: the maximum number of members of a group with the classic protocol. Further members are rejected
         /// with [`GroupMaxSizeReached`](crate::ErrorKind::GroupMaxSizeReached). Default 2147483647, range 1 to 2147483647.
         "group.max.size" in "1 to 2147483647" if is_count;
-        group_max_size: usize = I32_MAX as usize;
-        fn group_max_size(count: usize) = count, get_group_max_size;
+        group_max_size(count): usize = I32_MAX as usize, get_group_max_size;
 
         /// `group.consumer.session.timeout.ms`: how long a member may send no heartbeat before it is removed and its partitions
         /// are reassigned. Like all `group.consumer` keys, it applies to groups with the consumer protocol. Default 45000 (45
@@ -416,20 +396,17 @@ settings! {
         /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
         /// partitions of a dead member stay unread for longer.
         "group.consumer.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_session_timeout: Duration = Duration::from_secs(45);
-        fn group_consumer_session_timeout(time: Duration) = in_whole_millis(time), get_group_consumer_session_timeout;
+        group_consumer_session_timeout(time): Duration = Duration::from_secs(45), get_group_consumer_session_timeout;
 
         /// `group.consumer.min.session.timeout.ms`: the lower bound of
         /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
         "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_min_session_timeout: Duration = Duration::from_secs(45);
-        fn group_consumer_min_session_timeout(time: Duration) = in_whole_millis(time);
+        group_consumer_min_session_timeout(time): Duration = Duration::from_secs(45);
 
         /// `group.consumer.max.session.timeout.ms`: the upper bound of
         /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
         "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_max_session_timeout: Duration = Duration::from_secs(60);
-        fn group_consumer_max_session_timeout(time: Duration) = in_whole_millis(time);
+        group_consumer_max_session_timeout(time): Duration = Duration::from_secs(60);
 
         /// `group.consumer.heartbeat.interval.ms`: the time between two heartbeats of a member. It must be less than the
         /// session timeout. Default 5000, range
@@ -438,25 +415,22 @@ settings! {
         ///
         /// Shorter: members learn of new assignments sooner. Longer: it takes fewer missed heartbeats to remove a member.
         "group.consumer.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_heartbeat_interval: Duration = Duration::from_secs(5);
-        fn group_consumer_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_consumer_heartbeat_interval;
+        group_consumer_heartbeat_interval(time): Duration = Duration::from_secs(5),
+            get_group_consumer_heartbeat_interval;
 
         /// `group.consumer.min.heartbeat.interval.ms`: the lower bound of
         /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
         "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_min_heartbeat_interval: Duration = Duration::from_secs(5);
-        fn group_consumer_min_heartbeat_interval(time: Duration) = in_whole_millis(time);
+        group_consumer_min_heartbeat_interval(time): Duration = Duration::from_secs(5);
 
         /// `group.consumer.max.heartbeat.interval.ms`: the upper bound of
         /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
         "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        group_consumer_max_heartbeat_interval: Duration = Duration::from_secs(15);
-        fn group_consumer_max_heartbeat_interval(time: Duration) = in_whole_millis(time);
+        group_consumer_max_heartbeat_interval(time): Duration = Duration::from_secs(15);
 
         /// `group.consumer.max.size`: as [`group.max.size`](Self::group_max_size), for groups with the consumer protocol.
         "group.consumer.max.size" in "1 to 2147483647" if is_count;
-        group_consumer_max_size: usize = I32_MAX as usize;
-        fn group_consumer_max_size(count: usize) = count, get_group_consumer_max_size;
+        group_consumer_max_size(count): usize = I32_MAX as usize, get_group_consumer_max_size;
 
         /// `group.consumer.assignors`: the assignors that the broker offers: `uniform`, `range` or both. The first one is used
         /// unless members choose another with `group.remote.assignor`. Default `uniform`, then `range`.
@@ -471,16 +445,14 @@ settings! {
         /// Kafka's default is 1000, which would make the second member of a process wait a second for its partitions. Longer:
         /// fewer partitions move when many members join or leave, but new members wait longer.
         "group.consumer.assignment.interval.ms" in "0 to 15000 milliseconds" if |interval| *interval <= Duration::from_secs(15);
-        group_consumer_assignment_interval: Duration = Duration::ZERO;
-        fn group_consumer_assignment_interval(time: Duration) = in_whole_millis(time), get_group_consumer_assignment_interval;
+        group_consumer_assignment_interval(time): Duration = Duration::ZERO, get_group_consumer_assignment_interval;
 
         /// `group.consumer.regex.refresh.interval.ms`: accepted, but has no effect. Kafka matches topics against the patterns
         /// of members at this interval. Here a topic is matched when it is created. Default 600000 (10 minutes), range 10000 to
         /// 2147483647.
         "group.consumer.regex.refresh.interval.ms" in "10000 to 2147483647 milliseconds"
             if |interval| Duration::from_secs(10) <= *interval && is_int_millis(interval);
-        group_consumer_regex_refresh_interval: Duration = Duration::from_secs(10 * 60);
-        fn group_consumer_regex_refresh_interval(time: Duration) = in_whole_millis(time);
+        group_consumer_regex_refresh_interval(time): Duration = Duration::from_secs(10 * 60);
 
         /// `offset.metadata.max.bytes`: the maximum size of the text that is committed with an offset. Longer texts are
         /// rejected with [`OffsetMetadataTooLarge`](crate::ErrorKind::OffsetMetadataTooLarge). Default 4096, range 0 to
@@ -488,22 +460,19 @@ settings! {
         ///
         /// Larger: committed offsets can take more memory, and more time at an open.
         "offset.metadata.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        offset_metadata_max_bytes: usize = 4096;
-        fn offset_metadata_max_bytes(bytes: usize) = bytes, get_offset_metadata_max_bytes;
+        offset_metadata_max_bytes(bytes): usize = 4096, get_offset_metadata_max_bytes;
 
         /// `offsets.commit.timeout.ms`: accepted, but has no effect. In Kafka it limits how long a commit waits for replicas.
         /// Here a commit waits for the disk without a limit. Default 5000, range 1 to 2147483647.
         "offsets.commit.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        offsets_commit_timeout: Duration = Duration::from_secs(5);
-        fn offsets_commit_timeout(time: Duration) = in_whole_millis(time);
+        offsets_commit_timeout(time): Duration = Duration::from_secs(5);
 
         /// `offsets.topic.num.partitions`: the number of partitions of `__consumer_offsets`. It is fixed when the directory
         /// gets its first group, because it determines where each group is stored. Default 50, range 1 to 10000.
         ///
         /// Fewer: less to open. More: fewer groups share a log and its syncs.
         "offsets.topic.num.partitions" in "1 to 10000" if |count| (1..=10_000).contains(count);
-        offsets_topic_num_partitions: i32 = 50;
-        fn offsets_topic_num_partitions(count: i32) = count, get_offsets_topic_num_partitions;
+        offsets_topic_num_partitions(count): i32 = 50, get_offsets_topic_num_partitions;
 
         /// `offsets.topic.durability` (not a Kafka key): what a completed commit survives. Default
         /// [`Fsync`](Durability::Fsync).
@@ -511,15 +480,12 @@ settings! {
         /// With a weaker mode, commits do not wait for a sync. After a power loss, groups may then resume at older offsets and
         /// read records again.
         "offsets.topic.durability" in "os, interval or fsync";
-        offsets_topic_durability: Durability = Durability::Fsync;
-        fn offsets_topic_durability(durability: Durability) = durability, get_offsets_topic_durability;
+        offsets_topic_durability(durability): Durability = Durability::Fsync, get_offsets_topic_durability;
 
         /// `share.coordinator.state.topic.num.partitions`: the number of partitions of `__share_group_state`. It is fixed when
         /// the directory gets its first share group. Default 50, range 1 to 10000.
         "share.coordinator.state.topic.num.partitions" in "1 to 10000" if |count| (1..=10_000).contains(count);
-        share_coordinator_state_topic_num_partitions: i32 = 50;
-        fn share_coordinator_state_topic_num_partitions(count: i32)
-            = count, get_share_coordinator_state_topic_num_partitions;
+        share_coordinator_state_topic_num_partitions(count): i32 = 50, get_share_coordinator_state_topic_num_partitions;
 
         /// `share.coordinator.state.topic.segment.bytes`: the segment size of `__share_group_state`. Default 1048576 (1 MiB),
         /// range 1048576 to 2147483647.
@@ -527,17 +493,15 @@ settings! {
         /// Larger: more to read at an open.
         "share.coordinator.state.topic.segment.bytes" in "1048576 to 2147483647 bytes"
             if |bytes| (1 << 20..=I32_MAX).contains(bytes);
-        share_coordinator_state_topic_segment_bytes: u64 = 1 << 20;
-        fn share_coordinator_state_topic_segment_bytes(bytes: u64)
-            = bytes, get_share_coordinator_state_topic_segment_bytes;
+        share_coordinator_state_topic_segment_bytes(bytes): u64 = 1 << 20,
+            get_share_coordinator_state_topic_segment_bytes;
 
         /// `share.coordinator.state.topic.durability` (not a Kafka key): what an acknowledgement in a share group survives once
         /// it has been waited for. Default [`Fsync`](Durability::Fsync). Acknowledgements that no thread waits for are synced
         /// within a second.
         "share.coordinator.state.topic.durability" in "os, interval or fsync";
-        share_coordinator_state_topic_durability: Durability = Durability::Fsync;
-        fn share_coordinator_state_topic_durability(durability: Durability)
-            = durability, get_share_coordinator_state_topic_durability;
+        share_coordinator_state_topic_durability(durability): Durability = Durability::Fsync,
+            get_share_coordinator_state_topic_durability;
 
         /// `producer.id.expiration.ms`: how long a partition remembers an idle idempotent producer. The broker checks every 10
         /// minutes, and always keeps producers with an open transaction. Default 86400000 (1 day), range 1 ms to no limit.
@@ -552,16 +516,14 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "producer.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
-        producer_id_expiration: Duration = Duration::from_secs(24 * 3600);
-        fn producer_id_expiration(idle: Duration) = in_whole_millis(idle), get_producer_id_expiration;
+        producer_id_expiration(idle): Duration = Duration::from_secs(24 * 3600), get_producer_id_expiration;
 
         /// `transaction.max.timeout.ms`: the maximum `transaction.timeout.ms` of a producer. Default 900000 (15 minutes), range
         /// 1 ms to no limit.
         ///
         /// Shorter: producers with long transactions are rejected. Longer: a stuck producer blocks readers for longer.
         "transaction.max.timeout.ms" in "1 to 9223372036854775807 milliseconds" if |time| !time.is_zero();
-        transaction_max_timeout: Duration = Duration::from_secs(15 * 60);
-        fn transaction_max_timeout(time: Duration) = in_whole_millis(time), get_transaction_max_timeout;
+        transaction_max_timeout(time): Duration = Duration::from_secs(15 * 60), get_transaction_max_timeout;
 
         /// `transactional.id.expiration.ms`: how long the broker remembers a `transactional.id` without a transaction. The
         /// broker checks every hour. Default 604800000 (7 days), range 1 ms to no limit.
@@ -569,8 +531,8 @@ settings! {
         /// Shorter: a producer that has been idle for longer must be recreated. Longer: more memory if there are many
         /// short-lived ids.
         "transactional.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
-        transactional_id_expiration: Duration = Duration::from_secs(7 * 24 * 3600);
-        fn transactional_id_expiration(idle: Duration) = in_whole_millis(idle), get_transactional_id_expiration;
+        transactional_id_expiration(idle): Duration = Duration::from_secs(7 * 24 * 3600),
+            get_transactional_id_expiration;
 
         /// `store.max.bytes` (not a Kafka key): the maximum total size of the record batches in all logs, including active
         /// segments and internal topics, and of the [journal](BrokerConfig::journal_max_bytes) while it exists. The default, `None` (-1), means no limit. Range 1 to 9223372036854775807.
@@ -613,8 +575,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "store.reserve.bytes" in "0 to 9223372036854775807 bytes" if |bytes| *bytes <= i64::MAX as u64;
-        store_reserve_bytes: u64 = 1 << 20;
-        fn store_reserve_bytes(bytes: u64) = bytes, get_store_reserve_bytes;
+        store_reserve_bytes(bytes): u64 = 1 << 20, get_store_reserve_bytes;
 
         /// `journal.max.bytes` (not a Kafka key): the maximum size of the [journal](crate::manual::engine#the-journal), which
         /// makes several partitions durable with one sync. Default 67108864 (64 MiB), range 32768 to 1073741824, or 0 to sync
@@ -630,8 +591,7 @@ settings! {
         /// ```
         "journal.max.bytes" in "32768 to 1073741824 bytes, or 0 for no journal"
             if |bytes| *bytes == 0 || (32 << 10..=1 << 30).contains(bytes);
-        journal_max_bytes: u64 = 64 << 20;
-        fn journal_max_bytes(bytes: u64) = bytes, get_journal_max_bytes;
+        journal_max_bytes(bytes): u64 = 64 << 20, get_journal_max_bytes;
 
         /// `store.full.policy` (not a Kafka key): what happens to a record that would exceed
         /// [`store.max.bytes`](BrokerConfig::store_max_bytes). Default `refuse`.
@@ -642,8 +602,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "store.full.policy" in "refuse, block or drop-oldest";
-        store_full_policy: StoreFullPolicy = StoreFullPolicy::Refuse;
-        fn store_full_policy(policy: StoreFullPolicy) = policy, get_store_full_policy;
+        store_full_policy(policy): StoreFullPolicy = StoreFullPolicy::Refuse, get_store_full_policy;
 
         /// `replica.url` (not a Kafka key): where the broker keeps a continuous [replica](crate::manual::replica) of its directory.
         /// It is the path of an existing directory, or `s3://bucket/prefix` with the feature `s3`. By default there is no replica.
@@ -654,7 +613,7 @@ settings! {
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
         "replica.url" in "a directory, or s3://bucket/prefix";
-        replica_url: String = String::new();
+        replica_url: String = String::new(), get_replica_url.as_str() -> &str;
         fn replica_url(url: impl AsRef<OsStr>) = url.as_ref().to_string_lossy().into_owned();
 
         /// `replica.restore.if.missing` (not a Kafka key): whether opening a missing or empty directory takes over the replica and
@@ -663,8 +622,7 @@ settings! {
         /// A directory that has never written to a replica, such as one that a command has created, opens only if the store shows that
         /// the replica has no point. A restored copy is exempt.
         "replica.restore.if.missing" in "true or false";
-        replica_restore_if_missing: bool = false;
-        fn replica_restore_if_missing(restores: bool) = restores, get_replica_restore_if_missing;
+        replica_restore_if_missing(restores): bool = false, get_replica_restore_if_missing;
 
         /// `replica.interval.ms` (not a Kafka key): the time between two points of the replica, while anything changes. Default 1000,
         /// range 1 to 2147483647.
@@ -680,26 +638,22 @@ settings! {
         /// The number of partitions does not matter. Each pack adds a put. It has what the link carries in a second, up to 16 MiB. A
         /// consumer with automatic commits causes a point a day, because it renews its offsets.
         "replica.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        replica_interval: Duration = Duration::from_secs(1);
-        fn replica_interval(interval: Duration) = in_whole_millis(interval), get_replica_interval;
+        replica_interval(interval): Duration = Duration::from_secs(1), get_replica_interval;
 
         /// `replica.retention.ms` (not a Kafka key): how long every point of the replica is kept at least. Default 86400000 (a day),
         /// range 60000 to no limit. The newest point never expires.
         "replica.retention.ms" in "60000 to 9223372036854775807 milliseconds" if |time| 60 <= time.as_secs();
-        replica_retention: Duration = Duration::from_secs(24 * 3600);
-        fn replica_retention(time: Duration) = in_whole_millis(time), get_replica_retention;
+        replica_retention(time): Duration = Duration::from_secs(24 * 3600), get_replica_retention;
 
         /// `replica.manifest.retention.ms` (not a Kafka key): how long one point per ten minutes of activity is kept at least.
         /// Default 604800000 (7 days), range 60000 to no limit.
         "replica.manifest.retention.ms" in "60000 to 9223372036854775807 milliseconds" if |time| 60 <= time.as_secs();
-        replica_manifest_retention: Duration = Duration::from_secs(7 * 24 * 3600);
-        fn replica_manifest_retention(time: Duration) = in_whole_millis(time), get_replica_manifest_retention;
+        replica_manifest_retention(time): Duration = Duration::from_secs(7 * 24 * 3600), get_replica_manifest_retention;
 
         /// `replica.close.timeout.ms` (not a Kafka key): how long `close` tries to flush the replica. Default 10000, range 1 to
         /// 2147483647.
         "replica.close.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        replica_close_timeout: Duration = Duration::from_secs(10);
-        fn replica_close_timeout(timeout: Duration) = in_whole_millis(timeout), get_replica_close_timeout;
+        replica_close_timeout(timeout): Duration = Duration::from_secs(10), get_replica_close_timeout;
 
         /// `replica.s3.endpoint` (not a Kafka key): the address of an S3-compatible store, such as `https://s3.example.org`. The
         /// default is `AWS_ENDPOINT_URL`, or else Amazon's address for the region.
@@ -715,14 +669,12 @@ settings! {
         /// `replica.s3.allow.http` (not a Kafka key): whether the endpoint may use plain HTTP, which sends all records unencrypted.
         /// Default false.
         "replica.s3.allow.http" in "true or false";
-        replica_s3_allow_http: bool = false;
-        fn replica_s3_allow_http(allows: bool) = allows;
+        replica_s3_allow_http(allows): bool = false;
 
         /// `replica.s3.instance.credentials` (not a Kafka key): whether to ask the metadata service of an EC2 instance for
         /// credentials, if the environment has none. Default false.
         "replica.s3.instance.credentials" in "true or false";
-        replica_s3_instance_credentials: bool = false;
-        fn replica_s3_instance_credentials(asks: bool) = asks;
+        replica_s3_instance_credentials(asks): bool = false;
 
         /// `replica.s3.request.timeout.ms` (not a Kafka key): how long a request may make no progress. Default 60000, range 1 to
         /// 2147483647.
@@ -730,8 +682,7 @@ settings! {
         /// A point repeats an unanswered request after about two seconds in any case. A restore repeats a failing one for five times
         /// this long.
         "replica.s3.request.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        replica_s3_request_timeout: Duration = Duration::from_secs(60);
-        fn replica_s3_request_timeout(timeout: Duration) = in_whole_millis(timeout);
+        replica_s3_request_timeout(timeout): Duration = Duration::from_secs(60);
     } without keys {
         replica_s3_credentials: Option<CredentialSource> = None;
         /// Whether the opener is a restore, whose directory is still marked as incomplete.

@@ -6,15 +6,17 @@ use super::assignment_strategy::{AssignmentStrategy, comma_separated_names, comm
 use super::group_protocol::GroupProtocol;
 use super::settings::{CONSUMER_CLIENT_KEYS, CONSUMER_KEYS, ConsumerConfig};
 use crate::client_types::{ConsumerInterceptor, RebalanceProtocol};
-use crate::config::keys::client::{CLIENT_NAME_LEN_MAX, UnknownKey};
+use crate::config::keys::client::{CLIENT_NAME_LEN_MAX, UnknownKey, check_group_id};
 use crate::config::keys::{self, SettingValue, invalid_config_error, whole_millis};
-use crate::error::{Error, ErrorKind, Result};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 
 impl ConsumerConfig {
     /// Creates a configuration with Kafka's defaults.
     pub fn new() -> Self {
-        ConsumerConfig::defaults()
+        ConsumerConfig::default()
     }
 
     /// Parses the properties of a Kafka consumer, such as `("max.poll.records", "100")`. Missing keys keep their
@@ -97,12 +99,7 @@ impl ConsumerConfig {
             }
             return Ok(());
         };
-        if group.trim().is_empty() {
-            return Err(Error::new(ErrorKind::InvalidGroupId));
-        }
-        if group.len() > GROUP_ID_LEN_MAX {
-            return Err(invalid_config_error("group.id", group, "at most 32767 bytes"));
-        }
+        check_group_id(group)?;
         match self.group_protocol {
             GroupProtocol::Classic => self.check_classic_protocol_settings(),
             GroupProtocol::Consumer => Ok(()),
@@ -112,37 +109,23 @@ impl ConsumerConfig {
     /// Fails if a configuration key is set that does not apply to the selected `group.protocol`, or that applies only
     /// to share consumers.
     fn check_protocol(&self) -> Result<()> {
-        let (foreign, expected) = match self.group_protocol {
-            GroupProtocol::Classic => (
-                vec![("group.remote.assignor", self.group_remote_assignor.clone())],
-                "this setting to be unset, because it does not apply with group.protocol=classic",
-            ),
-            GroupProtocol::Consumer => (
-                vec![
-                    (
-                        "partition.assignment.strategy",
-                        self.partition_assignment_strategy.as_deref().map(comma_separated_names),
-                    ),
-                    ("heartbeat.interval.ms", self.heartbeat_interval.to_text()),
-                    ("session.timeout.ms", self.session_timeout.to_text()),
-                ],
-                "this setting to be unset, because it does not apply with group.protocol=consumer",
-            ),
+        let check_unset = |key, value: Option<&str>, expected| match value.filter(|value| !value.trim().is_empty()) {
+            Some(value) => Err(invalid_config_error(key, value, expected)),
+            None => Ok(()),
         };
-        let share = [
-            ("share.acknowledgement.mode", self.share_acknowledgement_mode.clone()),
-            ("share.acquire.mode", self.share_acquire_mode.clone()),
-        ];
-        let foreign = foreign.into_iter().map(|(key, value)| (key, value, expected));
-        let share = share
-            .into_iter()
-            .map(|(key, value)| (key, value, "this setting to be unset, because it applies only to share consumers"));
-        for (key, value, expected) in foreign.chain(share) {
-            if let Some(value) = value.filter(|value| !value.trim().is_empty()) {
-                return Err(invalid_config_error(key, &value, expected));
-            }
+        if self.group_protocol == GroupProtocol::Classic {
+            let expected = "this setting to be unset, because it does not apply with group.protocol=classic";
+            check_unset("group.remote.assignor", self.group_remote_assignor.as_deref(), expected)?;
+        } else {
+            let expected = "this setting to be unset, because it does not apply with group.protocol=consumer";
+            let strategies = self.partition_assignment_strategy.as_deref().map(comma_separated_names);
+            check_unset("partition.assignment.strategy", strategies.as_deref(), expected)?;
+            check_unset("heartbeat.interval.ms", self.heartbeat_interval.to_text().as_deref(), expected)?;
+            check_unset("session.timeout.ms", self.session_timeout.to_text().as_deref(), expected)?;
         }
-        Ok(())
+        let expected = "this setting to be unset, because it applies only to share consumers";
+        check_unset("share.acknowledgement.mode", self.share_acknowledgement_mode.as_deref(), expected)?;
+        check_unset("share.acquire.mode", self.share_acquire_mode.as_deref(), expected)
     }
 
     fn check_classic_protocol_settings(&self) -> Result<()> {
@@ -174,9 +157,6 @@ impl ConsumerConfig {
     }
 }
 
-/// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
-const GROUP_ID_LEN_MAX: usize = 32_767;
-
 impl ConsumerConfig {
     /// `interceptor.classes`: appends an interceptor to the chain. Default none.
     ///
@@ -191,10 +171,6 @@ impl ConsumerConfig {
 impl ConsumerConfig {
     pub(crate) fn get_interceptors(&self) -> &[Arc<dyn ConsumerInterceptor>] {
         &self.interceptors
-    }
-
-    pub(crate) fn get_group_id(&self) -> Option<&str> {
-        self.group_id.as_deref()
     }
 
     /// Returns the auto-commit interval, or `None` if automatic commits are disabled.
@@ -223,10 +199,6 @@ impl ConsumerConfig {
 }
 
 impl ConsumerConfig {
-    pub(crate) fn get_group_instance_id(&self) -> Option<&str> {
-        self.group_instance_id.as_deref()
-    }
-
     /// Returns `client.id`, or by default `consumer-<group>-<instance id>`. `consumer_number` replaces the instance id if there
     /// is none. A long group id is truncated so that the result is a valid client id.
     ///
@@ -256,11 +228,5 @@ impl ConsumerConfig {
     /// Returns the initial and the maximum retry backoff.
     pub(crate) fn initial_and_max_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
-    }
-}
-
-impl Default for ConsumerConfig {
-    fn default() -> Self {
-        ConsumerConfig::new()
     }
 }

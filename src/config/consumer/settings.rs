@@ -37,7 +37,7 @@ settings! {
     pub struct ConsumerConfig in CONSUMER_KEYS {
         /// `group.id`: the group whose offsets are used. No default; needed to subscribe and to commit. At most 32767 bytes.
         "group.id" in "any text";
-        group_id: Option<String> = None;
+        group_id: Option<String> = None, get_group_id.as_deref() -> Option<&str>;
         fn group_id(id: impl Into<String>) = Some(id.into());
 
         /// `group.instance.id`: the name of a static member. No default; 1 to 249 letters, digits, `.`, `_` and `-`.
@@ -46,7 +46,7 @@ settings! {
         /// without a rebalance. Its partitions stay unread until it returns or the timeout expires.
         "group.instance.id" in "1 to 249 letters, digits, \".\", \"_\" and \"-\", and not \".\" or \"..\""
             if |id| id.as_deref().is_none_or(is_valid_group_instance_id);
-        group_instance_id: Option<String> = None;
+        group_instance_id: Option<String> = None, get_group_instance_id.as_deref() -> Option<&str>;
         fn group_instance_id(id: impl Into<String>) = Some(id.into());
 
         /// `client.id`: the name of the consumer in log messages, and the prefix of its member id. Default
@@ -64,8 +64,7 @@ settings! {
         /// `group.protocol`: how partitions are assigned to the members of the group. Default
         /// [`Classic`](GroupProtocol::Classic).
         "group.protocol" in "classic or consumer";
-        group_protocol: GroupProtocol = GroupProtocol::Classic;
-        fn group_protocol(protocol: GroupProtocol) = protocol, get_group_protocol;
+        group_protocol(protocol): GroupProtocol = GroupProtocol::Classic, get_group_protocol;
 
         /// `group.remote.assignor`: which of the broker's `group.consumer.assignors` assigns the partitions. The default is the
         /// first of them. Only with [`GroupProtocol::Consumer`].
@@ -109,16 +108,14 @@ settings! {
         /// Shorter: a stuck consumer is detected sooner, but a slow one can be removed too. Longer: one slow member can delay a
         /// rebalance for longer.
         "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        max_poll_interval: Duration = Duration::from_secs(5 * 60);
-        fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
+        max_poll_interval(time): Duration = Duration::from_secs(5 * 60), get_max_poll_interval;
 
         /// `max.poll.records`: the maximum number of records that one `poll` returns. It does not affect how much is fetched.
         /// Default 500, range 1 to 2147483647.
         ///
         /// Larger: fewer calls. Smaller: less time between two polls.
         "max.poll.records" in "1 to 2147483647" if is_count;
-        max_poll_records: usize = 500;
-        fn max_poll_records(count: usize) = count, get_max_poll_records;
+        max_poll_records(count): usize = 500, get_max_poll_records;
 
         /// `enable.auto.commit`: whether offsets are committed automatically. Every
         /// [`auto_commit_interval`](Self::auto_commit_interval), `poll` then commits what earlier polls returned, and `close`
@@ -133,21 +130,18 @@ settings! {
         ///
         /// Shorter: fewer records are redelivered after a crash, but each commit is a durable write.
         "auto.commit.interval.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        auto_commit_interval: Duration = Duration::from_secs(5);
-        fn auto_commit_interval(interval: Duration) = in_whole_millis(interval);
+        auto_commit_interval(interval): Duration = Duration::from_secs(5);
 
         /// `auto.offset.reset`: where to start without a committed offset. Default [`Latest`](AutoOffsetReset::Latest).
         "auto.offset.reset" in "earliest, latest, none or by_duration:PnDTnHnMn.nS with a non-negative duration";
-        auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Latest;
-        fn auto_offset_reset(policy: AutoOffsetReset) = policy, get_auto_offset_reset;
+        auto_offset_reset(policy): AutoOffsetReset = AutoOffsetReset::Latest, get_auto_offset_reset;
 
         /// `fetch.min.bytes`: `poll` waits until this many bytes are available in all partitions together, or until
         /// [`fetch.max.wait.ms`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
         ///
         /// Larger: fewer and larger polls, but records arrive later.
         "fetch.min.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        fetch_min_bytes: usize = 1;
-        fn fetch_min_bytes(bytes: usize) = bytes, get_fetch_min_bytes;
+        fetch_min_bytes(bytes): usize = 1, get_fetch_min_bytes;
 
         /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch.min.bytes`](Self::fetch_min_bytes)
         /// is available. The wait starts when a poll first finds too little, and can span several polls. Default 500, range 0
@@ -155,47 +149,40 @@ settings! {
         ///
         /// Shorter: records arrive sooner, in smaller polls.
         "fetch.max.wait.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        fetch_max_wait: Duration = Duration::from_millis(500);
-        fn fetch_max_wait(time: Duration) = in_whole_millis(time), get_fetch_max_wait;
+        fetch_max_wait(time): Duration = Duration::from_millis(500), get_fetch_max_wait;
 
         /// `fetch.max.bytes`: the maximum size of one fetch from all partitions together. The first batch is always returned
         /// whole. Default 52428800 (50 MiB), range 0 to 2147483647.
         ///
         /// Smaller: more fetches for the same records. Larger: a consumer that stops polling pins more of the log.
         "fetch.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        fetch_max_bytes: usize = 52_428_800;
-        fn fetch_max_bytes(bytes: usize) = bytes, get_fetch_max_bytes;
+        fetch_max_bytes(bytes): usize = 52_428_800, get_fetch_max_bytes;
 
         /// `max.partition.fetch.bytes`: the maximum size of one fetch from one partition. The first batch is always returned
         /// whole. Default 1048576 (1 MiB), range 0 to 2147483647.
         ///
         /// Smaller: partitions take turns more often. Larger: fewer fetches for a partition with many records.
         "max.partition.fetch.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        max_partition_fetch_bytes: usize = 1_048_576;
-        fn max_partition_fetch_bytes(bytes: usize) = bytes, get_max_partition_fetch_bytes;
+        max_partition_fetch_bytes(bytes): usize = 1_048_576, get_max_partition_fetch_bytes;
 
         /// `isolation.level`: which records of transactions are returned. Default
         /// [`ReadUncommitted`](IsolationLevel::ReadUncommitted).
         "isolation.level" in "read_uncommitted or read_committed";
-        isolation_level: IsolationLevel = IsolationLevel::ReadUncommitted;
-        fn isolation_level(level: IsolationLevel) = level, get_isolation_level;
+        isolation_level(level): IsolationLevel = IsolationLevel::ReadUncommitted, get_isolation_level;
 
         /// `check.crcs`: whether checksums are verified before records are returned. Default true. Turning it off saves a
         /// little time, but corrupt records can then be returned.
         "check.crcs" in "true or false";
-        check_crcs: bool = true;
-        fn check_crcs(check: bool) = check, get_check_crcs;
+        check_crcs(check): bool = true, get_check_crcs;
 
         /// `exclude.internal.topics`: whether patterns skip internal topics, such as `__consumer_offsets`. Default true. You
         /// can always subscribe to them by name.
         "exclude.internal.topics" in "true or false";
-        exclude_internal_topics: bool = true;
-        fn exclude_internal_topics(exclude: bool) = exclude, get_exclude_internal_topics;
+        exclude_internal_topics(exclude): bool = true, get_exclude_internal_topics;
 
         /// `allow.auto.create.topics`: default true. No effect: consumers never create topics.
         "allow.auto.create.topics" in "true or false";
-        allow_auto_create_topics: bool = true;
-        fn allow_auto_create_topics(allow: bool) = allow;
+        allow_auto_create_topics(allow): bool = true;
 
         /// `default.api.timeout.ms`: how long [`commit_sync`](crate::Consumer::commit_sync) retries after transient disk
         /// errors. It also limits how long `position` and `committed` wait for a transaction that holds offsets of the group.
@@ -203,33 +190,28 @@ settings! {
         ///
         /// Shorter: a full disk is reported sooner. Longer: the application sees fewer transient errors.
         "default.api.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        default_api_timeout: Duration = Duration::from_secs(60);
-        fn default_api_timeout(time: Duration) = in_whole_millis(time), get_default_api_timeout;
+        default_api_timeout(time): Duration = Duration::from_secs(60), get_default_api_timeout;
 
         /// `request.timeout.ms`: default 30000 (30 s), range 0 to 2147483647. No effect: the coordinator is in this process.
         "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        request_timeout: Duration = Duration::from_secs(30);
-        fn request_timeout(time: Duration) = in_whole_millis(time);
+        request_timeout(time): Duration = Duration::from_secs(30);
 
         /// `retry.backoff.ms`: the wait before the first retry of a failed request. It doubles with each retry. Default 100,
         /// range 0 to 9223372036854775807.
         ///
         /// Shorter: more load on a failing disk. Longer: the consumer resumes later after the disk has recovered.
         "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
-        retry_backoff: Duration = Duration::from_millis(100);
-        fn retry_backoff(time: Duration) = in_whole_millis(time);
+        retry_backoff(time): Duration = Duration::from_millis(100);
 
         /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
         "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
-        retry_backoff_max: Duration = Duration::from_secs(1);
-        fn retry_backoff_max(time: Duration) = in_whole_millis(time);
+        retry_backoff_max(time): Duration = Duration::from_secs(1);
 
         /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
         /// immediately.
         "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
-        metadata_max_age: Duration = Duration::from_secs(5 * 60);
-        fn metadata_max_age(time: Duration) = in_whole_millis(time);
+        metadata_max_age(time): Duration = Duration::from_secs(5 * 60);
 
         /// `share.acknowledgement.mode`: `implicit` or `explicit`. No default. Setting it fails with
         /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), because it applies only to share consumers, which use

@@ -8,7 +8,7 @@ use std::fmt;
 
 use super::other::{is_bool, is_integer_in_range};
 use crate::config::keys::{self, I32_MAX, SettingKey, invalid_config_error};
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 
 /// A key in the properties of a [`ProducerConfig`](crate::ProducerConfig) or a
 /// [`ConsumerConfig`](crate::ConsumerConfig) that neither this crate nor Kafka's client knows.
@@ -144,6 +144,19 @@ pub(in crate::config) fn is_valid_client_name(name: &str) -> bool {
     name.len() <= CLIENT_NAME_LEN_MAX
 }
 
+/// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
+const GROUP_ID_LEN_MAX: usize = 32_767;
+
+pub(in crate::config) fn check_group_id(group: &str) -> Result<()> {
+    if group.trim().is_empty() {
+        return Err(Error::new(ErrorKind::InvalidGroupId));
+    }
+    if GROUP_ID_LEN_MAX < group.len() {
+        return Err(invalid_config_error("group.id", group, "at most 32767 bytes"));
+    }
+    Ok(())
+}
+
 /// A network key of Kafka's clients. Its value is validated and stored as text, and `to_properties` returns it.
 struct NetworkKey {
     name: &'static str,
@@ -155,46 +168,40 @@ const fn network_key(name: &'static str, range: &'static str, accepts: fn(&str) 
     NetworkKey { name, accepted_values_text: range, accepts }
 }
 
+/// Returns a key whose value is a duration.
+const fn millis_key(name: &'static str) -> NetworkKey {
+    network_key(name, "0 to 9223372036854775807 milliseconds", |text| is_integer_in_range(text, 0, i64::MAX))
+}
+
+/// Returns a key whose value is a duration that may be negative.
+const fn signed_millis_key(name: &'static str) -> NetworkKey {
+    network_key(name, "a number of milliseconds", |text| is_integer_in_range(text, i64::MIN, i64::MAX))
+}
+
 /// The network keys, with the ranges from Kafka's `ProducerConfig.configDef` and `ConsumerConfig.configDef`.
 const NETWORK_KEYS: &[NetworkKey] = &[
     network_key("bootstrap.servers", "a list that is not empty", |text| {
         text.split(',').any(|server| !server.trim().is_empty())
     }),
-    network_key("bootstrap.resolve.timeout.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_integer_in_range(text, 0, i64::MAX)
-    }),
+    millis_key("bootstrap.resolve.timeout.ms"),
     network_key("client.dns.lookup", "use_all_dns_ips or resolve_canonical_bootstrap_servers_only", |text| {
         ["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"].contains(&text)
     }),
     network_key("send.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
     network_key("receive.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
-    network_key("reconnect.backoff.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_integer_in_range(text, 0, i64::MAX)
-    }),
-    network_key("reconnect.backoff.max.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_integer_in_range(text, 0, i64::MAX)
-    }),
-    network_key("socket.connection.setup.timeout.ms", "a number of milliseconds", |text| {
-        is_integer_in_range(text, i64::MIN, i64::MAX)
-    }),
-    network_key("socket.connection.setup.timeout.max.ms", "a number of milliseconds", |text| {
-        is_integer_in_range(text, i64::MIN, i64::MAX)
-    }),
-    network_key("connections.max.idle.ms", "a number of milliseconds", |text| {
-        is_integer_in_range(text, i64::MIN, i64::MAX)
-    }),
+    millis_key("reconnect.backoff.ms"),
+    millis_key("reconnect.backoff.max.ms"),
+    signed_millis_key("socket.connection.setup.timeout.ms"),
+    signed_millis_key("socket.connection.setup.timeout.max.ms"),
+    signed_millis_key("connections.max.idle.ms"),
     network_key("metadata.recovery.strategy", "rebootstrap or none", |text| {
         ["rebootstrap", "none"].contains(&text.to_ascii_lowercase().as_str())
     }),
-    network_key("metadata.recovery.rebootstrap.trigger.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_integer_in_range(text, 0, i64::MAX)
-    }),
+    millis_key("metadata.recovery.rebootstrap.trigger.ms"),
     network_key("metadata.cluster.check.enable", "true or false", is_bool),
     network_key("enable.metrics.push", "true or false", is_bool),
     network_key("metrics.num.samples", "1 to 2147483647", |text| is_integer_in_range(text, 1, I32_MAX as i64)),
-    network_key("metrics.sample.window.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_integer_in_range(text, 0, i64::MAX)
-    }),
+    millis_key("metrics.sample.window.ms"),
     network_key("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
     network_key("metric.reporters", "any text", |_| true),
     network_key("config.providers", "any text", |_| true),

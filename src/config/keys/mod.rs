@@ -24,6 +24,7 @@ use super::producer::acks::Acks;
 use super::share::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 use super::topic::cleanup_policy::CleanupPolicy;
 use super::topic::compression::TopicCompression;
+use crate::config::topic::config::in_whole_millis;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType};
 
@@ -53,12 +54,19 @@ pub(super) struct SettingKey<C: 'static> {
 /// ```text
 /// /// `its.key.ms`: its meaning, which the manual shows. The default, the range and the details follow.
 /// "its.key.ms" in "the range, as errors and the manual show it" if |field| condition;
-/// field: Type = default;
-/// fn setter(argument: Type) = what the field becomes, getter;
+/// field(argument): Type = default, getter;
+/// ```
+///
+/// That setter has the field's name and type, and rounds a duration up to whole milliseconds. Any other setter is
+/// written out:
+///
+/// ```text
+/// field: Type = default, getter;
+/// fn setter(argument: Type) = what the field becomes;
 /// ```
 ///
 /// Omit the condition if every value of the type is valid. Omit the getter if the engine does not read the field
-/// unchanged.
+/// unchanged. A getter that borrows the field names the method and its result: `getter.as_deref() -> Option<&str>`.
 macro_rules! settings {
     (
         $(#[$about:meta])*
@@ -66,8 +74,9 @@ macro_rules! settings {
             $(
                 $(#[doc = $doc:literal])*
                 $key:literal in $range:literal $(if $accepts:expr)?;
-                $field:ident: $type:ty = $default:expr;
-                fn $setter:ident($arg:ident: $arg_type:ty) = $value:expr $(, $getter:ident)?;
+                $field:ident $(($plain_arg:ident))?: $type:ty = $default:expr
+                    $(, $getter:ident $(.$view:ident() -> $viewed:ty)?)?;
+                $(fn $setter:ident($arg:ident: $arg_type:ty) = $value:expr;)?
             )*
         }
         $(without keys { $($(#[$other_doc:meta])* $other:ident: $other_type:ty = $other_default:expr;)* })?
@@ -96,33 +105,47 @@ macro_rules! settings {
 
         impl $config {
             $(
-                $(#[doc = $doc])*
-                pub fn $setter(mut self, $arg: $arg_type) -> Self {
-                    self.$field = $value;
-                    $crate::config::keys::mark_explicit!($table, self, $key);
-                    self
-                }
+                $crate::config::keys::setter!(
+                    [$($doc)*] $table, $key, $field,
+                    $($field($plain_arg: $type) = SettingValue::normalized($plain_arg))?
+                    $($setter($arg: $arg_type) = $value)?
+                );
             )*
+            $($($crate::config::keys::getter!($table, $key, $getter, $field, $type $(, $view, $viewed)?);)?)*
         }
 
-        impl $config {
-            pub(super) fn defaults() -> Self {
+        impl Default for $config {
+            fn default() -> Self {
                 $config {
                     $($field: $default,)*
                     $($($other: $other_default,)*)?
                 }
             }
-
-            $($(
-                $crate::config::keys::getter!($table, $key, $getter, $field, $type);
-            )?)*
         }
     };
 }
 pub(super) use settings;
 
+/// Defines the setter of one key.
+macro_rules! setter {
+    ([$($doc:literal)*] $table:ident, $key:literal, $field:ident, $name:ident($arg:ident: $type:ty) = $value:expr) => {
+        $(#[doc = $doc])*
+        pub fn $name(mut self, $arg: $type) -> Self {
+            self.$field = $value;
+            $crate::config::keys::mark_explicit!($table, self, $key);
+            self
+        }
+    };
+}
+pub(super) use setter;
+
 /// Defines a getter. Only those of topics are public, because programs get no other settings back from the broker.
 macro_rules! getter {
+    ($table:ident, $key:literal, $getter:ident, $field:ident, $type:ty, $view:ident, $viewed:ty) => {
+        pub(crate) fn $getter(&self) -> $viewed {
+            self.$field.$view()
+        }
+    };
     (TOPIC_KEYS, $key:literal, $getter:ident, $field:ident, $type:ty) => {
         #[doc = concat!("Returns [`", $key, "`](TopicConfig::", stringify!($field), ").")]
         pub fn $getter(&self) -> $type {
@@ -270,6 +293,11 @@ pub(super) trait SettingValue: Sized {
     fn to_text(&self) -> Option<String>;
     /// Parses a value. Returns `None` if the text is not valid for the type.
     fn from_text(text: &str) -> Option<Self>;
+
+    /// Returns the value that a setter stores for this argument.
+    fn normalized(self) -> Self {
+        self
+    }
 }
 
 /// Implements [`SettingValue`] with the type's `Display` and `FromStr`.
@@ -319,6 +347,10 @@ impl SettingValue for Duration {
     fn from_text(text: &str) -> Option<Self> {
         let millis: i64 = text.parse().ok()?;
         u64::try_from(millis).ok().map(Duration::from_millis)
+    }
+
+    fn normalized(self) -> Self {
+        in_whole_millis(self)
     }
 }
 

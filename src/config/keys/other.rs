@@ -53,7 +53,12 @@ const fn key_without_effect_with_reason(name: &'static str, reason: &'static str
 /// Builds the `IgnoredKey` for a Kafka broker setting that provides a default for all topics, such as
 /// `log.retention.ms`. The arguments are the key, a description of the accepted values, the [`TopicConfig`] setter that
 /// the error recommends for other values, and a predicate for the accepted values.
+///
+/// With `like`, the row accepts exactly the default of that topic key.
 macro_rules! for_topics {
+    ($name:literal, $harmless:literal, $setter:literal, like $topic_key:literal) => {
+        for_topics!($name, $harmless, $setter, |text| is_topic_default_value($topic_key, text))
+    };
     ($name:literal, $harmless:literal, $setter:literal, $accepts:expr) => {
         IgnoredKey {
             reason: concat!("each topic has its own TopicConfig::", $setter),
@@ -158,13 +163,10 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         ),
         // Kafka's broker-wide defaults for topics. A segment size or age above this engine's default is accepted,
         // because rolling segments earlier than requested is harmless.
-        for_topics!("log.retention.ms", "604800000", "retention", |text| is_topic_default_value("retention.ms", text)),
+        for_topics!("log.retention.ms", "604800000", "retention", like "retention.ms"),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_integer_in_range(text, 10_080, 10_080)),
         for_topics!("log.retention.hours", "168", "retention", |text| is_integer_in_range(text, 168, 168)),
-        for_topics!("log.retention.bytes", "-1", "retention_bytes", |text| is_topic_default_value(
-            "retention.bytes",
-            text
-        )),
+        for_topics!("log.retention.bytes", "-1", "retention_bytes", like "retention.bytes"),
         for_topics!("log.segment.bytes", "134217728 or more", "segment_bytes", |text| {
             is_integer_in_range(text, 134_217_728, I32_MAX as i64)
         }),
@@ -178,42 +180,31 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
             168,
             I32_MAX as i64
         )),
-        for_topics!("log.cleanup.policy", "delete", "cleanup_policy", |text| is_topic_default_value(
-            "cleanup.policy",
-            text
-        )),
-        for_topics!("message.max.bytes", "1048588", "max_message_bytes", |text| is_topic_default_value(
-            "max.message.bytes",
-            text
-        )),
-        for_topics!("log.message.timestamp.type", "CreateTime", "message_timestamp_type", |text| {
-            is_topic_default_value("message.timestamp.type", text)
-        }),
+        for_topics!("log.cleanup.policy", "delete", "cleanup_policy", like "cleanup.policy"),
+        for_topics!("message.max.bytes", "1048588", "max_message_bytes", like "max.message.bytes"),
         for_topics!(
-            "log.message.timestamp.before.max.ms",
-            "9223372036854775807",
-            "message_timestamp_before_max",
-            |text| { is_topic_default_value("message.timestamp.before.max.ms", text) }
+            "log.message.timestamp.type", "CreateTime", "message_timestamp_type",
+            like "message.timestamp.type"
         ),
-        for_topics!("log.message.timestamp.after.max.ms", "3600000", "message_timestamp_after_max", |text| {
-            is_topic_default_value("message.timestamp.after.max.ms", text)
-        }),
-        for_topics!("log.cleaner.min.cleanable.ratio", "0.5", "min_cleanable_dirty_ratio", |text| {
-            is_topic_default_value("min.cleanable.dirty.ratio", text)
-        }),
-        for_topics!("log.cleaner.min.compaction.lag.ms", "0", "min_compaction_lag", |text| {
-            is_topic_default_value("min.compaction.lag.ms", text)
-        }),
-        for_topics!("log.cleaner.max.compaction.lag.ms", "9223372036854775807", "max_compaction_lag", |text| {
-            is_topic_default_value("max.compaction.lag.ms", text)
-        }),
-        for_topics!("log.cleaner.delete.retention.ms", "86400000", "delete_retention", |text| {
-            is_topic_default_value("delete.retention.ms", text)
-        }),
-        for_topics!("compression.type", "producer", "compression_type", |text| is_topic_default_value(
-            "compression.type",
-            text
-        )),
+        for_topics!(
+            "log.message.timestamp.before.max.ms", "9223372036854775807", "message_timestamp_before_max",
+            like "message.timestamp.before.max.ms"
+        ),
+        for_topics!(
+            "log.message.timestamp.after.max.ms", "3600000", "message_timestamp_after_max",
+            like "message.timestamp.after.max.ms"
+        ),
+        for_topics!(
+            "log.cleaner.min.cleanable.ratio", "0.5", "min_cleanable_dirty_ratio",
+            like "min.cleanable.dirty.ratio"
+        ),
+        for_topics!("log.cleaner.min.compaction.lag.ms", "0", "min_compaction_lag", like "min.compaction.lag.ms"),
+        for_topics!(
+            "log.cleaner.max.compaction.lag.ms", "9223372036854775807", "max_compaction_lag",
+            like "max.compaction.lag.ms"
+        ),
+        for_topics!("log.cleaner.delete.retention.ms", "86400000", "delete_retention", like "delete.retention.ms"),
+        for_topics!("compression.type", "producer", "compression_type", like "compression.type"),
         key_without_effect_with_reason("compression.*", "each topic has its own TopicConfig::compression_type"),
         key_without_effect_with_reason(
             "log.flush.interval.*",

@@ -15,7 +15,7 @@ use crate::types::Compression;
 impl ProducerConfig {
     /// Creates a configuration with Kafka's defaults.
     pub fn new() -> Self {
-        ProducerConfig::defaults()
+        ProducerConfig::default()
     }
 
     /// Parses the properties of a Kafka producer, such as `("linger.ms", "20")`. Missing keys keep their default. If a
@@ -154,10 +154,6 @@ impl ProducerConfig {
         Ok(())
     }
 
-    pub(crate) fn get_transactional_id(&self) -> Option<&str> {
-        self.transactional_id.as_deref()
-    }
-
     pub(crate) fn get_transaction_timeout(&self) -> Duration {
         self.transaction_timeout.unwrap_or(Duration::from_secs(60))
     }
@@ -248,15 +244,5 @@ impl ProducerConfig {
     /// Returns the initial and the maximum retry backoff.
     pub(crate) fn initial_and_max_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
-    }
-
-    pub(crate) fn get_client_id(&self) -> &str {
-        &self.client_id
-    }
-}
-
-impl Default for ProducerConfig {
-    fn default() -> Self {
-        ProducerConfig::new()
     }
 }

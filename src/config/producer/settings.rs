@@ -36,8 +36,7 @@ settings! {
         ///
         /// With other values, acknowledgements arrive sooner and guarantee less, and idempotence is off.
         "acks" in "all, -1, 0 or 1";
-        acks: Acks = Acks::All;
-        fn acks(acks: Acks) = acks, get_acks;
+        acks(acks): Acks = Acks::All, get_acks;
 
         /// `enable.idempotence`: whether the log recognises a retried batch and stores it only once. The default is true,
         /// unless `retries` is 0 or `acks` is not `all`. Setting it to true in those cases is an error.
@@ -52,8 +51,7 @@ settings! {
         /// Fewer: records can fail before [`delivery_timeout`](Self::delivery_timeout) expires. With 0, idempotence is off. The
         /// timeout ends retries in any case.
         "retries" in "0 to 2147483647" if |count| u64::from(*count) <= I32_MAX;
-        retries: u32 = i32::MAX.cast_unsigned();
-        fn retries(count: u32) = count, get_retries;
+        retries(count): u32 = i32::MAX.cast_unsigned(), get_retries;
 
         /// `delivery.timeout.ms`: the time limit from a batch's first `send` to its success or failure. The minimum is the sum
         /// of [`linger`](Self::linger) and [`request_timeout`](Self::request_timeout), and the maximum is 2147483647. The
@@ -67,8 +65,7 @@ settings! {
         /// `request.timeout.ms`: the time limit of one request to a Kafka cluster, and with `linger.ms` the minimum of
         /// `delivery.timeout.ms`. Default 30000 (30 s), range 0 to 2147483647. It has no other effect on a local broker.
         "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        request_timeout: Duration = Duration::from_secs(30);
-        fn request_timeout(time: Duration) = in_whole_millis(time);
+        request_timeout(time): Duration = Duration::from_secs(30);
 
         /// `max.block.ms`: how long `send` may block. It waits for [`buffer_memory`](Self::buffer_memory), for a missing topic
         /// or partition, and for space in a full store whose `store.full.policy` is
@@ -76,16 +73,14 @@ settings! {
         ///
         /// Shorter: `send` fails when the disk is briefly slow. Longer: the sending thread can block for longer.
         "max.block.ms" in "0 to 9223372036854775807 milliseconds";
-        max_block: Duration = Duration::from_secs(60);
-        fn max_block(time: Duration) = in_whole_millis(time), get_max_block;
+        max_block(time): Duration = Duration::from_secs(60), get_max_block;
 
         /// `batch.size`: a partition's batch is written when it reaches this many bytes. Default 16384, range 0 (a batch for
         /// each record) to 2147483647.
         ///
         /// Larger: fewer writes and checksums per record, and better compression. Smaller: records are written sooner.
         "batch.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        batch_size: usize = 16_384;
-        fn batch_size(bytes: usize) = bytes, get_batch_size;
+        batch_size(bytes): usize = 16_384, get_batch_size;
 
         /// `linger.ms`: a batch that is not full is written this long after its first record. Zero writes every record
         /// immediately, and so does waiting for an acknowledgement. Default 5, range 0 to 9223372036854775807. As in Kafka,
@@ -93,8 +88,7 @@ settings! {
         ///
         /// Longer: fuller batches, but consumers see records later.
         "linger.ms" in "0 to 9223372036854775807 milliseconds";
-        linger: Duration = Duration::from_millis(5);
-        fn linger(time: Duration) = in_whole_millis(time);
+        linger(time): Duration = Duration::from_millis(5);
 
         /// `buffer.memory`: the maximum total size of unwritten batches. A record larger than this is rejected. Default
         /// 33554432 (32 MiB), range 0 to 9223372036854775807.
@@ -102,41 +96,35 @@ settings! {
         /// Smaller: `send` blocks sooner when the disk is slow. Larger: more memory use, and a crash of the process can lose
         /// more unacknowledged records.
         "buffer.memory" in "0 to 9223372036854775807 bytes" if |bytes| *bytes <= i64::MAX as u64;
-        buffer_memory: u64 = 33_554_432;
-        fn buffer_memory(bytes: u64) = bytes, get_buffer_memory;
+        buffer_memory(bytes): u64 = 33_554_432, get_buffer_memory;
 
         /// `max.request.size`: the maximum size of a record, measured as an uncompressed batch of its own. The topic's
         /// `max.message.bytes` also applies. Default 1048576, range 0 (rejects every record) to 2147483647.
         ///
         /// Smaller: rejects records that the topic would accept. Larger: a single record can take more of the buffer.
         "max.request.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        max_request_size: usize = 1_048_576;
-        fn max_request_size(bytes: usize) = bytes, get_max_request_size;
+        max_request_size(bytes): usize = 1_048_576, get_max_request_size;
 
         /// `compression.type`: the codec that compresses each batch. Default none.
         ///
         /// Batches of similar records become several times smaller, on disk and in the page cache. Larger batches compress
         /// better. Writing then takes time for compression, and reading takes time for decompression and a copy.
         "compression.type" in "none, gzip, snappy, lz4 or zstd, if the codec's Cargo feature is enabled" if |codec| codec.is_supported();
-        compression_type: Compression = Compression::None;
-        fn compression_type(compression: Compression) = compression, get_compression_type;
+        compression_type(compression): Compression = Compression::None, get_compression_type;
 
         /// `compression.gzip.level`: higher levels give smaller batches and are slower. Default -1, which is the codec's default;
         /// range 1 to 9, or -1.
         "compression.gzip.level" in "1 to 9, or -1 for the default" if |level| *level == -1 || (1..=9).contains(level);
-        compression_gzip_level: i32 = -1;
-        fn compression_gzip_level(level: i32) = level;
+        compression_gzip_level(level): i32 = -1;
 
         /// `compression.lz4.level`: accepted, but has no effect. Every level uses lz4's fast compressor, as Kafka's default
         /// level does. Default 9, range 1 to 17.
         "compression.lz4.level" in "1 to 17" if |level| (1..=17).contains(level);
-        compression_lz4_level: i32 = 9;
-        fn compression_lz4_level(level: i32) = level;
+        compression_lz4_level(level): i32 = 9;
 
         /// `compression.zstd.level`: higher levels give smaller batches and are slower. Default 3, range -131072 to 22.
         "compression.zstd.level" in "-131072 to 22" if |level| (-131_072..=22).contains(level);
-        compression_zstd_level: i32 = 3;
-        fn compression_zstd_level(level: i32) = level;
+        compression_zstd_level(level): i32 = 3;
 
         /// `max.in.flight.requests.per.connection`: the number of unanswered requests to a Kafka broker.
         /// Default 5, range 1 to 2147483647, or 1 to 5 with idempotence.
@@ -150,32 +138,28 @@ settings! {
         ///
         /// With true, batches fill as if no record had a key, and records with the same key are not ordered.
         "partitioner.ignore.keys" in "true or false";
-        partitioner_ignore_keys: bool = false;
-        fn partitioner_ignore_keys(ignore: bool) = ignore, get_partitioner_ignore_keys;
+        partitioner_ignore_keys(ignore): bool = false, get_partitioner_ignore_keys;
 
         /// `partitioner.adaptive.partitioning.enable`: whether partitions with a write backlog get fewer records without a key.
         /// Default true.
         ///
         /// With false, all partitions get the same share, and a slow one holds up the producer.
         "partitioner.adaptive.partitioning.enable" in "true or false";
-        partitioner_adaptive: bool = true;
-        fn partitioner_adaptive(enable: bool) = enable, get_partitioner_adaptive;
+        partitioner_adaptive(enable): bool = true, get_partitioner_adaptive;
 
         /// `partitioner.availability.timeout.ms`: default 0, range 0 to 9223372036854775807. No effect: the partitions of an
         /// open broker are available.
         "partitioner.availability.timeout.ms" in "0 to 9223372036854775807 milliseconds";
-        partitioner_availability_timeout: Duration = Duration::ZERO;
-        fn partitioner_availability_timeout(time: Duration) = in_whole_millis(time);
+        partitioner_availability_timeout(time): Duration = Duration::ZERO;
 
         /// `partitioner.rack.aware`: default false. No effect: there are no racks.
         "partitioner.rack.aware" in "true or false";
-        partitioner_rack_aware: bool = false;
-        fn partitioner_rack_aware(aware: bool) = aware;
+        partitioner_rack_aware(aware): bool = false;
 
         /// `transactional.id`: makes the producer transactional. No default. Such a producer can send only within
         /// [transactions](crate::manual::transactions), and fences earlier producers with the same id.
         "transactional.id" in "a name that is not empty" if |id| id.as_deref() != Some("");
-        transactional_id: Option<String> = None;
+        transactional_id: Option<String> = None, get_transactional_id.as_deref() -> Option<&str>;
         fn transactional_id(id: impl Into<String>) = Some(id.into());
 
         /// `transaction.timeout.ms`: how long a transaction may stay open. Default 60000 (1 minute), range 0 to 2147483647. It
@@ -194,32 +178,28 @@ settings! {
         /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
         /// immediately.
         "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
-        metadata_max_age: Duration = Duration::from_secs(5 * 60);
-        fn metadata_max_age(time: Duration) = in_whole_millis(time);
+        metadata_max_age(time): Duration = Duration::from_secs(5 * 60);
 
         /// `metadata.max.idle.ms`: default 300000, range 5000 to 9223372036854775807. No effect, as
         /// [`metadata_max_age`](Self::metadata_max_age).
         "metadata.max.idle.ms" in "5000 to 9223372036854775807 milliseconds" if |time| Duration::from_secs(5) <= *time;
-        metadata_max_idle: Duration = Duration::from_secs(5 * 60);
-        fn metadata_max_idle(time: Duration) = in_whole_millis(time);
+        metadata_max_idle(time): Duration = Duration::from_secs(5 * 60);
 
         /// `retry.backoff.ms`: the wait before the first retry of a batch. It doubles with each retry. Default 100, range 0 to
         /// 9223372036854775807.
         ///
         /// Shorter: more load on a failing disk. Longer: records are written later after the disk has recovered.
         "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
-        retry_backoff: Duration = Duration::from_millis(100);
-        fn retry_backoff(time: Duration) = in_whole_millis(time);
+        retry_backoff(time): Duration = Duration::from_millis(100);
 
         /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
         "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
-        retry_backoff_max: Duration = Duration::from_secs(1);
-        fn retry_backoff_max(time: Duration) = in_whole_millis(time);
+        retry_backoff_max(time): Duration = Duration::from_secs(1);
 
         /// `client.id`: the name of the producer in logs. Default `producer-<n>`.
         "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
-        client_id: String = String::new();
+        client_id: String = String::new(), get_client_id.as_str() -> &str;
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `client.rack`: default empty. No effect: there are no racks.

@@ -5,13 +5,15 @@ use std::time::Duration;
 use super::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
 use crate::config::consumer::isolation_level::IsolationLevel;
-use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, UnknownKey, is_valid_client_name};
-use crate::config::keys::{
-    self, SettingKey, SettingValue, accepts, invalid_config_error, is_count, is_int_millis, is_positive_int_millis,
-    satisfies, settings,
+use crate::config::keys::client::{
+    ClientKeys, PropertiesWithoutField, UnknownKey, check_group_id, is_valid_client_name,
 };
-use crate::config::topic::config::in_whole_millis;
-use crate::error::{Error, ErrorKind, Result};
+use crate::config::keys::{
+    self, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,
+};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
 
 settings! {
     /// Settings of a [`ShareConsumer`](crate::queue::ShareConsumer) and of its group, with Kafka's names. Setters accept
@@ -36,70 +38,61 @@ settings! {
 
         /// `client.id`: the name of the member in descriptions. Default empty.
         "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
-        client_id: String = String::new();
+        client_id: String = String::new(), get_client_id.as_str() -> &str;
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `max.poll.records`: the maximum number of records that one `poll` returns. Default 500, range 1 to 2147483647.
         "max.poll.records" in "1 to 2147483647" if is_count;
-        max_poll_records: usize = 500;
-        fn max_poll_records(count: usize) = count, get_max_poll_records;
+        max_poll_records(count): usize = 500, get_max_poll_records;
 
         /// `max.poll.interval.ms`: how long a worker may hold a [`Delivery`](crate::queue::Delivery), from when it was taken or
         /// last renewed. The record then goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
         ///
         /// Shorter: a stuck worker is detected sooner, but a slow one can lose its record too.
         "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        max_poll_interval: Duration = Duration::from_secs(5 * 60);
-        fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
+        max_poll_interval(time): Duration = Duration::from_secs(5 * 60), get_max_poll_interval;
 
         /// `share.acknowledgement.mode`: whether records are acknowledged by the next poll or by the application. Default
         /// [`Implicit`](AcknowledgementMode::Implicit).
         "share.acknowledgement.mode" in "implicit or explicit";
-        share_acknowledgement_mode: AcknowledgementMode = AcknowledgementMode::Implicit;
-        fn share_acknowledgement_mode(mode: AcknowledgementMode) = mode, get_share_acknowledgement_mode;
+        share_acknowledgement_mode(mode): AcknowledgementMode = AcknowledgementMode::Implicit,
+            get_share_acknowledgement_mode;
 
         /// `share.acquire.mode`: whether a poll may return more than `max.poll.records`. Default
         /// [`RecordLimit`](AcquireMode::RecordLimit); Kafka has `batch_optimized`.
         "share.acquire.mode" in "batch_optimized or record_limit";
-        share_acquire_mode: AcquireMode = AcquireMode::RecordLimit;
-        fn share_acquire_mode(mode: AcquireMode) = mode, get_share_acquire_mode;
+        share_acquire_mode(mode): AcquireMode = AcquireMode::RecordLimit, get_share_acquire_mode;
 
         /// `share.auto.offset.reset`: where the group starts in a partition that it has never read: `earliest`, `latest` or
         /// `by_duration`. The default is [`Earliest`](AutoOffsetReset::Earliest), which includes records from before the first
         /// member joined. Kafka's default is `latest`.
         "share.auto.offset.reset" in "earliest, latest or by_duration:PnDTnHnMn.nS with a non-negative duration"
             if |reset| *reset != AutoOffsetReset::None;
-        share_auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Earliest;
-        fn share_auto_offset_reset(policy: AutoOffsetReset) = policy, get_share_auto_offset_reset;
+        share_auto_offset_reset(policy): AutoOffsetReset = AutoOffsetReset::Earliest, get_share_auto_offset_reset;
 
         /// `share.record.lock.duration.ms`: how long the records of a `poll` are locked for the member. Default 30000, range
         /// 1000 to 86400000.
         "share.record.lock.duration.ms" in "1000 to 86400000 milliseconds"
             if |time| (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(time);
-        share_record_lock_duration: Duration = Duration::from_secs(30);
-        fn share_record_lock_duration(time: Duration) = in_whole_millis(time), get_share_record_lock_duration;
+        share_record_lock_duration(time): Duration = Duration::from_secs(30), get_share_record_lock_duration;
 
         /// `share.delivery.count.limit`: the maximum number of delivery attempts for a record. Default 5, range 1 to 32767.
         "share.delivery.count.limit" in "1 to 32767" if |count| (1..=32_767).contains(count);
-        share_delivery_count_limit: i32 = 5;
-        fn share_delivery_count_limit(count: i32) = count, get_share_delivery_count_limit;
+        share_delivery_count_limit(count): i32 = 5, get_share_delivery_count_limit;
 
         /// `share.partition.max.record.locks`: the maximum number of records of a partition that are in flight, across all
         /// members. Default 2000, range 1 to 100000.
         "share.partition.max.record.locks" in "1 to 100000" if |count| (1..=100_000).contains(count);
-        share_partition_max_record_locks: usize = 2000;
-        fn share_partition_max_record_locks(count: usize) = count, get_share_partition_max_record_locks;
+        share_partition_max_record_locks(count): usize = 2000, get_share_partition_max_record_locks;
 
         /// `share.isolation.level`: which records of transactions are delivered. Default
         /// [`ReadUncommitted`](IsolationLevel::ReadUncommitted).
         "share.isolation.level" in "read_uncommitted or read_committed";
-        share_isolation_level: IsolationLevel = IsolationLevel::ReadUncommitted;
-        fn share_isolation_level(level: IsolationLevel) = level, get_share_isolation_level;
+        share_isolation_level(level): IsolationLevel = IsolationLevel::ReadUncommitted, get_share_isolation_level;
 
         /// `share.renew.acknowledge.enable`: whether members may renew the lock on a record. Default true.
         "share.renew.acknowledge.enable" in "true or false";
-        share_renew_acknowledge_enable: bool = true;
-        fn share_renew_acknowledge_enable(enable: bool) = enable, get_share_renew_acknowledge_enable;
+        share_renew_acknowledge_enable(enable): bool = true, get_share_renew_acknowledge_enable;
 
         /// `errors.deadletterqueue.topic.name`: the topic for records that have failed permanently. It is created when it is
         /// first needed. The default is `dlq.<group.id>`, and an empty name turns dead letters off. Names that start with `__`
@@ -112,89 +105,75 @@ settings! {
         /// `errors.deadletterqueue.copy.record.enable`: whether a dead letter includes the key, value and headers of the
         /// record. Otherwise it only gives the record's location. Default true; Kafka's default is false.
         "errors.deadletterqueue.copy.record.enable" in "true or false";
-        errors_deadletterqueue_copy_record_enable: bool = true;
-        fn errors_deadletterqueue_copy_record_enable(copy: bool) = copy, get_errors_deadletterqueue_copy_record_enable;
+        errors_deadletterqueue_copy_record_enable(copy): bool = true, get_errors_deadletterqueue_copy_record_enable;
 
         /// `share.retry.backoff.ms` (not a Kafka key): how long a record waits after its first failed delivery. After the nth
         /// it waits n⁴ times as long, plus or minus 10%, up to [`share_retry_backoff_max`](Self::share_retry_backoff_max). With
         /// the default of 1000, five attempts take six minutes. Range 0 (no wait) to 2147483647.
         "share.retry.backoff.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        share_retry_backoff: Duration = Duration::from_secs(1);
-        fn share_retry_backoff(time: Duration) = in_whole_millis(time), get_share_retry_backoff;
+        share_retry_backoff(time): Duration = Duration::from_secs(1), get_share_retry_backoff;
 
         /// `share.retry.backoff.max.ms` (not a Kafka key): the longest wait before a retry. Default 86400000 (1 day), range 0
         /// to 2147483647.
         "share.retry.backoff.max.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        share_retry_backoff_max: Duration = Duration::from_secs(86_400);
-        fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
+        share_retry_backoff_max(time): Duration = Duration::from_secs(86_400), get_share_retry_backoff_max;
 
         /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting
         /// for a retry, no new records are taken from it. Records that wait for their key do not count. Each takes about
         /// 60 bytes of memory. Reaching the limit is logged. Default 100000, range 100 to 10000000. For a queue, the
         /// value 100000 stands for the maximum, so that failing jobs do not stop healthy ones.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
-        share_partition_max_waiting_records: usize = 100_000;
-        fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
+        share_partition_max_waiting_records(count): usize = 100_000, get_share_partition_max_waiting_records;
 
         /// `share.order` (not a Kafka key): whether records with the same key are processed one at a time. Default
         /// [`None`](ShareOrder::None).
         "share.order" in "none or key";
-        share_order: ShareOrder = ShareOrder::None;
-        fn share_order(order: ShareOrder) = order, get_share_order;
+        share_order(order): ShareOrder = ShareOrder::None, get_share_order;
 
         /// `share.key.concurrency` (not a Kafka key): with `share.order=key`, how many records with the same key may be
         /// processed at a time. They start in the order of sending. Default 1, range 1 to 100000.
         "share.key.concurrency" in "1 to 100000" if |count| (1..=100_000).contains(count);
-        share_key_concurrency: usize = 1;
-        fn share_key_concurrency(count: usize) = count, get_share_key_concurrency;
+        share_key_concurrency(count): usize = 1, get_share_key_concurrency;
 
         /// `share.topic.order` (not a Kafka key): which of several topics supplies the next record. Default
         /// [`Rotate`](ShareTopicOrder::Rotate).
         "share.topic.order" in "rotate or subscription";
-        share_topic_order: ShareTopicOrder = ShareTopicOrder::Rotate;
-        fn share_topic_order(order: ShareTopicOrder) = order, get_share_topic_order;
+        share_topic_order(order): ShareTopicOrder = ShareTopicOrder::Rotate, get_share_topic_order;
 
         /// `share.rate.limit.records` (not a Kafka key): the maximum number of deliveries that start per
         /// [`share.rate.limit.period.ms`](Self::share_rate_limit_period), across all members. Default 0 (no limit), range 0 to
         /// 2147483647.
         "share.rate.limit.records" in "0 (no limit) to 2147483647" if |count| *count == 0 || is_count(count);
-        share_rate_limit_records: usize = 0;
-        fn share_rate_limit_records(count: usize) = count, get_share_rate_limit_records;
+        share_rate_limit_records(count): usize = 0, get_share_rate_limit_records;
 
         /// `share.rate.limit.period.ms` (not a Kafka key): the period of the rate limit. Default 1000, range 1 to 2147483647.
         "share.rate.limit.period.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
-        share_rate_limit_period: Duration = Duration::from_secs(1);
-        fn share_rate_limit_period(time: Duration) = in_whole_millis(time), get_share_rate_limit_period;
+        share_rate_limit_period(time): Duration = Duration::from_secs(1), get_share_rate_limit_period;
 
         /// `share.rate.limit.burst` (not a Kafka key): how many deliveries may start at once after an idle time. Default 1,
         /// which spaces them evenly. Range 1 to 2147483647.
         "share.rate.limit.burst" in "1 to 2147483647" if is_count;
-        share_rate_limit_burst: usize = 1;
-        fn share_rate_limit_burst(count: usize) = count, get_share_rate_limit_burst;
+        share_rate_limit_burst(count): usize = 1, get_share_rate_limit_burst;
 
         /// `queue.outcome.retention.ms` (not a Kafka key): how long a queue remembers at least how a job has ended, and its
         /// result. Default 86400000 (1 day), range 1000 to 2147483647.
         "queue.outcome.retention.ms" in "1000 to 2147483647 milliseconds"
             if |time| Duration::from_secs(1) <= *time && is_int_millis(time);
-        queue_outcome_retention: Duration = Duration::from_secs(86_400);
-        fn queue_outcome_retention(time: Duration) = in_whole_millis(time), get_queue_outcome_retention;
+        queue_outcome_retention(time): Duration = Duration::from_secs(86_400), get_queue_outcome_retention;
 
         /// `queue.result.max.bytes` (not a Kafka key): the size limit of a job's result. Default 65536, range 0 to 1048576.
         "queue.result.max.bytes" in "0 to 1048576" if |len| *len <= 1 << 20;
-        queue_result_max_bytes: usize = 64 << 10;
-        fn queue_result_max_bytes(len: usize) = len, get_queue_result_max_bytes;
+        queue_result_max_bytes(len): usize = 64 << 10, get_queue_result_max_bytes;
 
         /// `queue.unique.max.keys` (not a Kafka key): how many keys the unique and replaceable jobs of a queue may hold. Each
         /// takes up to 64 bytes of memory. Default 1000000, range 1 to 2147483647.
         "queue.unique.max.keys" in "1 to 2147483647" if is_count;
-        queue_unique_max_keys: usize = 1_000_000;
-        fn queue_unique_max_keys(count: usize) = count, get_queue_unique_max_keys;
+        queue_unique_max_keys(count): usize = 1_000_000, get_queue_unique_max_keys;
 
         /// `queue.cancel.grace.ms` (not a Kafka key): how long an async handler may continue after its job was cancelled,
         /// before its future is dropped. Default 10000, range 0 to 2147483647.
         "queue.cancel.grace.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
-        queue_cancel_grace: Duration = Duration::from_secs(10);
-        fn queue_cancel_grace(time: Duration) = in_whole_millis(time), get_queue_cancel_grace;
+        queue_cancel_grace(time): Duration = Duration::from_secs(10), get_queue_cancel_grace;
     } without keys {
         others: PropertiesWithoutField = PropertiesWithoutField::default();
     }
@@ -210,9 +189,6 @@ const PER_MEMBER_CONFIG_KEYS: [&str; 6] = [
     "share.acquire.mode",
 ];
 
-/// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
-const GROUP_ID_LEN_MAX: usize = 32_767;
-
 const SHARE_CONSUMER_CLIENT_KEYS: ClientKeys<ShareConsumerConfig> = ClientKeys {
     client: "share consumer",
     fields: SHARE_CONSUMER_KEYS,
@@ -224,7 +200,7 @@ const SHARE_CONSUMER_CLIENT_KEYS: ClientKeys<ShareConsumerConfig> = ClientKeys {
 impl ShareConsumerConfig {
     /// Creates a configuration with the defaults.
     pub fn new() -> Self {
-        ShareConsumerConfig::defaults()
+        ShareConsumerConfig::default()
     }
 
     /// Parses keys and values, such as `("max.poll.records", "100")`, in the same way as
@@ -258,22 +234,11 @@ impl ShareConsumerConfig {
 
     pub(crate) fn check(&self) -> Result<()> {
         keys::check_value_ranges(SHARE_CONSUMER_KEYS, self)?;
-        let group = self.get_group_id();
-        if group.trim().is_empty() {
-            return Err(Error::new(ErrorKind::InvalidGroupId));
-        }
-        if GROUP_ID_LEN_MAX < group.len() {
-            return Err(invalid_config_error("group.id", group, "at most 32767 bytes"));
-        }
-        Ok(())
+        check_group_id(self.get_group_id())
     }
 
     pub(crate) fn get_group_id(&self) -> &str {
         self.group_id.as_deref().unwrap_or_default()
-    }
-
-    pub(crate) fn get_client_id(&self) -> &str {
-        &self.client_id
     }
 
     /// Returns the name of the dead letter topic, or `None` if dead letters are turned off.
@@ -295,11 +260,5 @@ impl ShareConsumerConfig {
     pub(crate) fn group_properties(&self) -> Vec<(&'static str, String)> {
         let properties = keys::to_properties(SHARE_CONSUMER_KEYS, self);
         properties.into_iter().filter(|(key, _)| !PER_MEMBER_CONFIG_KEYS.contains(key)).collect()
-    }
-}
-
-impl Default for ShareConsumerConfig {
-    fn default() -> Self {
-        ShareConsumerConfig::new()
     }
 }

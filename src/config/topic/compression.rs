@@ -3,7 +3,10 @@
 use std::fmt;
 
 use super::settings::TopicConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::config::keys::invalid_config_error;
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
 use crate::types::Compression;
 
 /// How a topic's batches are compressed on disk: as their producer compressed them, or all with the same codec.
@@ -84,11 +87,11 @@ impl TopicConfig {
     /// a build with more codecs can still be opened.
     pub(crate) fn check_codec(&self) -> Result<()> {
         match self.compression_type {
-            TopicCompression::Codec(codec) if !codec.is_supported() => Err(Error::new(ErrorKind::InvalidConfig {
-                key: "compression.type".to_owned(),
-                value: codec.name().to_owned(),
-                expected: "a codec that this build has: enable the Cargo feature gzip, snappy, lz4 or zstd",
-            })),
+            TopicCompression::Codec(codec) if !codec.is_supported() => Err(invalid_config_error(
+                "compression.type",
+                codec.name(),
+                "a codec that this build has: enable the Cargo feature gzip, snappy, lz4 or zstd",
+            )),
             _ => Ok(()),
         }
     }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
-use crate::config::keys::{self, whole_millis};
-use crate::error::{Error, ErrorKind, Result};
+use crate::config::keys::{self, invalid_config_error, whole_millis};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
 use crate::types::Durability;
 
 impl TopicConfig {
@@ -23,7 +25,7 @@ impl TopicConfig {
     /// `durability` is `fsync`, `flush.ms` is one second (it matters for `durability=interval` only), and
     /// `segment.bytes` is 128 MiB.
     pub fn new() -> Self {
-        TopicConfig::defaults()
+        TopicConfig::default()
     }
 
     /// Parses Kafka's topic properties, such as `("segment.bytes", "1048576")`. Missing keys keep their default. If a
@@ -86,11 +88,11 @@ impl TopicConfig {
     /// Fails if `min.compaction.lag.ms` exceeds `max.compaction.lag.ms`. Follows Kafka's `LogConfig.validateValues`.
     fn check_compaction_lags(&self) -> Result<()> {
         if self.max_compaction_lag < self.min_compaction_lag {
-            return Err(Error::new(ErrorKind::InvalidConfig {
-                key: "min.compaction.lag.ms".to_owned(),
-                value: whole_millis(self.min_compaction_lag).to_string(),
-                expected: "at most max.compaction.lag.ms",
-            }));
+            return Err(invalid_config_error(
+                "min.compaction.lag.ms",
+                &whole_millis(self.min_compaction_lag).to_string(),
+                "at most max.compaction.lag.ms",
+            ));
         }
         Ok(())
     }
@@ -100,11 +102,11 @@ impl TopicConfig {
     fn check_interval_durability_has_flush_limit(&self) -> Result<()> {
         let unbounded = self.flush_interval == NO_LIMIT && self.flush_messages == i64::MAX as u64;
         if self.durability == Durability::Interval && unbounded {
-            return Err(Error::new(ErrorKind::InvalidConfig {
-                key: "flush.ms".to_owned(),
-                value: whole_millis(self.flush_interval).to_string(),
-                expected: "flush.ms or flush.messages to be set, because durability=interval needs a sync trigger",
-            }));
+            return Err(invalid_config_error(
+                "flush.ms",
+                &whole_millis(self.flush_interval).to_string(),
+                "flush.ms or flush.messages to be set, because durability=interval needs a sync trigger",
+            ));
         }
         Ok(())
     }
@@ -138,12 +140,6 @@ impl TopicConfig {
     /// Returns `min.cleanable.dirty.ratio`, from 0 to 1.
     pub fn get_min_cleanable_dirty_ratio(&self) -> f64 {
         self.min_cleanable_dirty_ratio.0
-    }
-}
-
-impl Default for TopicConfig {
-    fn default() -> Self {
-        TopicConfig::new()
     }
 }
 

@@ -47,8 +47,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "segment.bytes" in "1048576 to 2147483647 bytes" if |bytes| (1 << 20..=I32_MAX).contains(bytes);
-        segment_bytes: u64 = 128 << 20;
-        fn segment_bytes(bytes: u64) = bytes;
+        segment_bytes(bytes): u64 = 128 << 20;
 
         /// `internal.segment.bytes`: overrides [`segment.bytes`](TopicConfig::segment_bytes) and allows smaller values. It is
         /// for tests that need many segments from few records, not for production. Not set by default, range 256 to 2147483647.
@@ -80,8 +79,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "segment.ms" in "1 to 9223372036854775807 milliseconds" if |age| !age.is_zero();
-        segment_age: Duration = Duration::from_secs(7 * 24 * 3600);
-        fn segment_age(age: Duration) = in_whole_millis(age), get_segment_age;
+        segment_age(age): Duration = Duration::from_secs(7 * 24 * 3600), get_segment_age;
 
         /// `segment.jitter.ms`: each segment rolls by age up to this much earlier, at random, so that partitions do not all
         /// roll together. Values above `segment.ms` are capped. Default 0, range 0 to no limit.
@@ -93,8 +91,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "segment.jitter.ms" in "0 to 9223372036854775807 milliseconds";
-        segment_jitter: Duration = Duration::ZERO;
-        fn segment_jitter(jitter: Duration) = in_whole_millis(jitter), get_segment_jitter;
+        segment_jitter(jitter): Duration = Duration::ZERO, get_segment_jitter;
 
         /// `segment.roll.timer` (not a Kafka key): whether the active segment also rolls `segment.ms` after its first append,
         /// even if no more records arrive. Default `false`: as in Kafka, only an append rolls a segment.
@@ -108,8 +105,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "segment.roll.timer" in "true or false";
-        segment_roll_timer: bool = false;
-        fn segment_roll_timer(on: bool) = on, get_segment_roll_timer;
+        segment_roll_timer(on): bool = false, get_segment_roll_timer;
 
         /// `preallocate`: whether the active segment's `.log` file reserves `segment.bytes` of disk space at its first append.
         /// Unused space is released when the segment rolls or the log closes. Default `false`.
@@ -125,8 +121,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "preallocate" in "true or false";
-        preallocate: bool = false;
-        fn preallocate(on: bool) = on, get_preallocate;
+        preallocate(on): bool = false, get_preallocate;
 
         /// `index.interval.bytes`: the number of log bytes between two entries of the offset and time indexes. Default 4096,
         /// range 0 (an entry for each append) to 2147483647.
@@ -140,8 +135,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "index.interval.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX;
-        index_interval_bytes: u64 = 4096;
-        fn index_interval_bytes(bytes: u64) = bytes, get_index_interval_bytes;
+        index_interval_bytes(bytes): u64 = 4096, get_index_interval_bytes;
 
         /// `max.message.bytes`: the maximum size of a stored batch, after compression and including its header. Default 1048588
         /// (1 MiB and 12 bytes), range 0 to 2147483647.
@@ -155,8 +149,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "max.message.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
-        max_message_bytes: usize = MAX_MESSAGE_BYTES_DEFAULT;
-        fn max_message_bytes(bytes: usize) = bytes, get_max_message_bytes;
+        max_message_bytes(bytes): usize = MAX_MESSAGE_BYTES_DEFAULT, get_max_message_bytes;
 
         /// `compression.type`: how stored batches are compressed. The values are `producer`, `uncompressed`, `gzip`, `snappy`,
         /// `lz4` and `zstd`. The default, `producer`, keeps the producer's choice. Creating or altering a topic fails if this
@@ -185,8 +178,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "compression.gzip.level" in "1 to 9, or -1 for the default" if |level| *level == -1 || (1..=9).contains(level);
-        compression_gzip_level: i32 = -1;
-        fn compression_gzip_level(level: i32) = level;
+        compression_gzip_level(level): i32 = -1;
 
         /// `compression.lz4.level`: accepted and stored, but has no effect. Every level uses lz4's fast compressor, as Kafka's
         /// default level does. Default 9, range 1 to 17.
@@ -197,8 +189,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "compression.lz4.level" in "1 to 17" if |level| (1..=17).contains(level);
-        compression_lz4_level: i32 = 9;
-        fn compression_lz4_level(level: i32) = level;
+        compression_lz4_level(level): i32 = 9;
 
         /// `compression.zstd.level`: the level that is used if the topic's `compression.type` is `zstd`. Default 3, range
         /// -131072 to 22.
@@ -211,8 +202,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "compression.zstd.level" in "-131072 to 22" if |level| (-131_072..=22).contains(level);
-        compression_zstd_level: i32 = 3;
-        fn compression_zstd_level(level: i32) = level;
+        compression_zstd_level(level): i32 = 3;
 
         /// `message.timestamp.type`: whether a record keeps its producer's timestamp (`CreateTime`, the default) or gets the
         /// time of the append (`LogAppendTime`).
@@ -226,8 +216,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "message.timestamp.type" in "CreateTime or LogAppendTime";
-        message_timestamp_type: TimestampType = TimestampType::CreateTime;
-        fn message_timestamp_type(timestamp_type: TimestampType) = timestamp_type, get_message_timestamp_type;
+        message_timestamp_type(timestamp_type): TimestampType = TimestampType::CreateTime, get_message_timestamp_type;
 
         /// `message.timestamp.before.max.ms`: how far a record's timestamp may be in the past. Older records are rejected with
         /// [`ErrorKind::InvalidTimestamp`]. Ignored with `LogAppendTime`. Default no limit, range 0 to no limit.
@@ -242,8 +231,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "message.timestamp.before.max.ms" in "0 to 9223372036854775807 milliseconds";
-        message_timestamp_before_max: Duration = NO_LIMIT;
-        fn message_timestamp_before_max(limit: Duration) = in_whole_millis(limit), get_message_timestamp_before_max;
+        message_timestamp_before_max(limit): Duration = NO_LIMIT, get_message_timestamp_before_max;
 
         /// `message.timestamp.after.max.ms`: how far a record's timestamp may be in the future. Later records are rejected with
         /// [`ErrorKind::InvalidTimestamp`]. Ignored with `LogAppendTime`. Default 3600000 (1 hour), range 0 to no limit.
@@ -258,8 +246,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "message.timestamp.after.max.ms" in "0 to 9223372036854775807 milliseconds";
-        message_timestamp_after_max: Duration = Duration::from_secs(3600);
-        fn message_timestamp_after_max(limit: Duration) = in_whole_millis(limit), get_message_timestamp_after_max;
+        message_timestamp_after_max(limit): Duration = Duration::from_secs(3600), get_message_timestamp_after_max;
 
         /// `cleanup.policy`: which records are deleted: old ones (`delete`), replaced ones (`compact`), both, or none.
         /// The default is `delete`. `compact,delete` selects both, and the empty string none. See
@@ -279,8 +266,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "cleanup.policy" in "delete, compact, both of them (separated by a comma), or empty";
-        cleanup_policy: CleanupPolicy = CleanupPolicy::Delete;
-        fn cleanup_policy(policy: CleanupPolicy) = policy, get_cleanup_policy;
+        cleanup_policy(policy): CleanupPolicy = CleanupPolicy::Delete, get_cleanup_policy;
 
         /// `retention.ms`: with `cleanup.policy=delete`, a segment is deleted when its newest record is older than this. `None`
         /// keeps records forever. Default 604800000 (7 days), range 0 and up, or -1 for `None`.
@@ -328,8 +314,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "delete.retention.ms" in "0 to 9223372036854775807 milliseconds";
-        delete_retention: Duration = Duration::from_secs(24 * 3600);
-        fn delete_retention(time: Duration) = in_whole_millis(time), get_delete_retention;
+        delete_retention(time): Duration = Duration::from_secs(24 * 3600), get_delete_retention;
 
         /// `min.cleanable.dirty.ratio`: with `cleanup.policy=compact`, a log is compacted when more than this share of its
         /// bytes is new since the last compaction. The active segment does not count. Default 0.5, range 0 to 1.
@@ -359,8 +344,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "min.compaction.lag.ms" in "0 to 9223372036854775807 milliseconds";
-        min_compaction_lag: Duration = Duration::ZERO;
-        fn min_compaction_lag(lag: Duration) = in_whole_millis(lag), get_min_compaction_lag;
+        min_compaction_lag(lag): Duration = Duration::ZERO, get_min_compaction_lag;
 
         /// `max.compaction.lag.ms`: with `cleanup.policy=compact`, a log is compacted when records outside its active segment
         /// have waited this long, regardless of `min.cleanable.dirty.ratio`. Default no limit, range 1 ms to no limit, and at
@@ -376,8 +360,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "max.compaction.lag.ms" in "1 to 9223372036854775807 milliseconds" if |lag| !lag.is_zero();
-        max_compaction_lag: Duration = NO_LIMIT;
-        fn max_compaction_lag(lag: Duration) = in_whole_millis(lag), get_max_compaction_lag;
+        max_compaction_lag(lag): Duration = NO_LIMIT, get_max_compaction_lag;
 
         /// `durability` (not a Kafka key): what an acknowledged record survives. The values are `os`, `interval` and `fsync`.
         /// Default `fsync`.
@@ -391,8 +374,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "durability" in "os, interval or fsync";
-        durability: Durability = Durability::Fsync;
-        fn durability(durability: Durability) = durability, get_durability;
+        durability(durability): Durability = Durability::Fsync, get_durability;
 
         /// `flush.ms`: with `durability=interval`, the longest time that an acknowledged record waits for its sync. Mode
         /// `interval` needs a limit here or in [`flush_messages`](TopicConfig::flush_messages). The other modes ignore it,
@@ -407,8 +389,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "flush.ms" in "0 to 9223372036854775807 milliseconds";
-        flush_interval: Duration = Duration::from_secs(1);
-        fn flush_interval(interval: Duration) = in_whole_millis(interval), get_flush_interval;
+        flush_interval(interval): Duration = Duration::from_secs(1), get_flush_interval;
 
         /// `flush.messages`: with `durability=interval`, the maximum number of unsynced records in a partition. The other modes
         /// ignore it. Default 9223372036854775807 (no limit), range 1 to that value.
@@ -422,8 +403,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "flush.messages" in "1 to 9223372036854775807 records" if |count| (1..=i64::MAX as u64).contains(count);
-        flush_messages: u64 = i64::MAX as u64;
-        fn flush_messages(count: u64) = count, get_flush_messages;
+        flush_messages(count): u64 = i64::MAX as u64, get_flush_messages;
 
         /// `on.corruption` (not a Kafka key): what happens if opening a log finds corruption in data that had been synced. The
         /// values are `fail`, `truncate` and `quarantine`. Default `fail`.
@@ -438,8 +418,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "on.corruption" in "fail, truncate or quarantine";
-        on_corruption: OnCorruption = OnCorruption::Fail;
-        fn on_corruption(choice: OnCorruption) = choice, get_on_corruption;
+        on_corruption(choice): OnCorruption = OnCorruption::Fail, get_on_corruption;
 
         /// `retention.share.hold` (not a Kafka key): whether retention and compaction keep records that a [share
         /// group](crate::queue) has not finished. If the topic has no share group, they then delete nothing. Default false.
@@ -453,8 +432,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "retention.share.hold" in "true or false";
-        retention_share_hold: bool = false;
-        fn retention_share_hold(hold: bool) = hold, get_retention_share_hold;
+        retention_share_hold(hold): bool = false, get_retention_share_hold;
 
         /// `errors.deadletterqueue.group.enable`: accepted and stored, but has no effect. In Kafka it allows share groups to
         /// write dead letters to the topic. Here one application owns all topics. Default false.
@@ -465,8 +443,7 @@ settings! {
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
         "errors.deadletterqueue.group.enable" in "true or false";
-        errors_deadletterqueue_group_enable: bool = false;
-        fn errors_deadletterqueue_group_enable(enable: bool) = enable, get_errors_deadletterqueue_group_enable;
+        errors_deadletterqueue_group_enable(enable): bool = false, get_errors_deadletterqueue_group_enable;
     }
     without keys {
         explicit: ExplicitSettings = ExplicitSettings::default();
