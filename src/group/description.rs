@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use super::classic::ClassicState;
-use super::modern::ConsumerGroupState;
 use crate::client_types::OffsetAndMetadata;
 use crate::types::{Offset, TopicPartition};
 
@@ -42,29 +40,6 @@ pub enum GroupState {
     /// Only the process that has the directory open knows the state. A [`ReadOnlyBroker`](crate::ReadOnlyBroker)
     /// reports this for share groups.
     Unknown,
-}
-
-impl From<ClassicState> for GroupState {
-    fn from(state: ClassicState) -> Self {
-        match state {
-            ClassicState::Empty => GroupState::Empty,
-            ClassicState::PreparingRebalance => GroupState::PreparingRebalance,
-            ClassicState::CompletingRebalance => GroupState::CompletingRebalance,
-            ClassicState::Stable => GroupState::Stable,
-            ClassicState::Dead => GroupState::Dead,
-        }
-    }
-}
-
-impl From<ConsumerGroupState> for GroupState {
-    fn from(state: ConsumerGroupState) -> Self {
-        match state {
-            ConsumerGroupState::Empty => GroupState::Empty,
-            ConsumerGroupState::Assigning => GroupState::Assigning,
-            ConsumerGroupState::Reconciling => GroupState::Reconciling,
-            ConsumerGroupState::Stable => GroupState::Stable,
-        }
-    }
 }
 
 /// Formats the state with Kafka's name.

@@ -5,15 +5,16 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::classic::{ClassicConfig, ClassicGroup, ClassicState};
+use super::classic::{ClassicConfig, ClassicGroup};
 use super::coordinator::share::ShareGroupMetadata;
 use super::event::{EventTime, GroupError, MemberIdentity};
 use super::member::PROTOCOL_TYPE;
-use super::modern::{ConsumerGroupState, ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
+use super::modern::{ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
 use crate::client_types::OffsetAndMetadata;
 use crate::collections::{HashMap, HashSet};
+use crate::group::GroupState;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -171,8 +172,8 @@ impl Group {
     pub(super) fn is_empty(&self) -> bool {
         match &self.kind {
             GroupKind::Simple | GroupKind::Share(_) => true,
-            GroupKind::Classic(group) => group.state() == ClassicState::Empty,
-            GroupKind::Modern(group) => group.state() == ConsumerGroupState::Empty,
+            GroupKind::Classic(group) => group.state() == GroupState::Empty,
+            GroupKind::Modern(group) => group.state() == GroupState::Empty,
         }
     }
 
@@ -220,8 +221,8 @@ impl Group {
             GroupKind::Modern(group) => return Some(group.topics().into_iter().map(str::to_owned).collect()),
         };
         match group.state() {
-            ClassicState::Empty => Some(HashSet::default()),
-            ClassicState::Stable if group.protocol_type() == PROTOCOL_TYPE => {
+            GroupState::Empty => Some(HashSet::default()),
+            GroupState::Stable if group.protocol_type() == PROTOCOL_TYPE => {
                 let mut topics = HashSet::default();
                 for subscription in group.subscriptions() {
                     topics

@@ -330,6 +330,14 @@ impl GroupStateMachine {
         }
         let group = self.groups.get_mut(name).expect("the group must be in the map, because it was just inserted");
         let outcome = change(group);
+        if Self::reschedule_after_change(&mut self.deadlines, name, group) {
+            self.remove_group(name);
+        }
+        outcome
+    }
+
+    /// Updates the group's entry in `deadlines`. Returns whether the group has no state left.
+    fn reschedule_after_change(deadlines: &mut BTreeSet<(Instant, String)>, name: &str, group: &mut Group) -> bool {
         if matches!(&group.kind, GroupKind::Modern(group) if group.has_no_records()) {
             group.kind = GroupKind::Simple;
         }
@@ -337,18 +345,19 @@ impl GroupStateMachine {
         let deadline = group.next_deadline().filter(|_| !has_no_state);
         if deadline != group.scheduled_timer_deadline {
             if let Some(former) = group.scheduled_timer_deadline {
-                self.deadlines.remove(&(former, name.to_owned()));
+                deadlines.remove(&(former, name.to_owned()));
             }
-            self.deadlines.extend(deadline.map(|deadline| (deadline, name.to_owned())));
+            deadlines.extend(deadline.map(|deadline| (deadline, name.to_owned())));
             group.scheduled_timer_deadline = deadline;
         }
-        if has_no_state && let Some(group) = self.groups.remove(name) {
-            group
-                .subscribed_at_metadata_version
-                .keys()
-                .for_each(|subscription| self.groups_by_subscribed_topic.remove(subscription, name));
+        has_no_state
+    }
+
+    fn remove_group(&mut self, name: &str) {
+        let Some(group) = self.groups.remove(name) else { return };
+        for subscription in group.subscribed_at_metadata_version.keys() {
+            self.groups_by_subscribed_topic.remove(subscription, name);
         }
-        outcome
     }
 
     /// Validates an offset commit and returns its records. `member` is `None` for a consumer with manually assigned
@@ -520,9 +529,7 @@ impl GroupStateMachine {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: name.to_owned() }));
         }
         let stored = group.into_iter().flat_map(|group| group.offsets.keys().cloned());
-        let pending_commits =
-            pending_commits.groups_and_partitions().filter(|(group, _)| *group == name).map(|(_, partition)| partition);
-        let partitions: BTreeSet<_> = stored.chain(pending_commits).collect();
+        let partitions: BTreeSet<_> = stored.chain(pending_commits.partitions_of(name)).collect();
         let offset_tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
         let records: Vec<_> = offset_tombstones
             .chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten())
@@ -575,15 +582,8 @@ fn commit_record(
         let kind = ErrorKind::OffsetMetadataTooLarge { len, limit: metadata_len_max };
         return Err(Error::new(kind).in_partition(partition));
     }
-    let committed = CommittedOffset {
-        offset: offset.offset(),
-        leader_epoch: offset.leader_epoch(),
-        metadata: offset.metadata().to_owned(),
-        commit_timestamp: now,
-        expire_timestamp: None,
-        topic_id: None,
-    };
-    Ok(offset_record(group, partition, Some(committed)))
+    let committed = CommittedOffset::new(offset.offset(), offset.metadata(), now);
+    Ok(offset_record(group, partition, Some(CommittedOffset { leader_epoch: offset.leader_epoch(), ..committed })))
 }
 
 #[cfg(test)]

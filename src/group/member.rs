@@ -79,6 +79,15 @@ struct MemberLivenessState {
 }
 
 impl MemberLivenessState {
+    /// Records that the member is in the group as `identity`. Returns when the timer must next check it.
+    fn start_heartbeats(&mut self, identity: MemberIdentity, first_heartbeat: Instant) -> Instant {
+        self.identity = Some(identity);
+        self.member_id_of_pending_join = None;
+        self.are_heartbeats_enabled = true;
+        self.next_heartbeat = first_heartbeat;
+        first_heartbeat.min(self.poll_deadline)
+    }
+
     fn record_heartbeat(&mut self, now: Instant) {
         self.heartbeat_count_and_last_time = (self.heartbeat_count_and_last_time.0 + 1, Some(now));
     }
@@ -158,15 +167,12 @@ impl MemberSharedWithCoordinator {
         if known.or(state.member_id_of_pending_join.as_ref()) != Some(&joined.member_id) {
             return None;
         }
-        state.identity = Some(MemberIdentity {
-            member_id: joined.member_id.clone(),
-            instance_id: self.settings.instance_id.clone(),
-            generation: joined.generation,
-        });
-        state.member_id_of_pending_join = None;
-        state.are_heartbeats_enabled = true;
-        state.next_heartbeat = now + self.settings.heartbeat_interval;
-        Some(state.next_heartbeat.min(state.poll_deadline))
+        Some(state.start_heartbeats(self.identity_in(joined), now + self.settings.heartbeat_interval))
+    }
+
+    fn identity_in(&self, joined: &JoinGroupResponse) -> MemberIdentity {
+        let instance_id = self.settings.instance_id.clone();
+        MemberIdentity { member_id: joined.member_id.clone(), instance_id, generation: joined.generation }
     }
 
     /// Sets `has_group_change_notification` and wakes the member, so that it checks for a rebalance or a new
@@ -284,11 +290,7 @@ impl InProcessMember {
 
     /// Sends a classic `SyncGroup` request. The leader passes the assignments of all members.
     pub(crate) fn sync(&self, joined: &JoinGroupResponse, assignments: Vec<(String, Vec<u8>)>) -> Arc<PendingResponse> {
-        let member = MemberIdentity {
-            member_id: joined.member_id.clone(),
-            instance_id: self.shared.settings.instance_id.clone(),
-            generation: joined.generation,
-        };
+        let member = self.shared.identity_in(joined);
         let (protocol_type, protocol) = (Some(PROTOCOL_TYPE.to_owned()), joined.protocol.clone());
         let request = SyncGroup { member, protocol_type, protocol, assignments };
         self.coordinator.sync(&self.shared.settings.group, self.new_pending_response(), request)
@@ -329,13 +331,9 @@ impl InProcessMember {
         };
         let next_check = {
             let mut state = self.shared.state.lock();
-            state.identity = Some(identity);
-            state.member_id_of_pending_join = None;
-            state.are_heartbeats_enabled = true;
             state.heartbeat_interval = response.heartbeat_interval;
-            state.next_heartbeat = now + response.heartbeat_interval;
             state.record_heartbeat(now);
-            state.next_heartbeat.min(state.poll_deadline)
+            state.start_heartbeats(identity, now + response.heartbeat_interval)
         };
         self.coordinator.schedule_member_liveness_check(&self.shared, next_check);
         Ok(response.assignment)
@@ -367,14 +365,8 @@ impl InProcessMember {
         still_owned: bool,
     ) -> Result<PendingWrite, GroupError> {
         let identity = self.identity().ok_or(GroupError::UnknownMemberId)?;
-        self.coordinator.commit(
-            &self.shared.settings.group,
-            Some(&identity),
-            offsets,
-            source_partitions,
-            is_awaited,
-            still_owned,
-        )
+        let group = &self.shared.settings.group;
+        self.coordinator.commit(group, Some(&identity), offsets, source_partitions, is_awaited, still_owned)
     }
 
     /// Returns whether the member has exceeded `max.poll.interval.ms`.

@@ -36,36 +36,33 @@ impl MemberMemoryBudget {
     /// the limit, fails with an error that makes the client retry.
     pub(crate) fn reserve_bytes(&self, coordinator: &GroupCoordinator, len: usize) -> Result<(), GroupError> {
         let limit_bytes = if len <= SMALL_REQUEST_MAX_BYTES { self.limit_bytes } else { self.limit_bytes / 2 };
-        let ((used_bytes_and_recount_time, counted_at), now) =
+        let ((used_bytes, counted_at), now) =
             (&mut *self.used_bytes_and_recount_time.lock(), coordinator.clock.instant());
-        if limit_bytes < *used_bytes_and_recount_time
-            && counted_at.is_none_or(|at| at + MIN_MEMORY_RECOUNT_INTERVAL <= now)
-        {
-            (*used_bytes_and_recount_time, *counted_at) = (count_member_bytes(coordinator), Some(now));
-            if limit_bytes < *used_bytes_and_recount_time {
+        if limit_bytes < *used_bytes && counted_at.is_none_or(|at| at + MIN_MEMORY_RECOUNT_INTERVAL <= now) {
+            (*used_bytes, *counted_at) = (count_member_bytes(coordinator), Some(now));
+            if limit_bytes < *used_bytes {
                 tracing::warn!(
-                    "the metadata of group members takes {used_bytes_and_recount_time} bytes, which exceeds its memory budget; new \
+                    "the metadata of group members takes {used_bytes} bytes, which exceeds its memory budget; new \
                      members are rejected until sessions expire; raise queued.max.request.bytes to admit more"
                 );
             }
         }
-        if limit_bytes < *used_bytes_and_recount_time {
+        if limit_bytes < *used_bytes {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        *used_bytes_and_recount_time += len + MEMBER_OVERHEAD_BYTES;
+        *used_bytes += len + MEMBER_OVERHEAD_BYTES;
         Ok(())
     }
 }
 
 fn count_member_bytes(coordinator: &GroupCoordinator) -> usize {
-    let of_group = |name: &String| match coordinator.state().machine.group(name).map(|group| &group.kind) {
-        Some(GroupKind::Classic(group)) if 0 < group.size() => {
-            name.len() + group.size() * MEMBER_OVERHEAD_BYTES + group.member_data_bytes()
-        }
-        Some(GroupKind::Modern(group)) if 0 < group.size() => {
-            name.len() + group.size() * MEMBER_OVERHEAD_BYTES + group.member_data_bytes()
-        }
-        _ => 0,
+    let of_group = |name: &String| {
+        let (members, bytes) = match coordinator.state().machine.group(name).map(|group| &group.kind) {
+            Some(GroupKind::Classic(group)) => (group.size(), group.member_data_bytes()),
+            Some(GroupKind::Modern(group)) => (group.size(), group.member_data_bytes()),
+            _ => (0, 0),
+        };
+        if members == 0 { 0 } else { name.len() + members * MEMBER_OVERHEAD_BYTES + bytes }
     };
     let names = coordinator.state().machine.group_names();
     names.iter().map(of_group).sum()

@@ -163,22 +163,13 @@ impl OffsetsLog {
         Ok(())
     }
 
-    /// Appends `records`, which must all belong to `partition`, in as many batches as they need. Returns the offset of
-    /// each appended record, and the error that stopped the rest, if any.
+    /// Appends `records`, which must all belong to `partition`, in as many batches as they need, and inside the
+    /// transaction of `producer` if one is given. Returns the offset of each appended record, and the error that
+    /// stopped the rest, if any.
     ///
     /// Does not sync. After releasing its locks, the caller syncs if it needs to, and then
     /// [wakes](Partition::wake_waiters) the partition's waiters.
     pub(super) fn append(
-        &self,
-        partition: &Arc<Partition>,
-        records: &[CoordinatorRecord],
-        synced_by_caller: bool,
-    ) -> (Vec<Offset>, Result<()>) {
-        self.append_in_optional_transaction(None, partition, records, synced_by_caller)
-    }
-
-    /// Like [`append`](OffsetsLog::append), but inside the transaction of `producer` if one is given.
-    pub(super) fn append_in_optional_transaction(
         &self,
         producer: Option<ProducerIdAndEpoch>,
         partition: &Arc<Partition>,

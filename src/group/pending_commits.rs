@@ -92,6 +92,11 @@ impl CommitsAwaitingDurability {
         })
     }
 
+    /// Returns the partitions for which `group` has pending commits.
+    pub(super) fn partitions_of(&self, group: &str) -> impl Iterator<Item = TopicPartition> {
+        self.groups_and_partitions().filter(move |(name, _)| *name == group).map(|(_, partition)| partition)
+    }
+
     /// Returns the group and partition of each commit that has not taken effect, including those in open transactions.
     pub(super) fn groups_and_partitions(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
         let records = self.queue_by_offsets_partition.values().flat_map(|queue| &queue.records);

@@ -1,9 +1,7 @@
 //! Read-only access to the groups of a directory that another process has open, by replaying `__consumer_offsets`.
 
-use std::cell::LazyCell;
-
 use super::coordinator::administration::{
-    SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, group_not_found, listing,
+    LazyTopicNames, SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, group_not_found, listing,
 };
 use super::description::{GroupDescription, GroupListing, GroupState};
 use super::event::EventTime;
@@ -13,9 +11,9 @@ use super::offsets_log::replay;
 use super::record::TopicWithShareState;
 use crate::collections::HashMap;
 use crate::config::BrokerConfig;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, OFFSETS_TOPIC, Partition, partition_for_group};
+use crate::topic::{DirectoryLayout, OFFSETS_TOPIC, Partition, none_if_unknown, partition_for_group};
 use crate::types::TopicPartition;
 
 /// A snapshot of the groups in `__consumer_offsets`. A member is listed until a record shows that it has left.
@@ -28,31 +26,22 @@ pub(crate) struct GroupsSnapshot<'p> {
 impl<'p> GroupsSnapshot<'p> {
     /// Reads all groups. Fails if any partition of `__consumer_offsets` cannot be read.
     pub(crate) fn read_all(layout: &'p DirectoryLayout) -> Result<Self> {
-        Self::read(layout, |count| 0..count)
+        Self::read(layout, None)
     }
 
     /// Reads the partition of `__consumer_offsets` that stores `group`, including the other groups in it.
     pub(crate) fn read_one(layout: &'p DirectoryLayout, group: &str) -> Result<Self> {
-        Self::read(layout, |count| {
-            let number = partition_for_group(group, count);
-            number..number + 1
-        })
+        Self::read(layout, Some(group))
     }
 
-    fn read(
-        layout: &'p DirectoryLayout,
-        select_offsets_partitions: impl FnOnce(i32) -> std::ops::Range<i32>,
-    ) -> Result<Self> {
+    fn read(layout: &'p DirectoryLayout, only_group: Option<&str>) -> Result<Self> {
         let mut machine = GroupStateMachine::new(BrokerConfig::new());
-        let count = match layout.describe(OFFSETS_TOPIC) {
-            Ok(topic) => topic.partitions(),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-                return Ok(GroupsSnapshot { layout, machine });
-            }
-            Err(error) => return Err(error),
+        let Some(topic) = none_if_unknown(layout.describe(OFFSETS_TOPIC))? else {
+            return Ok(GroupsSnapshot { layout, machine });
         };
         let instant = layout.clock.instant();
-        for number in select_offsets_partitions(count) {
+        let only_partition = only_group.map(|group| partition_for_group(group, topic.partitions()));
+        for number in only_partition.map_or(0..topic.partitions(), |number| number..number + 1) {
             let partition = layout.open_read_only(&TopicPartition::new(OFFSETS_TOPIC, number))?;
             replay(&partition, &mut |record, timestamp| machine.apply(record, EventTime { instant, timestamp }))?;
         }
@@ -72,7 +61,7 @@ impl<'p> GroupsSnapshot<'p> {
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         let group = self.machine.group(name).ok_or_else(|| group_not_found(name))?;
-        let names = LazyCell::new(|| self.layout.topic_names_by_id().unwrap_or_default());
+        let names = LazyTopicNames::new(Box::new(|| self.layout.topic_names_by_id().unwrap_or_default()));
         let mut description = describe(name, group, &names);
         description.listing = mark_share_group_state_unknown(description.listing);
         for offset in &mut description.offsets {
@@ -83,7 +72,7 @@ impl<'p> GroupsSnapshot<'p> {
 
     /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
-        let names = LazyCell::new(|| self.layout.topic_names_by_id().unwrap_or_default());
+        let names = LazyTopicNames::new(Box::new(|| self.layout.topic_names_by_id().unwrap_or_default()));
         let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::default();
         let listed = self.list().into_iter().filter(|listing| listing.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = listed.filter_map(|listing| {

@@ -100,6 +100,11 @@ impl Client {
         self.principal().is_some_and(|principal| self.server_context.access.allows(principal, operation, resource))
     }
 
+    /// Returns whether a response may name `topic` although the request did not.
+    pub(super) fn can_see_topic(&self, topic: &str) -> bool {
+        self.is_authorized(Operation::Describe, Resource::Topic(topic))
+    }
+
     /// Fails if the ACLs deny the operation, or if the resource is a group id that clients may not use.
     pub(super) fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
         if !self.is_authorized(operation, resource) {

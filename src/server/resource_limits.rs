@@ -8,6 +8,7 @@ use std::collections::HashMap;
 
 use super::client::Client;
 use super::protocol::{ApiError, ErrorCode};
+use super::store_limit::StoreLimit;
 use crate::broker::Engine;
 use crate::client_types::OffsetAndMetadata;
 use crate::sync::{Mutex, MutexGuard};
@@ -46,8 +47,8 @@ impl ResourceLimits {
 #[derive(Debug, Default)]
 struct PendingIds(Mutex<HashMap<String, usize>>);
 
-/// The number of existing ids at which a new one is rejected, and the setting that determines it.
-struct IdLimit {
+/// The largest allowed number of ids or bytes, and the setting that determines it.
+struct Limit {
     count: usize,
     key: &'static str,
     value: u64,
@@ -127,11 +128,8 @@ impl TopicGrowthGuard<'_> {
         }
         if let Some(store) = &client.server_context.store_limit {
             if !store.allows_topic_growth(client.engine(), growth) {
-                return Err(client.limit_error(
-                    "store.max.bytes",
-                    store.limit_bytes(),
-                    "delete records or unused topics",
-                ));
+                let remedy = "delete records or unused topics";
+                return Err(client.limit_error("store.max.bytes", store.limit_bytes(), remedy));
             }
             store.record_topic_growth(growth);
         }
@@ -177,15 +175,21 @@ impl Client {
     }
 
     /// Returns the limit for creating `id`. It follows from the setting `key` or from `store.max.bytes`, whichever allows less.
-    fn id_limit(&self, id: &str, key: &'static str, configured: usize) -> IdLimit {
-        let (count, key, value) = match &self.server_context.store_limit {
-            Some(store) if store.max_ids() < configured => (store.max_ids(), "store.max.bytes", store.limit_bytes()),
-            _ => (configured, key, configured as u64),
-        };
-        IdLimit { count: count / id.len().div_ceil(SHORT_ID_BYTES).max(1), key, value }
+    fn id_limit(&self, id: &str, key: &'static str, configured: usize) -> Limit {
+        let limit = self.lower_limit(key, configured, StoreLimit::max_ids);
+        Limit { count: limit.count / id.len().div_ceil(SHORT_ID_BYTES).max(1), ..limit }
     }
 
-    fn id_limit_error(&self, id: &str, limit: &IdLimit, remedy: &str) -> ApiError {
+    /// Returns the limit that is `configured` under `key`, or the one that follows from `store.max.bytes` if it is
+    /// lower.
+    fn lower_limit(&self, key: &'static str, configured: usize, of_store: fn(&StoreLimit) -> usize) -> Limit {
+        match self.server_context.store_limit.as_ref().filter(|store| of_store(store) < configured) {
+            Some(store) => Limit { count: of_store(store), key: "store.max.bytes", value: store.limit_bytes() },
+            None => Limit { count: configured, key, value: configured as u64 },
+        }
+    }
+
+    fn id_limit_error(&self, id: &str, limit: &Limit, remedy: &str) -> ApiError {
         self.limit_error(limit.key, limit.value, if SHORT_ID_BYTES < id.len() { "use a shorter id" } else { remedy })
     }
 
@@ -233,14 +237,9 @@ impl Client {
             return GrowthPermit { pending, count: 0 };
         }
         let configured = self.server_context.config.get_max_committed_offset_bytes();
-        let (limit, key, value) = match &self.server_context.store_limit {
-            Some(store) if store.max_offset_bytes() < configured => {
-                (store.max_offset_bytes(), "store.max.bytes", store.limit_bytes())
-            }
-            _ => (configured, "max.committed.offset.bytes", configured as u64),
-        };
+        let limit = self.lower_limit("max.committed.offset.bytes", configured, StoreLimit::max_offset_bytes);
         let mut pending_bytes = pending.lock();
-        let available = limit.saturating_sub(coordinator.offset_bytes() + *pending_bytes);
+        let available = limit.count.saturating_sub(coordinator.offset_bytes() + *pending_bytes);
         let (mut count, mut rejected_codes) = (0, Vec::new());
         let mut candidates = growth.into_iter().zip(error_codes.filter(|code| **code == 0));
         offsets.retain(|_| {
@@ -256,7 +255,7 @@ impl Client {
         *pending_bytes += count;
         drop(pending_bytes);
         if !rejected_codes.is_empty() {
-            let error_code = self.limit_error(key, value, "delete unused groups").error_code;
+            let error_code = self.limit_error(limit.key, limit.value, "delete unused groups").error_code;
             for code in rejected_codes {
                 *code = error_code;
             }

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use super::member::ClassicGroupMember;
 use super::members::ClassicGroupMembers;
-use super::phase::{ClassicState, ClassicStateWithTimer};
+use super::phase::ClassicPhase;
 use super::replacement::StaticMemberReplacement;
+use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -32,7 +33,7 @@ pub(in crate::group) struct ClassicConfig {
 #[derive(Clone, Debug)]
 pub(in crate::group) struct ClassicGroup {
     pub(super) config: Arc<ClassicConfig>,
-    pub(super) phase: ClassicStateWithTimer,
+    pub(super) phase: ClassicPhase,
     /// The time at which the group entered its current state, if known.
     pub(super) state_timestamp: Option<Timestamp>,
     /// The protocol type of the members, which is `consumer` for consumers. Empty until the first member joins.
@@ -55,11 +56,11 @@ pub(in crate::group) struct ClassicGroup {
 }
 
 impl ClassicGroup {
-    /// Creates an [`Empty`](ClassicState::Empty) group in generation 0.
+    /// Creates an [`Empty`](GroupState::Empty) group in generation 0.
     pub(in crate::group) fn new(config: &Arc<ClassicConfig>) -> Self {
         ClassicGroup {
             config: Arc::clone(config),
-            phase: ClassicStateWithTimer::Empty,
+            phase: ClassicPhase::Empty,
             state_timestamp: None,
             protocol_type: String::new(),
             generation: 0,
@@ -82,7 +83,7 @@ impl ClassicGroup {
         let session_end = self.validate_member(member)?.restart_session(now.instant);
         self.lower_next_deadline_to(session_end);
         match self.phase {
-            ClassicStateWithTimer::PreparingRebalance { .. } => Err(GroupError::RebalanceInProgress),
+            ClassicPhase::PreparingRebalance { .. } => Err(GroupError::RebalanceInProgress),
             _ => Ok(()),
         }
     }
@@ -98,12 +99,12 @@ impl ClassicGroup {
     ) -> Result<(), GroupError> {
         let has_generation = member.is_some_and(|member| 0 <= member.generation);
         match (self.phase, member) {
-            (ClassicStateWithTimer::Dead, _) => Err(GroupError::CoordinatorNotAvailable),
-            (ClassicStateWithTimer::Empty, _) if !has_generation => Ok(()),
+            (ClassicPhase::Dead, _) => Err(GroupError::CoordinatorNotAvailable),
+            (ClassicPhase::Empty, _) if !has_generation => Ok(()),
             (_, None) => Err(GroupError::UnknownMemberId),
             (phase, Some(member)) => {
                 let member = self.validate_member(member)?;
-                if let ClassicStateWithTimer::CompletingRebalance { .. } = phase {
+                if let ClassicPhase::CompletingRebalance { .. } = phase {
                     return Err(GroupError::RebalanceInProgress);
                 }
                 let session_end = member.restart_session(now.instant);
@@ -127,7 +128,7 @@ impl ClassicGroup {
     }
 
     fn remove_leaving_member(&mut self, leaving: &LeavingMember, effects: &mut GroupEffects) -> Result<(), GroupError> {
-        if self.state() == ClassicState::Dead {
+        if self.state() == GroupState::Dead {
             return Err(GroupError::CoordinatorNotAvailable);
         }
         let instance_id = leaving.instance_id.as_deref();
@@ -147,7 +148,7 @@ impl ClassicGroup {
     /// is deleted.
     pub(in crate::group) fn close(&mut self) -> GroupEffects {
         let mut effects = GroupEffects::default();
-        self.phase = ClassicStateWithTimer::Dead;
+        self.phase = ClassicPhase::Dead;
         for (_, request_id) in self.members.take_awaiting_joins() {
             effects.respond_to_join(request_id, Err(GroupError::CoordinatorNotAvailable));
         }
@@ -158,7 +159,7 @@ impl ClassicGroup {
         effects
     }
 
-    pub(in crate::group) fn state(&self) -> ClassicState {
+    pub(in crate::group) fn state(&self) -> GroupState {
         self.phase.state()
     }
 
@@ -203,13 +204,13 @@ impl ClassicGroup {
     /// Returns whether the group can be dropped without loss: it has never had a generation, and has no members or
     /// pending members.
     pub(in crate::group) fn is_unused(&self) -> bool {
-        self.state() == ClassicState::Empty && self.generation == 0 && self.pending_members.is_empty()
+        self.state() == GroupState::Empty && self.generation == 0 && self.pending_members.is_empty()
     }
 
     /// Returns the member that sent a request, if it belongs to the current generation. The instance id, member id and
     /// generation are validated in the same order as in Kafka, so that clients get the same error.
     pub(super) fn validate_member(&mut self, identity: &MemberIdentity) -> Result<&mut ClassicGroupMember, GroupError> {
-        if let ClassicStateWithTimer::Dead = self.phase {
+        if let ClassicPhase::Dead = self.phase {
             return Err(GroupError::CoordinatorNotAvailable);
         }
         self.members.validate_member(&identity.member_id, identity.instance_id.as_deref())?;
@@ -221,16 +222,8 @@ impl ClassicGroup {
 
     /// Removes a member and fails its waiting requests. The caller is responsible for starting a rebalance.
     pub(super) fn remove_member(&mut self, id: &str, effects: &mut GroupEffects) {
-        let Some(member) = self.members.remove(id) else { return };
-        if let Some(request_id) = member.awaiting_join {
-            effects.respond_to_join(request_id, Err(GroupError::UnknownMemberId));
-        }
-        if let Some(request_id) = member.awaiting_sync {
-            effects.respond_to_sync(request_id, Err(GroupError::UnknownMemberId));
-        }
-        if self.leader.as_ref() == Some(&member.id) {
-            self.leader = None;
-        }
-        effects.notified.push(member.id);
+        let Some(mut member) = self.members.remove(id) else { return };
+        member.dismiss(GroupError::UnknownMemberId, effects);
+        self.leader.take_if(|leader| *leader == member.id);
     }
 }

@@ -4,9 +4,10 @@ use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
 use super::members::max_subscription_bytes;
-use super::phase::{ClassicState, ClassicStateWithTimer};
+use super::phase::ClassicPhase;
 use super::timers::deadline_after;
 use crate::collections::HashSet;
+use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, JoinGroup, Protocol, RequestId};
 
 /// The classification of a valid `JoinGroup` request.
@@ -65,7 +66,7 @@ impl ClassicGroup {
     /// follows Kafka's order, so that clients get the same error.
     fn classify_join(&self, request: &JoinGroup) -> Result<JoinKind, GroupError> {
         let (state, instance_id) = (self.state(), request.instance_id.as_deref());
-        if state == ClassicState::Dead {
+        if state == GroupState::Dead {
             return Err(GroupError::CoordinatorNotAvailable);
         }
         if !(self.config.session_timeout_min..=self.config.session_timeout_max).contains(&request.session_timeout) {
@@ -95,13 +96,13 @@ impl ClassicGroup {
     /// keeps the members that rejoin first.
     fn has_capacity_for_member(&self, id: Option<&str>) -> bool {
         let (member, size_max) = (id.and_then(|id| self.members.get(id)), self.config.size_max);
-        match self.state() {
-            ClassicState::Empty | ClassicState::Dead => true,
-            ClassicState::PreparingRebalance => {
+        match self.phase {
+            ClassicPhase::Empty | ClassicPhase::Dead => true,
+            ClassicPhase::PreparingRebalance { .. } => {
                 member.is_some_and(|member| member.awaiting_join.is_some())
                     || self.members.awaiting_join_count() < size_max
             }
-            ClassicState::CompletingRebalance | ClassicState::Stable => {
+            ClassicPhase::CompletingRebalance { .. } | ClassicPhase::Stable { .. } => {
                 member.is_some() || self.members.len() < size_max
             }
         }
@@ -122,7 +123,7 @@ impl ClassicGroup {
     /// Returns whether the request has the group's protocol type and an assignor that all members support. Follows
     /// Kafka's `ClassicGroup.supportsProtocols`.
     fn supports_protocols(&self, request: &JoinGroup) -> bool {
-        if self.state() == ClassicState::Empty {
+        if self.state() == GroupState::Empty {
             return !request.protocol_type.is_empty() && !request.protocols.is_empty();
         }
         request.protocol_type == self.protocol_type && self.members.all_members_support_any(&request.protocols)
@@ -140,7 +141,7 @@ impl ClassicGroup {
             self.protocol_type.clone_from(&request.protocol_type);
             self.leader = Some(id.clone());
         }
-        if let ClassicStateWithTimer::PreparingRebalance { initial_delay: Some(initial_wait), .. } = &mut self.phase {
+        if let ClassicPhase::PreparingRebalance { initial_delay: Some(initial_wait), .. } = &mut self.phase {
             initial_wait.has_new_member_joined = true;
         }
         self.pending_members.remove(&id);
@@ -168,8 +169,8 @@ impl ClassicGroup {
     ) {
         let is_leader = self.leader.as_deref() == Some(id);
         let can_resend_response = match self.state() {
-            ClassicState::CompletingRebalance => true,
-            ClassicState::Stable => !is_leader,
+            GroupState::CompletingRebalance => true,
+            GroupState::Stable => !is_leader,
             _ => false,
         };
         let member =

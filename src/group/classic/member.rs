@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::group::event::{JoinGroup, Protocol, RequestId};
+use super::effects::GroupEffects;
+use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
 /// How long a new member may wait for the response to its first `JoinGroup` request before it is removed (Kafka's
@@ -100,6 +101,17 @@ impl ClassicGroupMember {
         let whole = |timeout| Duration::from_millis(u64::try_from(millis(timeout)).unwrap_or(0));
         self.session_timeout = whole(session_timeout);
         self.rebalance_timeout = whole(rebalance_timeout).max(Duration::from_millis(1));
+    }
+
+    /// Fails the member's waiting requests with `error`, and notifies it that it is no longer in the group.
+    pub(super) fn dismiss(&mut self, error: GroupError, effects: &mut GroupEffects) {
+        if let Some(request_id) = self.awaiting_join.take() {
+            effects.respond_to_join(request_id, Err(error.clone()));
+        }
+        if let Some(request_id) = self.awaiting_sync.take() {
+            effects.respond_to_sync(request_id, Err(error));
+        }
+        effects.notified.push(self.id.clone());
     }
 
     /// Restarts the session timer and returns its new deadline.

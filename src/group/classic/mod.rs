@@ -33,7 +33,6 @@ mod timers;
 
 pub(in crate::group) use effects::GroupEffects;
 pub(in crate::group) use group::{ClassicConfig, ClassicGroup};
-pub(in crate::group) use phase::ClassicState;
 
 #[cfg(test)]
 mod tests;

@@ -1,38 +1,12 @@
 //! The states of a classic group and their timers.
 
-use std::fmt;
 use std::time::Instant;
 
-/// The state of a classic group. [`Display`](fmt::Display) gives Kafka's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(in crate::group) enum ClassicState {
-    /// The group has no members.
-    Empty,
-    /// The group is waiting for members to join the next generation.
-    PreparingRebalance,
-    /// The group is waiting for the leader's assignment.
-    CompletingRebalance,
-    /// Every member has its assignment or can fetch it with `SyncGroup`.
-    Stable,
-    /// The engine is closing, or the group was deleted.
-    Dead,
-}
-
-impl fmt::Display for ClassicState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ClassicState::Empty => "Empty",
-            ClassicState::PreparingRebalance => "PreparingRebalance",
-            ClassicState::CompletingRebalance => "CompletingRebalance",
-            ClassicState::Stable => "Stable",
-            ClassicState::Dead => "Dead",
-        })
-    }
-}
+use crate::group::GroupState;
 
 /// The state of a classic group, together with that state's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClassicStateWithTimer {
+pub(super) enum ClassicPhase {
     Empty,
     PreparingRebalance {
         /// The time at which the rebalance continues without the members that have not joined.
@@ -61,24 +35,24 @@ pub(super) struct InitialRebalanceDelay {
     pub(super) has_new_member_joined: bool,
 }
 
-impl ClassicStateWithTimer {
-    pub(super) fn state(&self) -> ClassicState {
+impl ClassicPhase {
+    pub(super) fn state(&self) -> GroupState {
         match self {
-            ClassicStateWithTimer::Empty => ClassicState::Empty,
-            ClassicStateWithTimer::PreparingRebalance { .. } => ClassicState::PreparingRebalance,
-            ClassicStateWithTimer::CompletingRebalance { .. } => ClassicState::CompletingRebalance,
-            ClassicStateWithTimer::Stable { .. } => ClassicState::Stable,
-            ClassicStateWithTimer::Dead => ClassicState::Dead,
+            ClassicPhase::Empty => GroupState::Empty,
+            ClassicPhase::PreparingRebalance { .. } => GroupState::PreparingRebalance,
+            ClassicPhase::CompletingRebalance { .. } => GroupState::CompletingRebalance,
+            ClassicPhase::Stable { .. } => GroupState::Stable,
+            ClassicPhase::Dead => GroupState::Dead,
         }
     }
 
     /// Returns the deadline of this state's timer, if it has one.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match *self {
-            ClassicStateWithTimer::Empty | ClassicStateWithTimer::Dead => None,
-            ClassicStateWithTimer::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
-            ClassicStateWithTimer::CompletingRebalance { sync_deadline } => Some(sync_deadline),
-            ClassicStateWithTimer::Stable { sync_deadline } => sync_deadline,
+            ClassicPhase::Empty | ClassicPhase::Dead => None,
+            ClassicPhase::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
+            ClassicPhase::CompletingRebalance { sync_deadline } => Some(sync_deadline),
+            ClassicPhase::Stable { sync_deadline } => sync_deadline,
         }
     }
 }

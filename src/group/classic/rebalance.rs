@@ -5,8 +5,9 @@ use std::time::Duration;
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
-use super::phase::{ClassicState, ClassicStateWithTimer, InitialRebalanceDelay};
+use super::phase::{ClassicPhase, InitialRebalanceDelay};
 use super::timers::deadline_after;
+use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, JoinGroupResponse, JoinedMember};
 
 impl ClassicGroup {
@@ -19,8 +20,8 @@ impl ClassicGroup {
         effects: &mut GroupEffects,
     ) {
         match self.state() {
-            ClassicState::PreparingRebalance => self.rebalance(now, effects),
-            ClassicState::CompletingRebalance | ClassicState::Stable if self.members.len() < size_before_removal => {
+            GroupState::PreparingRebalance => self.rebalance(now, effects),
+            GroupState::CompletingRebalance | GroupState::Stable if self.members.len() < size_before_removal => {
                 self.rebalance(now, effects);
             }
             _ => {}
@@ -29,7 +30,7 @@ impl ClassicGroup {
 
     /// Starts a rebalance unless one is being prepared, and completes its join phase if all members have joined.
     pub(super) fn rebalance(&mut self, now: EventTime, effects: &mut GroupEffects) {
-        let is_new = self.state() != ClassicState::PreparingRebalance;
+        let is_new = self.state() != GroupState::PreparingRebalance;
         if is_new {
             self.prepare_rebalance(now, effects);
         }
@@ -48,14 +49,14 @@ impl ClassicGroup {
         effects.notified.extend(absent.map(|member| member.id.clone()));
         let rebalance_timeout = self.rebalance_timeout();
         let (wait, initial_wait) = match self.phase {
-            ClassicStateWithTimer::Empty => {
+            ClassicPhase::Empty => {
                 let delay = self.config.initial_rebalance_delay;
                 let limit = deadline_after(now.instant, delay.max(rebalance_timeout));
                 (delay, Some(InitialRebalanceDelay { latest_deadline: limit, has_new_member_joined: false }))
             }
             _ => (rebalance_timeout, None),
         };
-        self.phase = ClassicStateWithTimer::PreparingRebalance {
+        self.phase = ClassicPhase::PreparingRebalance {
             join_deadline: deadline_after(now.instant, wait),
             initial_delay: initial_wait,
         };
@@ -66,7 +67,7 @@ impl ClassicGroup {
     /// Returns whether all members, including those that were only issued an id so far, have sent `JoinGroup`. Always
     /// false during the initial rebalance delay, because more members may still arrive.
     fn have_all_members_joined(&self) -> bool {
-        let is_new = matches!(self.phase, ClassicStateWithTimer::PreparingRebalance { initial_delay: Some(_), .. });
+        let is_new = matches!(self.phase, ClassicPhase::PreparingRebalance { initial_delay: Some(_), .. });
         !is_new && self.members.awaiting_join_count() == self.members.len() && self.pending_members.is_empty()
     }
 
@@ -85,7 +86,7 @@ impl ClassicGroup {
             // Only static members are left, and none of them has rejoined. Static members stay in the group until their
             // sessions expire, so wait for another rebalance timeout.
             let join_deadline = now.instant + self.rebalance_timeout();
-            self.phase = ClassicStateWithTimer::PreparingRebalance { join_deadline, initial_delay: None };
+            self.phase = ClassicPhase::PreparingRebalance { join_deadline, initial_delay: None };
             self.recompute_next_deadline();
         }
     }
@@ -101,8 +102,7 @@ impl ClassicGroup {
         self.generation = self.next_generation();
         self.protocol = self.members.choose_protocol(&leader);
         self.leader = Some(leader);
-        self.phase =
-            ClassicStateWithTimer::CompletingRebalance { sync_deadline: now.instant + self.rebalance_timeout() };
+        self.phase = ClassicPhase::CompletingRebalance { sync_deadline: now.instant + self.rebalance_timeout() };
         self.state_timestamp = Some(now.timestamp);
         for member in self.members.iter_mut() {
             member.assignment.clear();

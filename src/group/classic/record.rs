@@ -2,7 +2,7 @@
 
 use super::effects::GroupEffects;
 use super::group::{ClassicConfig, ClassicGroup};
-use super::phase::{ClassicState, ClassicStateWithTimer};
+use super::phase::ClassicPhase;
 use crate::group::event::{EventTime, GroupError};
 use crate::group::record::{GroupMetadata, MemberMetadata};
 use crate::sync::Arc;
@@ -45,22 +45,22 @@ impl ClassicGroup {
         now: EventTime,
     ) -> GroupEffects {
         let mut effects = GroupEffects::default();
-        match (self.state(), outcome) {
+        match (self.phase, outcome) {
             // In this state, `record` marks the group as empty, and no request waits for it. Apply it even if the
             // append failed. At worst, a restart restores the old members, and their sessions then expire.
-            (ClassicState::PreparingRebalance, _) => self.apply(record, now),
-            (ClassicState::CompletingRebalance, Ok(())) => {
+            (ClassicPhase::PreparingRebalance { .. }, _) => self.apply(record, now),
+            (ClassicPhase::CompletingRebalance { .. }, Ok(())) => {
                 self.apply(record, now);
                 self.complete_awaiting_sync_requests(now, &mut effects, |member| Ok(member.assignment.clone()));
             }
-            (ClassicState::CompletingRebalance, Err(error)) => {
+            (ClassicPhase::CompletingRebalance { .. }, Err(error)) => {
                 self.complete_awaiting_sync_requests(now, &mut effects, |_| Err(error.clone()));
                 self.rebalance(now, &mut effects);
             }
-            (ClassicState::Stable, outcome) => {
+            (ClassicPhase::Stable { .. }, outcome) => {
                 self.complete_static_member_replacement(record, outcome, now, &mut effects)
             }
-            (ClassicState::Empty | ClassicState::Dead, _) => {}
+            (ClassicPhase::Empty | ClassicPhase::Dead, _) => {}
         }
         self.recompute_next_deadline();
         effects
@@ -77,11 +77,7 @@ impl ClassicGroup {
             self.members.apply_member_record(member, metadata.protocol.as_deref(), now.instant);
         }
         let sync_deadline = self.phase.deadline();
-        self.phase = if self.members.is_empty() {
-            ClassicStateWithTimer::Empty
-        } else {
-            ClassicStateWithTimer::Stable { sync_deadline }
-        };
+        self.phase = if self.members.is_empty() { ClassicPhase::Empty } else { ClassicPhase::Stable { sync_deadline } };
     }
 
     /// Builds the group metadata record from the current state. During a rebalance, some fields, such as the members'

@@ -3,7 +3,7 @@
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
-use super::phase::ClassicState;
+use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, JoinGroup, RequestId};
 use crate::group::protocol::Subscription;
 use crate::group::record::GroupMetadata;
@@ -37,7 +37,7 @@ impl ClassicGroup {
         effects: &mut GroupEffects,
     ) {
         let Some(mut predecessor) = self.members.remove(old_id) else { return };
-        fence_replaced_member(&mut predecessor, effects);
+        predecessor.dismiss(GroupError::FencedInstanceId, effects);
         let (id, leader) = (request.new_member_id.clone(), self.leader.clone());
         if leader.as_deref() == Some(old_id) {
             self.leader = Some(id.clone());
@@ -47,7 +47,7 @@ impl ClassicGroup {
         self.lower_next_deadline_to(member.session_deadline);
         let has_same_topics = self.subscribed_topics(&member) == self.subscribed_topics(&predecessor);
         self.members.insert(member);
-        if self.state() == ClassicState::Stable && has_same_topics && self.is_chosen_protocol_unchanged() {
+        if self.state() == GroupState::Stable && has_same_topics && self.is_chosen_protocol_unchanged() {
             effects.record = Some(self.metadata());
             self.replacement = Some(StaticMemberReplacement {
                 request_id,
@@ -100,15 +100,4 @@ impl ClassicGroup {
         }
         effects.respond_to_join(replacement.request_id, Ok(joined));
     }
-}
-
-/// Fails the waiting requests of a member whose instance id was taken over.
-fn fence_replaced_member(member: &mut ClassicGroupMember, effects: &mut GroupEffects) {
-    if let Some(request_id) = member.awaiting_join.take() {
-        effects.respond_to_join(request_id, Err(GroupError::FencedInstanceId));
-    }
-    if let Some(request_id) = member.awaiting_sync.take() {
-        effects.respond_to_sync(request_id, Err(GroupError::FencedInstanceId));
-    }
-    effects.notified.push(member.id.clone());
 }

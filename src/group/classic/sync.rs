@@ -2,8 +2,8 @@
 
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
-use super::phase::ClassicState;
 use crate::collections::HashMap;
+use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, RequestId, SyncGroup};
 use crate::group::record::GroupMetadata;
 
@@ -34,11 +34,11 @@ impl ClassicGroup {
         if !is_consistent {
             return Err(GroupError::InconsistentGroupProtocol);
         }
-        if state == ClassicState::PreparingRebalance {
+        if state == GroupState::PreparingRebalance {
             return Err(GroupError::RebalanceInProgress);
         }
         member.has_synced = true;
-        if state == ClassicState::Stable {
+        if state == GroupState::Stable {
             effects.respond_to_sync(request_id, Ok(member.assignment.clone()));
             let session_end = member.restart_session(now.instant);
             self.lower_next_deadline_to(session_end);

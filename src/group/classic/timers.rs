@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
-use super::phase::{ClassicStateWithTimer, InitialRebalanceDelay};
+use super::phase::{ClassicPhase, InitialRebalanceDelay};
 use crate::group::event::EventTime;
 
 impl ClassicGroup {
@@ -47,7 +47,7 @@ impl ClassicGroup {
         let expired = self.members.iter().filter(|member| {
             let is_session_expired = member.active_session_deadline().is_some_and(|deadline| deadline <= now);
             match self.phase {
-                ClassicStateWithTimer::PreparingRebalance { .. } => {
+                ClassicPhase::PreparingRebalance { .. } => {
                     is_session_expired && !(has_phase_timed_out && member.awaiting_join.is_some())
                 }
                 _ => is_session_expired || has_phase_timed_out && !member.has_synced,
@@ -60,7 +60,7 @@ impl ClassicGroup {
     /// joining. Follows Kafka's `GroupMetadataManager.tryCompleteInitialRebalanceElseSchedule`.
     fn on_phase_timeout(&mut self, now: EventTime, effects: &mut GroupEffects) {
         match &mut self.phase {
-            ClassicStateWithTimer::PreparingRebalance {
+            ClassicPhase::PreparingRebalance {
                 join_deadline,
                 initial_delay:
                     Some(InitialRebalanceDelay { latest_deadline: limit, has_new_member_joined: has_grown @ true }),
@@ -68,13 +68,11 @@ impl ClassicGroup {
                 *has_grown = false;
                 *join_deadline = deadline_after(now.instant, self.config.initial_rebalance_delay).min(*limit);
             }
-            ClassicStateWithTimer::PreparingRebalance { .. } => self.complete_join(now, effects),
-            ClassicStateWithTimer::Stable { sync_deadline } => *sync_deadline = None,
+            ClassicPhase::PreparingRebalance { .. } => self.complete_join(now, effects),
+            ClassicPhase::Stable { sync_deadline } => *sync_deadline = None,
             // Nothing is left to do for a timeout in `CompletingRebalance`. The caller has already removed the members
             // that did not send `SyncGroup`, including the leader.
-            ClassicStateWithTimer::CompletingRebalance { .. }
-            | ClassicStateWithTimer::Empty
-            | ClassicStateWithTimer::Dead => {}
+            ClassicPhase::CompletingRebalance { .. } | ClassicPhase::Empty | ClassicPhase::Dead => {}
         }
     }
 

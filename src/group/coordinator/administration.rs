@@ -33,14 +33,15 @@ impl GroupCoordinator {
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
         self.report_records_deleted_before_consumed();
-        let names = LazyCell::new(|| self.topic_names());
-        let mut description =
-            describe(name, self.state().machine.group(name).ok_or_else(|| group_not_found(name))?, &names);
-        description
-            .offsets
-            .iter_mut()
-            .for_each(|offset| fill_log_start_and_end_offsets(offset, self.topics.partition(&offset.partition)));
-        Ok(description)
+        self.describe_with_log_offsets(name, &self.topic_names()).ok_or_else(|| group_not_found(name))
+    }
+
+    fn describe_with_log_offsets(&self, name: &str, names: &LazyTopicNames<'_>) -> Option<GroupDescription> {
+        let mut description = describe(name, self.state().machine.group(name)?, names);
+        for offset in &mut description.offsets {
+            fill_log_start_and_end_offsets(offset, self.topics.partition(&offset.partition));
+        }
+        Some(description)
     }
 
     /// Describes all groups except share groups, or fails if some are unavailable.
@@ -53,22 +54,15 @@ impl GroupCoordinator {
     /// thousands of groups does not block members.
     pub(crate) fn describe_loaded(&self) -> Vec<GroupDescription> {
         self.report_records_deleted_before_consumed();
-        let names = LazyCell::new(|| self.topic_names());
+        let names = self.topic_names();
         let mut groups = self.list_loaded();
         groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
-        let described = groups.into_iter().filter_map(|GroupListing { group: name, .. }| {
-            let mut group = describe(&name, self.state().machine.group(&name)?, &names);
-            group
-                .offsets
-                .iter_mut()
-                .for_each(|offset| fill_log_start_and_end_offsets(offset, self.topics.partition(&offset.partition)));
-            Some(group)
-        });
-        described.collect()
+        groups.iter().filter_map(|listing| self.describe_with_log_offsets(&listing.group, &names)).collect()
     }
 
-    fn topic_names(&self) -> TopicNames {
-        self.topics.all().iter().map(|topic| (topic.id(), Arc::clone(topic.name()))).collect()
+    fn topic_names(&self) -> LazyTopicNames<'_> {
+        let read = || self.topics.all().iter().map(|topic| (topic.id(), Arc::clone(topic.name()))).collect();
+        LazyCell::new(Box::new(read))
     }
 
     /// Commits offsets on behalf of a group that has no members. Durable on return.
@@ -120,11 +114,8 @@ impl GroupCoordinator {
         if members.iter().any(|member| member.client_host == IN_PROCESS_CLIENT_HOST) {
             return Ok(());
         }
-        let leaving = |member: MemberDescription| LeavingMember {
-            member_id: Some(member.member_id),
-            instance_id: member.instance_id,
-        };
-        for outcome in self.leave_members(name, &Vec::from_iter(members.into_iter().map(leaving))) {
+
+        for outcome in self.leave_members(name, &Vec::from_iter(members.into_iter().map(to_leaving_member))) {
             if let Err(GroupError::Unwritten(error)) = outcome {
                 return Err(error);
             }
@@ -139,13 +130,7 @@ impl GroupCoordinator {
             Some(ids) => {
                 ids.iter().map(|id| LeavingMember { member_id: None, instance_id: Some((*id).to_owned()) }).collect()
             }
-            None => {
-                let leaving = |member: MemberDescription| LeavingMember {
-                    member_id: Some(member.member_id),
-                    instance_id: member.instance_id,
-                };
-                group.members.into_iter().map(leaving).collect()
-            }
+            None => group.members.into_iter().map(to_leaving_member).collect(),
         };
         for error in self.leave_members(name, &leaving).into_iter().filter_map(|outcome| outcome.err()) {
             match error {
@@ -161,6 +146,10 @@ impl GroupCoordinator {
 /// The protocol type of share groups.
 pub(crate) const SHARE_PROTOCOL_TYPE: &str = "share";
 
+fn to_leaving_member(member: MemberDescription) -> LeavingMember {
+    LeavingMember { member_id: Some(member.member_id), instance_id: member.instance_id }
+}
+
 pub(in crate::group) fn group_not_found(group: &str) -> Error {
     Error::new(ErrorKind::GroupIdNotFound { group: group.to_owned() })
 }
@@ -168,8 +157,8 @@ pub(in crate::group) fn group_not_found(group: &str) -> Error {
 pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
     let (protocol_type, state) = match &group.kind {
         GroupKind::Simple => ("", GroupState::Empty),
-        GroupKind::Classic(group) => (group.protocol_type(), group.state().into()),
-        GroupKind::Modern(group) => (PROTOCOL_TYPE, group.state().into()),
+        GroupKind::Classic(group) => (group.protocol_type(), group.state()),
+        GroupKind::Modern(group) => (PROTOCOL_TYPE, group.state()),
         GroupKind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // the share module tracks the members and the real state
     };
     GroupListing { group: name.to_owned(), protocol_type: protocol_type.to_owned(), state }
@@ -178,13 +167,12 @@ pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
 /// Topic names by topic id.
 pub(in crate::group) type TopicNames = HashMap<Uuid, Arc<str>>;
 
+/// Topic names that are read on first use. Only groups with the consumer protocol need them.
+pub(in crate::group) type LazyTopicNames<'a> = LazyCell<TopicNames, Box<dyn FnOnce() -> TopicNames + 'a>>;
+
 /// Builds the description of a group, without the log start and end offsets of its partitions. `names` maps topic ids
 /// to topic names, and is computed only if the group uses the KIP-848 protocol.
-pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
-    name: &str,
-    group: &Group,
-    names: &LazyCell<TopicNames, F>,
-) -> GroupDescription {
+pub(in crate::group) fn describe(name: &str, group: &Group, names: &LazyTopicNames<'_>) -> GroupDescription {
     let (generation, assignor, mut members) = match &group.kind {
         GroupKind::Simple | GroupKind::Share(_) => (0, None, Vec::new()),
         GroupKind::Classic(group) => describe_classic(group),
@@ -234,9 +222,9 @@ fn describe_classic(group: &ClassicGroup) -> GenerationAssignorAndMembers {
     (group.generation(), metadata.protocol, members.collect())
 }
 
-fn describe_consumer_protocol_group<F: FnOnce() -> TopicNames>(
+fn describe_consumer_protocol_group(
     group: &ConsumerProtocolGroup,
-    names: &LazyCell<TopicNames, F>,
+    names: &LazyTopicNames<'_>,
 ) -> GenerationAssignorAndMembers {
     let group = group.describe();
     let describe = |member: ConsumerMemberDescription| {

@@ -1,15 +1,17 @@
 //! The coordinator's handling of groups with the consumer protocol (KIP-848), and of members that leave any group.
 
+use std::sync::Arc;
 use std::time::Instant;
 
-use super::GroupCoordinator;
+use super::{CoordinatorState, GroupCoordinator};
 use crate::group::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
 };
 use crate::group::machine::GroupStateMachine;
 use crate::group::modern::{BrokerTopics, ConsumerProtocolGroup, TopicsImage};
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
-use crate::topic::PendingWrite;
+use crate::sync::MutexGuard;
+use crate::topic::{Partition, PendingWrite};
 
 /// The result of an event in a KIP-848 group: the records to append, and the value for the caller.
 type RecordsAndResponse<T> = Result<(Vec<CoordinatorRecord>, T), GroupError>;
@@ -39,12 +41,9 @@ impl GroupCoordinator {
     /// Timeouts are judged at `instant`, up to which the caller must have sent the heartbeats of in-process members.
     pub(super) fn apply_timeouts_and_topic_changes(&self, group: &str, instant: Instant) {
         let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
-            Ok((
-                machine.update_consumer_protocol_group(group, |group| {
-                    group.records_for_timeouts_and_topic_changes(topics, EventTime { instant, ..now })
-                }),
-                (),
-            ))
+            let now = EventTime { instant, ..now };
+            let records = |group: &mut ConsumerProtocolGroup| group.records_for_timeouts_and_topic_changes(topics, now);
+            Ok((machine.update_consumer_protocol_group(group, records), ()))
         };
         if let Err(GroupError::Unwritten(error)) = self.update_consumer_protocol_group(group, false, due) {
             tracing::warn!(group, "cannot write a change of the group to __consumer_offsets, will retry: {error}");
@@ -134,11 +133,25 @@ impl GroupCoordinator {
         let partition = self.log.partition(group).map_err(GroupError::Unwritten)?;
         let topics = BrokerTopics::new(&self.topics);
         let mut state = self.state();
-        let (mut records, response) = event(&mut state.machine, &topics, self.now())?;
+        let (records, response) = event(&mut state.machine, &topics, self.now())?;
+        let written = self.append_with_follow_ups(state, group, &partition, &topics, records, is_awaited);
+        Ok((response, written.map_err(GroupError::Unwritten)?))
+    }
+
+    /// Appends `records` and those that they make due. Then it releases the lock, and wakes the affected members.
+    fn append_with_follow_ups(
+        &self,
+        mut state: MutexGuard<'_, CoordinatorState>,
+        group: &str,
+        partition: &Arc<Partition>,
+        topics: &dyn TopicsImage,
+        mut records: Vec<CoordinatorRecord>,
+        is_awaited: bool,
+    ) -> crate::error::Result<Option<PendingWrite>> {
         let (mut written, mut affected_members) = (Ok(None), Vec::new());
         while !records.is_empty() {
             affected_members.extend(records.iter().filter_map(removed_member_id));
-            written = self.append(&mut state, &partition, records, is_awaited).map(Some);
+            written = self.append(&mut state, partition, records, is_awaited).map(Some);
             if written.is_err() {
                 break; // keeps the deadline of the retry
             }
@@ -147,26 +160,19 @@ impl GroupCoordinator {
             let now = self.now();
             // Only the timer expires members, because it first sends the overdue heartbeats of those in this process.
             records = state.machine.update_consumer_protocol_group(group, |group| {
-                group.records_for_topic_changes_and_assignment(&topics, now)
+                group.records_for_topic_changes_and_assignment(topics, now)
             });
         }
         if let Ok(Some(_)) = written {
-            affected_members.extend(
-                state.machine.update_consumer_protocol_group(group, |group| {
-                    group.members_with_pending_assignment_change(&topics)
-                }),
-            );
+            let pending = |group: &mut ConsumerProtocolGroup| group.members_with_pending_assignment_change(topics);
+            affected_members.extend(state.machine.update_consumer_protocol_group(group, pending));
         }
-        let next = state.machine.next_deadline();
-        drop(state);
-        if let Some(next) = next {
-            self.schedule_timer(next);
-        }
+        self.unlock_and_schedule_timer(state);
         self.wake_in_process_members(&affected_members);
         if !is_awaited && let Ok(Some(pending_write)) = &written {
             pending_write.partition().wake_waiters();
         }
-        Ok((response, written.map_err(GroupError::Unwritten)?))
+        written
     }
 }
 

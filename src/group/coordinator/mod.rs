@@ -140,10 +140,7 @@ impl GroupCoordinator {
         // In-process members died with the previous process. Remove them before any new member can join.
         coordinator.expire_members(now.instant);
         // The sessions of restored remote members must also expire if no request ever arrives.
-        let next = coordinator.state.lock().machine.next_deadline();
-        if let Some(next) = next {
-            coordinator.schedule_timer(next);
-        }
+        coordinator.unlock_and_schedule_timer(coordinator.state.lock());
         Ok((coordinator, clamped))
     }
 
@@ -268,7 +265,19 @@ impl GroupCoordinator {
     ) -> T {
         let mut state = self.state.lock();
         let now = self.now();
-        let (returned, mut effects) = event(&mut state.machine, now);
+        let (returned, effects) = event(&mut state.machine, now);
+        self.apply_effects(state, group, effects, now);
+        returned
+    }
+
+    /// Writes the record that an event has produced, and sends its responses after releasing the lock.
+    fn apply_effects(
+        &self,
+        mut state: MutexGuard<'_, CoordinatorState>,
+        group: &str,
+        mut effects: GroupEffects,
+        now: EventTime,
+    ) {
         let mut responses = state.take_waiting_requests(std::mem::take(&mut effects.responses));
         let mut pending_write = None;
         let mut deferred = Vec::new();
@@ -286,11 +295,7 @@ impl GroupCoordinator {
                 Err(_) => responses.extend(state.take_waiting_requests(follow_up.responses)),
             }
         }
-        let next = state.machine.next_deadline();
-        drop(state);
-        if let Some(next) = next {
-            self.schedule_timer(next);
-        }
+        self.unlock_and_schedule_timer(state);
         for (pending, response) in responses {
             self.respond(&pending, response);
         }
@@ -298,14 +303,13 @@ impl GroupCoordinator {
         if let Some(pending_write) = pending_write {
             self.respond_when_durable(&pending_write, deferred);
         }
-        returned
     }
 
     /// Appends the metadata record of a classic group.
     fn append_group_metadata(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
         let partition = self.log.existing_partition(group)?.ok_or_else(|| group_not_found(group))?; // the partition was created before its members joined
         let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
-        let (offsets, outcome) = self.log.append(&partition, &[record], false);
+        let (offsets, outcome) = self.log.append(None, &partition, &[record], false);
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
@@ -377,13 +381,8 @@ impl GroupCoordinator {
             // the deletion waits for the same lock and then removes the offsets that are committed here.
             let topic_ids = self.topic_ids_for(offsets)?;
             source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
-            let checked = match machine.validate_and_build_commit_records(
-                group,
-                member,
-                offsets,
-                &BrokerTopics::new(&self.topics),
-                now,
-            ) {
+            let topics = BrokerTopics::new(&self.topics);
+            let checked = match machine.validate_and_build_commit_records(group, member, offsets, &topics, now) {
                 Err(GroupError::RebalanceInProgress) if still_owned => machine.commit_records(group, offsets, now),
                 checked => checked,
             };
@@ -516,7 +515,7 @@ impl GroupCoordinator {
     ) -> Result<PendingWrite> {
         let has_failed = || partition.log().is_ok_and(|log| log.check_not_failed().is_err());
         let had_failed = has_failed();
-        let (offsets, outcome) = self.log.append(partition, &records, is_awaited);
+        let (offsets, outcome) = self.log.append(None, partition, &records, is_awaited);
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
         let may_be_in_log = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
         let CoordinatorState { machine, pending_commits, .. } = state;
@@ -540,15 +539,19 @@ impl GroupCoordinator {
         EventTime { instant: self.clock.instant(), timestamp: self.clock.now() }
     }
 
-    /// Schedules the coordinator's timer to run no later than `at`.
-    pub(super) fn schedule_timer(&self, at: Instant) {
-        self.timer.wake_at(self, at);
+    /// Releases the state's lock, and then schedules the timer for the earliest deadline of any group.
+    fn unlock_and_schedule_timer(&self, state: MutexGuard<'_, CoordinatorState>) {
+        let next = state.machine.next_deadline();
+        drop(state);
+        if let Some(next) = next {
+            self.timer.wake_at(self, next);
+        }
     }
 
     /// Schedules the next heartbeat or poll timeout check of an in-process member for `at`.
     pub(super) fn schedule_member_liveness_check(&self, link: &Arc<MemberSharedWithCoordinator>, at: Instant) {
         self.in_process_members.lock().schedule_liveness_check(link, at);
-        self.schedule_timer(at);
+        self.timer.wake_at(self, at);
     }
 
     /// Creates `__consumer_offsets` with `partitions` partitions instead of the configured number.

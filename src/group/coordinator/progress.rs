@@ -17,14 +17,8 @@ impl GroupCoordinator {
     ) -> Result<()> {
         let pending_write = self.build_and_append_records(group, true, |_, now| {
             let record = |(partition, offset, text): &(TopicPartition, Offset, String)| {
-                let committed = CommittedOffset {
-                    offset: *offset,
-                    leader_epoch: None,
-                    metadata: text.clone(),
-                    commit_timestamp: now.timestamp,
-                    expire_timestamp: Some(Timestamp::MAX),
-                    topic_id: None,
-                };
+                let committed = CommittedOffset::new(*offset, text, now.timestamp);
+                let committed = CommittedOffset { expire_timestamp: Some(Timestamp::MAX), ..committed };
                 offset_record(group, partition, Some(committed))
             };
             Ok(offsets.iter().map(record).collect())
@@ -47,14 +41,8 @@ impl GroupCoordinator {
             let topic_exists = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);
             let offsets = offsets.iter().filter(|(name, id, ..)| id.is_none_or(|id| topic_exists(name, id)));
             let records = offsets.map(|&(name, id, offset, text)| {
-                let committed = CommittedOffset {
-                    offset,
-                    leader_epoch: None,
-                    metadata: text.to_owned(),
-                    commit_timestamp: now.timestamp,
-                    expire_timestamp: None,
-                    topic_id: id.map(uuid::Uuid::into_bytes),
-                };
+                let topic_id = id.map(uuid::Uuid::into_bytes);
+                let committed = CommittedOffset { topic_id, ..CommittedOffset::new(offset, text, now.timestamp) };
                 offset_record(group, name, Some(committed))
             });
             Ok(records.collect())

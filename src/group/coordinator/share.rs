@@ -106,10 +106,7 @@ impl GroupCoordinator {
         name: &str,
         initialized: Vec<TopicWithShareState>,
     ) -> Result<()> {
-        let record = ShareGroupRecord::Topics(Some(ShareStatePartitionMetadata {
-            initialized,
-            ..ShareStatePartitionMetadata::default()
-        }));
+        let record = ShareGroupRecord::Topics(Some(ShareStatePartitionMetadata { initialized, ..Default::default() }));
         let record = CoordinatorRecord::ShareGroup { group: name.to_owned(), record };
         self.build_and_append_records(name, true, |_, _| Ok(vec![record]))?.wait_under_lock()
     }

@@ -76,26 +76,15 @@ impl CoordinatorState {
         let Some(since) = self.machine.metadata_version_at_subscription(group, subscriptions) else {
             return Vec::new();
         };
-        let pending: HashSet<_> = self
-            .pending_commits
-            .groups_and_partitions()
-            .filter(|(name, _)| *name == group)
-            .map(|(_, key)| key)
-            .collect();
+        let pending: HashSet<_> = self.pending_commits.partitions_of(group).collect();
         let topic_id = topic.id().into_bytes();
         let offsets = self.machine.group(group).map(|group| &group.offsets);
         let is_of_this_topic = |committed: &CommittedOffset| committed.topic_id.is_none_or(|id| id == topic_id);
         let is_uncommitted = |name: &&TopicPartition| {
             !offsets.and_then(|offsets| offsets.get(*name)).is_some_and(is_of_this_topic) && !pending.contains(name)
         };
-        let committed = CommittedOffset {
-            offset: 0,
-            leader_epoch: None,
-            metadata: NEW_PARTITION_PLACEHOLDER_METADATA.to_owned(),
-            commit_timestamp: now,
-            expire_timestamp: None,
-            topic_id: Some(topic_id),
-        };
+        let committed = CommittedOffset::new(0, NEW_PARTITION_PLACEHOLDER_METADATA, now);
+        let committed = CommittedOffset { topic_id: Some(topic_id), ..committed };
         // The topic may have been deleted meanwhile, together with its committed offsets. Do not commit new ones for
         // it.
         let is_newer = |partition: &&Arc<Partition>| {

@@ -44,13 +44,8 @@ impl GroupCoordinator {
         let (mut state, now) = (self.state(), self.now());
         let topic_ids = self.topic_ids_for(offsets).map_err(GroupError::Unwritten)?;
         let machine = &mut state.machine;
-        let records = match machine.validate_and_build_commit_records(
-            group,
-            member.as_ref(),
-            offsets,
-            &BrokerTopics::new(&self.topics),
-            now,
-        ) {
+        let topics = BrokerTopics::new(&self.topics);
+        let records = match machine.validate_and_build_commit_records(group, member.as_ref(), offsets, &topics, now) {
             // Accept the commit even during a rebalance. The next owner of the partitions waits for the transaction to
             // end before it reads their committed offsets.
             Err(GroupError::RebalanceInProgress) => machine.commit_records(group, offsets, now),
@@ -60,7 +55,7 @@ impl GroupCoordinator {
             checked => checked,
         };
         let records = with_topic_ids(records?, topic_ids);
-        let (appended, outcome) = self.log.append_in_optional_transaction(Some(producer), partition, &records, false);
+        let (appended, outcome) = self.log.append(Some(producer), partition, &records, false);
         for record in records.into_iter().take(appended.len()) {
             state.pending_commits.transactional.add(producer, record);
         }
@@ -83,9 +78,7 @@ impl GroupCoordinator {
             let Some(end) = log_end(&group, &name).filter(|end| *end < committed.offset) else { continue };
             committed.offset = end;
             let partition = self.log.partition(&group)?;
-            self.log
-                .append_in_optional_transaction(Some(producer), &partition, std::slice::from_ref(&record), true)
-                .1?;
+            self.log.append(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
             partition.sync_to(partition.log_end()?)?;
             self.state().pending_commits.transactional.add(producer, record);
             count += 1;

@@ -137,13 +137,8 @@ impl GroupCoordinator {
         let (commits, mut checked) = (offsets.iter().map(as_commit).collect::<Vec<_>>(), Ok(()));
         let written = self.build_and_append_records(group, true, |machine, now| {
             let topic_ids = self.topic_ids_for(&commits)?;
-            let records = machine.validate_and_build_commit_records(
-                group,
-                member,
-                &commits,
-                &BrokerTopics::new(&self.topics),
-                now,
-            );
+            let topics = BrokerTopics::new(&self.topics);
+            let records = machine.validate_and_build_commit_records(group, member, &commits, &topics, now);
             let records = with_topic_ids(records.map_err(|error| checked = Err(error)).unwrap_or_default(), topic_ids);
             let records = records.into_iter().zip(offsets).map(|(record, (partition, offset))| {
                 if offset.offset() < 0 { offset_record(group, partition, None) } else { record }
@@ -218,7 +213,7 @@ impl GroupCoordinator {
         self.check_group_loaded(group).map_err(GroupError::Unwritten)?;
         let members = self.with_group_kind(group, |kind| match kind {
             GroupKind::Simple => Some(GroupMembership::OffsetsOnly),
-            GroupKind::Classic(group) => Some(GroupMembership::Classic(group.state().into(), group.metadata())),
+            GroupKind::Classic(group) => Some(GroupMembership::Classic(group.state(), group.metadata())),
             GroupKind::Modern(group) => Some(GroupMembership::Modern(group.describe())),
             GroupKind::Share(_) => None,
         });

@@ -12,7 +12,7 @@ impl PendingGroupUpdate<'_> {
     ///
     /// Validation follows Kafka's order, so that an invalid request gets the same error as from Kafka.
     pub(super) fn validate_and_admit_member(&mut self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
-        let config = self.context.config;
+        let config = self.config;
         validate_fields(request, config)?;
         let group = self.group();
         let known = group.members.get(&*request.member_id);
@@ -47,8 +47,7 @@ impl PendingGroupUpdate<'_> {
     /// Follows Kafka's `GroupMetadataManager.replaceMember`.
     fn replace_static_member(&mut self, old_id: &str, new_id: &str) {
         let former = self.group().member(old_id);
-        let target =
-            self.group().target_assignment_by_member.get(old_id).map(|target| (**target).clone()).unwrap_or_default();
+        let target = self.group().target_of(old_id).collect();
         let assignment = MemberAssignment { epoch: Some(0), previous_epoch: Some(0), ..(*former.assignment).clone() };
         self.delete_member(old_id);
         let member_id = || new_id.to_owned();

@@ -1,6 +1,7 @@
 //! Validation of offset commits and offset fetches in a KIP-848 group.
 
-use super::group_records::{ConsumerGroupMember, PersistedGroupState};
+use super::group::ConsumerProtocolGroup;
+use super::group_records::ConsumerGroupMember;
 use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::record::{MemberAssignment, TopicIdPartition};
 
@@ -28,20 +29,20 @@ impl CommittablePartitions<'_> {
     }
 }
 
-impl PersistedGroupState {
+impl ConsumerProtocolGroup {
     /// Validates the sender of an offset commit, and returns the partitions that it may commit. Follows Kafka's
     /// `ConsumerGroup.validateOffsetCommit`.
-    pub(super) fn validate_offset_commit(
+    pub(crate) fn validate_offset_commit(
         &self,
         member: Option<&MemberIdentity>,
         is_transactional: bool,
     ) -> Result<CommittablePartitions<'_>, GroupError> {
         let has_epoch = member.is_some_and(|member| 0 <= member.generation);
-        if !has_epoch && self.members.is_empty() || member.is_none() && is_transactional {
+        if !has_epoch && self.persisted_state.members.is_empty() || member.is_none() && is_transactional {
             return Ok(CommittablePartitions::All);
         }
         let identity = member.ok_or(GroupError::UnknownMemberId)?;
-        let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
+        let member = self.persisted_state.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         let (requested, current) = (Some(identity.generation), member.assignment.epoch);
         if requested == current {
             Ok(CommittablePartitions::All)
@@ -54,9 +55,10 @@ impl PersistedGroupState {
     }
 
     /// Validates the sender of an offset fetch. Follows Kafka's `ConsumerGroup.validateOffsetFetch`.
-    pub(super) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
+    #[cfg(any(test, feature = "server"))]
+    pub(crate) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
         let Some(identity) = member else { return Ok(()) };
-        let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
+        let member = self.persisted_state.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         match member.assignment.epoch == Some(identity.generation) {
             true => Ok(()),
             false => Err(stale_epoch_error(member)),

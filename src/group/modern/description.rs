@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::config::ConsumerProtocolConfig;
-use super::group_records::{ConsumerGroupState, PersistedGroupState};
+use super::group_records::PersistedGroupState;
+use crate::group::GroupState;
 use crate::group::record::{ConsumerMember, TopicIdPartition};
 use crate::sync::Arc;
 
 /// A snapshot of a KIP-848 group, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConsumerGroupDescription {
-    pub(crate) state: ConsumerGroupState,
+    pub(crate) state: GroupState,
     /// The group epoch, which grows with each change that requires a new target assignment.
     pub(crate) epoch: i32,
     /// The group epoch for which the target assignment was computed.
@@ -45,11 +46,7 @@ impl ConsumerGroupDescription {
                 metadata: Arc::clone(&member.metadata),
                 epoch: assignment.epoch,
                 assigned: assignment.assigned.keys().chain(assignment.revoking.keys()).copied().collect(),
-                target_partitions: group
-                    .target_assignment_by_member
-                    .get(member_id)
-                    .map(|target| (**target).clone())
-                    .unwrap_or_default(),
+                target_partitions: group.target_of(member_id).collect(),
             }
         });
         ConsumerGroupDescription {

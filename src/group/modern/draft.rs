@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::config::ConsumerProtocolConfig;
+use super::group::ConsumerProtocolGroup;
 use super::group_records::PersistedGroupState;
 use super::topics_image::TopicsImage;
 use crate::group::event::EventTime;
@@ -15,34 +16,25 @@ use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 /// the computation therefore see the effect of earlier ones. The copy is made when the first record is added.
 #[derive(Debug)]
 pub(super) struct PendingGroupUpdate<'g> {
-    pub(super) context: GroupUpdateContext<'g>,
+    pub(super) config: &'g ConsumerProtocolConfig,
+    pub(super) topics: &'g dyn TopicsImage,
+    pub(super) now: EventTime,
     checked_topic_metadata_version: Option<u64>,
     name: &'g str,
     group: Cow<'g, PersistedGroupState>,
     records: Vec<CoordinatorRecord>,
 }
 
-/// The inputs for computing a tentative change to a group, other than the group's own state.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct GroupUpdateContext<'g> {
-    pub(super) config: &'g ConsumerProtocolConfig,
-    pub(super) topics: &'g dyn TopicsImage,
-    pub(super) now: EventTime,
-}
-
 impl<'g> PendingGroupUpdate<'g> {
     /// Starts a tentative update from the current state of `group`, without any records yet.
-    pub(super) fn new(
-        name: &'g str,
-        group: &'g PersistedGroupState,
-        checked_topic_metadata_version: Option<u64>,
-        context: GroupUpdateContext<'g>,
-    ) -> Self {
+    pub(super) fn new(group: &'g ConsumerProtocolGroup, topics: &'g dyn TopicsImage, now: EventTime) -> Self {
         PendingGroupUpdate {
-            context,
-            checked_topic_metadata_version,
-            name,
-            group: Cow::Borrowed(group),
+            config: &group.config,
+            topics,
+            now,
+            checked_topic_metadata_version: group.checked_topic_metadata_version,
+            name: &group.name,
+            group: Cow::Borrowed(&group.persisted_state),
             records: Vec::new(),
         }
     }
@@ -60,7 +52,7 @@ impl<'g> PendingGroupUpdate<'g> {
     /// Returns whether the group has already been checked for changes to its subscribed topics since the broker's topic
     /// list last changed.
     pub(super) fn is_checked_against_current_topics(&self) -> bool {
-        self.checked_topic_metadata_version == Some(self.context.topics.version())
+        self.checked_topic_metadata_version == Some(self.topics.version())
     }
 
     /// Remembers that the group's subscribed topics were checked for changes at the current topic metadata version.
@@ -68,7 +60,7 @@ impl<'g> PendingGroupUpdate<'g> {
     /// again.
     pub(super) fn mark_checked_against_current_topics(&mut self) {
         if self.records.is_empty() {
-            self.checked_topic_metadata_version = Some(self.context.topics.version());
+            self.checked_topic_metadata_version = Some(self.topics.version());
         }
     }
 

@@ -3,17 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::commit::CommittablePartitions;
 use super::config::ConsumerProtocolConfig;
 use super::description::ConsumerGroupDescription;
-use super::draft::{GroupUpdateContext, PendingGroupUpdate};
-use super::group_records::{ConsumerGroupState, PersistedGroupState};
+use super::draft::PendingGroupUpdate;
+use super::group_records::PersistedGroupState;
 use super::reconcile::Reconciliation;
 use super::timers::SessionTimers;
 use super::topics_image::TopicsImage;
-use crate::group::event::{
-    ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
-};
+use crate::group::GroupState;
+use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember, CoordinatorRecord, MemberAssignment, MemberState};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -26,15 +24,15 @@ use crate::types::Timestamp;
 /// call.
 #[derive(Debug)]
 pub(crate) struct ConsumerProtocolGroup {
-    name: String,
-    config: Arc<ConsumerProtocolConfig>,
+    pub(super) name: String,
+    pub(super) config: Arc<ConsumerProtocolConfig>,
     pub(super) persisted_state: PersistedGroupState,
     timers: SessionTimers,
     /// The time of the latest group epoch record. For an empty group, this is when the last member left.
     last_epoch_bump_time: Option<Timestamp>,
     /// The topic metadata version at which the group's subscribed topics were last checked for changes. That version
     /// increases whenever a topic is created, altered or deleted, which triggers another check. `None` after a restart.
-    checked_topic_metadata_version: Option<u64>,
+    pub(super) checked_topic_metadata_version: Option<u64>,
     /// When to run the group's timers next. This may be earlier than the first timeout, but never later.
     next_deadline: Option<Instant>,
 }
@@ -86,12 +84,12 @@ impl ConsumerProtocolGroup {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
-        let mut draft = self.begin_update(topics, now);
+        let mut draft = PendingGroupUpdate::new(self, topics, now);
         let response = draft.heartbeat(request)?;
-        let (persisted_state, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        let (records, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
         self.checked_topic_metadata_version = checked_topic_metadata_version;
         self.timers.restart_session_timer(&request.member_id, now.instant);
-        Ok((persisted_state, response))
+        Ok((records, response))
     }
 
     /// Returns the records for a member that leaves. With `will_return`, a static member keeps its partitions until its
@@ -112,7 +110,7 @@ impl ConsumerProtocolGroup {
         if !will_return {
             return Ok(self.member_removal_records(&[member_id], topics, now));
         }
-        let mut draft = self.begin_update(topics, now);
+        let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.leave_temporarily(&member_id);
         Ok(draft.into_records_and_metadata_version().0)
     }
@@ -129,7 +127,7 @@ impl ConsumerProtocolGroup {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Vec<CoordinatorRecord> {
-        let mut draft = self.begin_update(topics, now);
+        let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.remove(member_ids);
         draft.into_records_and_metadata_version().0
     }
@@ -170,11 +168,11 @@ impl ConsumerProtocolGroup {
         let expired = self.deadlines(now).filter(|(_, deadline)| expires_members && *deadline <= now.instant);
         let mut expired: Vec<_> = expired.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
         expired.sort_unstable();
-        let mut draft = self.begin_update(topics, now);
+        let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.remove(&expired);
         draft.maybe_bump_epoch(false);
         draft.maybe_update_target_assignment();
-        let (persisted_state, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        let (records, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
         self.checked_topic_metadata_version = checked_topic_metadata_version;
         // A timeout is cleared only when the caller applies the returned records. In case it fails to write them,
         // schedule each expired timeout again after `RECORD_WRITE_RETRY_INTERVAL`.
@@ -183,7 +181,7 @@ impl ConsumerProtocolGroup {
             if is_handled { now.instant + RECORD_WRITE_RETRY_INTERVAL } else { deadline }
         };
         self.next_deadline = self.deadlines(now).map(next).min();
-        persisted_state
+        records
     }
 
     /// Returns when to call `records_for_timeouts_and_topic_changes` next, unless a topic changes first. This may be
@@ -221,22 +219,6 @@ impl ConsumerProtocolGroup {
         waiting.filter(|(member_id, current)| has_update(member_id, current)).map(|(id, _)| id.to_string()).collect()
     }
 
-    /// Validates an offset commit, and returns the partitions that it may cover. `member` is `None` for a commit from
-    /// outside the group.
-    pub(crate) fn validate_offset_commit(
-        &self,
-        member: Option<&MemberIdentity>,
-        is_transactional: bool,
-    ) -> Result<CommittablePartitions<'_>, GroupError> {
-        self.persisted_state.validate_offset_commit(member, is_transactional)
-    }
-
-    /// Validates an offset fetch. `member` is `None` for a request from outside the group.
-    #[allow(dead_code, reason = "only the server validates offset fetches; in-process members skip the check")]
-    pub(crate) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
-        self.persisted_state.validate_offset_fetch(member)
-    }
-
     /// Returns the topics that any member subscribes to. Their offsets do not expire.
     pub(crate) fn topics(&self) -> BTreeSet<&str> {
         self.persisted_state.topics()
@@ -266,7 +248,7 @@ impl ConsumerProtocolGroup {
         self.persisted_state.members.len()
     }
 
-    pub(crate) fn state(&self) -> ConsumerGroupState {
+    pub(crate) fn state(&self) -> GroupState {
         self.persisted_state.state()
     }
 
@@ -284,11 +266,6 @@ impl ConsumerProtocolGroup {
     pub(crate) fn tombstones(&self) -> Vec<CoordinatorRecord> {
         let in_group = |record| CoordinatorRecord::ConsumerGroup { group: self.name.clone(), record };
         self.persisted_state.tombstones().into_iter().map(in_group).collect()
-    }
-
-    fn begin_update<'g>(&'g self, topics: &'g dyn TopicsImage, now: EventTime) -> PendingGroupUpdate<'g> {
-        let context = GroupUpdateContext { config: &self.config, topics, now };
-        PendingGroupUpdate::new(&self.name, &self.persisted_state, self.checked_topic_metadata_version, context)
     }
 }
 

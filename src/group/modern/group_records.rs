@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::config::ConsumerProtocolConfig;
 use crate::client_types::PartitionAssignor;
+use crate::group::GroupState;
 use crate::group::record::{
     ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
     TopicIdPartition,
@@ -46,19 +47,6 @@ impl ConsumerGroupMember {
         let (own, other) = (&self.metadata, &other.metadata);
         own.topics == other.topics && own.pattern == other.pattern
     }
-}
-
-/// The state of a KIP-848 group, with Kafka's names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConsumerGroupState {
-    /// The group has no members.
-    Empty,
-    /// A new target assignment must be computed.
-    Assigning,
-    /// Some members have not reached their target assignment yet.
-    Reconciling,
-    /// All members have their target assignment.
-    Stable,
 }
 
 impl PersistedGroupState {
@@ -119,22 +107,27 @@ impl PersistedGroupState {
     }
 
     /// Derives the group's state from its epochs and members. Follows Kafka's `ConsumerGroup.maybeUpdateGroupState`.
-    pub(super) fn state(&self) -> ConsumerGroupState {
+    pub(super) fn state(&self) -> GroupState {
         let target_epoch = self.target_epoch().epoch;
         if self.members.is_empty() {
-            ConsumerGroupState::Empty
+            GroupState::Empty
         } else if target_epoch < self.epoch() {
-            ConsumerGroupState::Assigning
+            GroupState::Assigning
         } else if self.members.values().all(|member| member.assignment.is_reconciled_to(target_epoch)) {
-            ConsumerGroupState::Stable
+            GroupState::Stable
         } else {
-            ConsumerGroupState::Reconciling
+            GroupState::Reconciling
         }
     }
 
     /// Returns a member's state, or the initial state if it is not in the group.
     pub(super) fn member(&self, member_id: &str) -> ConsumerGroupMember {
         self.members.get(member_id).cloned().unwrap_or_default()
+    }
+
+    /// Returns the partitions in a member's target assignment.
+    pub(super) fn target_of(&self, member_id: &str) -> impl Iterator<Item = TopicIdPartition> {
+        self.target_assignment_by_member.get(member_id).into_iter().flat_map(|target| &**target).copied()
     }
 
     /// Returns the member with this `group.instance.id`, and its member id.

@@ -22,7 +22,7 @@ impl PendingGroupUpdate<'_> {
             || assignment.assigned != previous.assignment.assigned;
         Ok(ConsumerHeartbeatResponse {
             member_epoch: assignment.epoch.unwrap_or_default(),
-            heartbeat_interval: self.context.config.heartbeat_interval,
+            heartbeat_interval: self.config.heartbeat_interval,
             assignment: sends_assignment.then(|| assignment.assigned.keys().copied().collect()),
         })
     }
@@ -30,11 +30,8 @@ impl PendingGroupUpdate<'_> {
     /// Updates the member's metadata from the request, and bumps the group epoch if necessary. Returns whether the
     /// member's subscription has changed.
     fn update_member(&mut self, request: &ConsumerHeartbeat, previous: &ConsumerMember) -> Result<bool, GroupError> {
-        let description = if is_metadata_unchanged(previous, request) {
-            None
-        } else {
-            Some(merge_heartbeat_into_member(previous, request))
-        };
+        let description =
+            (!is_metadata_unchanged(previous, request)).then(|| merge_heartbeat_into_member(previous, request));
         let Some(description) = description.filter(|description| description != previous) else {
             self.maybe_bump_epoch(false);
             return Ok(false);
@@ -52,7 +49,7 @@ impl PendingGroupUpdate<'_> {
     }
 
     fn assignor_name(&self) -> Option<String> {
-        self.group().preferred_assignor(self.context.config).map(|assignor| assignor.name().to_owned())
+        self.group().preferred_assignor(self.config).map(|assignor| assignor.name().to_owned())
     }
 
     /// Advances the member's current assignment one step toward its target.
@@ -62,7 +59,7 @@ impl PendingGroupUpdate<'_> {
         if !has_subscription_changed && current.is_reconciled_to(group.target_epoch().epoch) {
             return Ok(());
         }
-        let topics = self.context.topics;
+        let topics = self.topics;
         let base = Reconciliation::new(group, &request.member_id, has_subscription_changed, topics);
         let reconciliation = Reconciliation { owned: request.owned_partitions.as_ref(), ..base };
         let next = reconciliation.next_assignment(&current)?;

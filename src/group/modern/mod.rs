@@ -51,7 +51,6 @@ pub(crate) use config::ConsumerProtocolConfig;
 pub(crate) use description::ConsumerGroupDescription;
 pub(crate) use description::ConsumerMemberDescription;
 pub(crate) use group::ConsumerProtocolGroup;
-pub(crate) use group_records::ConsumerGroupState;
 #[cfg(test)]
 pub(crate) use tests::TestTopics;
 pub(crate) use topics_image::{BrokerTopics, TopicsImage};

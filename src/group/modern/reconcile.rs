@@ -42,7 +42,7 @@ impl Reconciliation<'_> {
     ) -> Self {
         let member = group.member(member_id);
         let target_epoch = group.target_epoch().epoch;
-        let target = group.target_assignment_by_member.get(member_id).into_iter().flat_map(|target| &**target).copied();
+        let target = group.target_of(member_id);
         // If the target assignment was computed for the current group epoch, it contains only subscribed topics and
         // need not be filtered.
         let (subscribed, target): (_, BTreeSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {

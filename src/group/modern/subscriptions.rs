@@ -12,7 +12,7 @@ impl PendingGroupUpdate<'_> {
     ///
     /// Follows Kafka's `GroupMetadataManager.updateSubscriptionMetadata`.
     pub(super) fn maybe_bump_epoch(&mut self, has_changed: bool) {
-        let topics = self.context.topics;
+        let topics = self.topics;
         let is_current = self.is_checked_against_current_topics();
         if !has_changed && is_current {
             return;
@@ -59,14 +59,14 @@ impl PendingGroupUpdate<'_> {
     }
 
     fn resolve_pattern(&self, pattern: &str) -> ResolvedPattern {
-        let topics = self.context.topics;
+        let topics = self.topics;
         // An invalid pattern can only come from records that another coordinator wrote. It matches no topic.
         let pattern = TopicPattern::new(pattern).ok();
         let matches = |name: &&str| pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
         ResolvedPattern {
             topics: topics.names().iter().map(|name| &**name).filter(matches).map(str::to_owned).collect(),
             topic_metadata_version: topics.version().cast_signed(),
-            timestamp: self.context.now.timestamp,
+            timestamp: self.now.timestamp,
         }
     }
 }

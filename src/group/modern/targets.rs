@@ -35,7 +35,7 @@ impl PendingGroupUpdate<'_> {
     ///
     /// Follows Kafka's `TargetAssignmentBuilder`.
     pub(super) fn maybe_update_target_assignment(&mut self) {
-        let (config, now) = (self.context.config, self.context.now.timestamp);
+        let (config, now) = (self.config, self.now.timestamp);
         if self.group().time_until_next_assignment(config.min_assignment_interval, now) != Some(Duration::ZERO) {
             return;
         }
@@ -51,15 +51,24 @@ impl PendingGroupUpdate<'_> {
     /// Runs the assignor. Returns the members whose target changes, each with its new target.
     fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, BTreeSet<TopicIdPartition>)> {
         let group = self.group();
-        let topics = SubscribedTopics::new(group, self.context.topics);
+        let topics = SubscribedTopics::new(group, self.topics);
         // Most members have the same subscription, so reuse the previous member's topic list.
         let (mut last, mut names): (Option<&ConsumerGroupMember>, Vec<Arc<str>>) = Default::default();
         let members = group.members.iter().map(|(member_id, member)| {
             if last.replace(member).is_none_or(|last| !last.has_same_subscription(member)) {
                 names = group.topics_of(member).into_iter().map(Arc::from).collect();
             }
-            let target = group.target_assignment_by_member.get(member_id).map(|target| &**target);
-            topics.subscription(member_id, member, names.clone(), target)
+            // The current target is passed as the owned partitions, so that the assignment is sticky.
+            let target = group.target_of(member_id).filter_map(|partition| topics.to_named_partition(&partition));
+            MemberSubscription {
+                member_id: member_id.to_string(),
+                instance_id: member.metadata.instance_id.clone(),
+                topics: names.clone(),
+                owned_partitions: target.collect(),
+                generation: None,
+                rack: member.metadata.rack_id.clone(),
+                user_data: None,
+            }
         });
         let members: Vec<_> = members.collect();
         let mut assigned = assignor.assign(&topics.partition_counts(), &members).into_iter();
@@ -95,30 +104,6 @@ impl SubscribedTopics {
 
     fn partition_counts(&self) -> BTreeMap<Arc<str>, i32> {
         self.by_name.iter().map(|(name, topic)| (Arc::clone(name), topic.partition_count)).collect()
-    }
-
-    /// Builds the assignor's input for a member. Its current target is passed as its owned partitions, so that the
-    /// assignment is sticky.
-    fn subscription(
-        &self,
-        member_id: &str,
-        member: &ConsumerGroupMember,
-        topics: Vec<Arc<str>>,
-        target: Option<&BTreeSet<TopicIdPartition>>,
-    ) -> MemberSubscription {
-        MemberSubscription {
-            member_id: member_id.to_owned(),
-            instance_id: member.metadata.instance_id.clone(),
-            topics,
-            owned_partitions: target
-                .into_iter()
-                .flatten()
-                .filter_map(|partition| self.to_named_partition(partition))
-                .collect(),
-            generation: None,
-            rack: member.metadata.rack_id.clone(),
-            user_data: None,
-        }
     }
 
     fn to_named_partition(&self, partition: &TopicIdPartition) -> Option<TopicPartition> {

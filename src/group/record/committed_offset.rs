@@ -4,7 +4,7 @@ use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer, uuid_field}
 use crate::types::{Offset, Timestamp};
 
 /// A committed offset, as stored in `__consumer_offsets`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommittedOffset {
     /// The offset of the next record to read.
     pub(crate) offset: Offset,
@@ -23,6 +23,11 @@ pub(crate) struct CommittedOffset {
 }
 
 impl CommittedOffset {
+    /// Creates a commit without a leader epoch, an expiry time or a topic id.
+    pub(crate) fn new(offset: Offset, metadata: &str, commit_timestamp: Timestamp) -> Self {
+        CommittedOffset { offset, metadata: metadata.to_owned(), commit_timestamp, ..CommittedOffset::default() }
+    }
+
     pub(super) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, Malformed> {
         let mut committed = CommittedOffset {
             offset: reader.i64()?,

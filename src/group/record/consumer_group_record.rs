@@ -7,8 +7,8 @@ use super::error::{RecordDecodeError, RecordEncodeError};
 use super::member_assignment::{
     MemberAssignment, TopicIdPartition, decode_target_assignment, encode_target_assignment,
 };
-use super::value::{ValueVersions, decode_value};
-use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
+use super::value::{EncodedValue, decode_group_key, encode_flexible};
+use crate::primitive::{Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
 
 /// One record of a KIP-848 group. A value of `None` is a tombstone.
@@ -66,42 +66,25 @@ impl ConsumerGroupRecord {
     }
 
     /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
-    pub(super) fn decode(
-        record_type: i16,
-        key: Reader<'_>,
-        value: Option<&[u8]>,
-    ) -> Result<(String, Self), RecordDecodeError> {
-        let (group, name) = decode_key(record_type, key).map_err(RecordDecodeError::Key)?;
-        let record = match record_type {
-            GROUP_EPOCH_RECORD_TYPE => {
-                ConsumerGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, GroupEpoch::decode)?)
-            }
-            PARTITION_METADATA_RECORD_TYPE => {
-                let has_value = value.is_some();
-                ConsumerGroupRecord::PartitionMetadata { has_value }
-            }
+    pub(super) fn decode(key: Reader<'_>, value: EncodedValue<'_>) -> Result<(String, Self), RecordDecodeError> {
+        let of_whole_group = [GROUP_EPOCH_RECORD_TYPE, PARTITION_METADATA_RECORD_TYPE, TARGET_EPOCH_RECORD_TYPE];
+        let has_name = !of_whole_group.contains(&value.record_type);
+        let (group, name) = decode_group_key(key, has_name).map_err(RecordDecodeError::Key)?;
+        let name = name.unwrap_or_default();
+        let record = match value.record_type {
+            GROUP_EPOCH_RECORD_TYPE => Self::Epoch(value.decode(GroupEpoch::decode)?),
+            PARTITION_METADATA_RECORD_TYPE => Self::PartitionMetadata { has_value: value.bytes.is_some() },
             MEMBER_METADATA_RECORD_TYPE => {
-                let member = decode_value(record_type, VERSIONS, value, ConsumerMember::decode)?;
-                ConsumerGroupRecord::Member { member_id: name, member }
+                Self::Member { member_id: name, member: value.decode(ConsumerMember::decode)? }
             }
-            TARGET_EPOCH_RECORD_TYPE => ConsumerGroupRecord::TargetAssignmentEpoch(decode_value(
-                record_type,
-                VERSIONS,
-                value,
-                TargetAssignmentEpoch::decode,
-            )?),
+            TARGET_EPOCH_RECORD_TYPE => Self::TargetAssignmentEpoch(value.decode(TargetAssignmentEpoch::decode)?),
             TARGET_ASSIGNMENT_RECORD_TYPE => {
-                let partitions = decode_value(record_type, VERSIONS, value, decode_target_assignment)?;
-                ConsumerGroupRecord::Target { member_id: name, partitions }
+                Self::Target { member_id: name, partitions: value.decode(decode_target_assignment)? }
             }
             CURRENT_ASSIGNMENT_RECORD_TYPE => {
-                let assignment = decode_value(record_type, VERSIONS, value, MemberAssignment::decode)?;
-                ConsumerGroupRecord::Assignment { member_id: name, assignment }
+                Self::Assignment { member_id: name, assignment: value.decode(MemberAssignment::decode)? }
             }
-            _ => {
-                let topics = decode_value(record_type, VERSIONS, value, ResolvedPattern::decode)?;
-                ConsumerGroupRecord::Pattern { pattern: name, topics }
-            }
+            _ => Self::Pattern { pattern: name, topics: value.decode(ResolvedPattern::decode)? },
         };
         Ok((group, record))
     }
@@ -124,27 +107,18 @@ impl ConsumerGroupRecord {
 
     /// Encodes the value. Returns false for a tombstone.
     pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
-        let written = match self {
-            ConsumerGroupRecord::Epoch(epoch) => encode_value(epoch.as_ref(), GroupEpoch::encode, value),
-            ConsumerGroupRecord::PartitionMetadata { has_value: false } => Ok(false),
-            ConsumerGroupRecord::PartitionMetadata { has_value: true } => {
-                return Err(RecordEncodeError::Skipped { record_type: PARTITION_METADATA_RECORD_TYPE });
+        match self {
+            Self::Epoch(epoch) => encode_flexible(epoch, GroupEpoch::encode, value),
+            Self::PartitionMetadata { has_value: false } => Ok(false),
+            Self::PartitionMetadata { has_value: true } => {
+                Err(RecordEncodeError::Skipped { record_type: PARTITION_METADATA_RECORD_TYPE })
             }
-            ConsumerGroupRecord::Member { member, .. } => encode_value(member.as_ref(), ConsumerMember::encode, value),
-            ConsumerGroupRecord::TargetAssignmentEpoch(epoch) => {
-                encode_value(epoch.as_ref(), TargetAssignmentEpoch::encode, value)
-            }
-            ConsumerGroupRecord::Target { partitions, .. } => {
-                encode_value(partitions.as_ref(), encode_target_assignment, value)
-            }
-            ConsumerGroupRecord::Assignment { assignment, .. } => {
-                encode_value(assignment.as_ref(), MemberAssignment::encode, value)
-            }
-            ConsumerGroupRecord::Pattern { topics, .. } => {
-                encode_value(topics.as_ref(), ResolvedPattern::encode, value)
-            }
-        };
-        Ok(written?)
+            Self::Member { member, .. } => encode_flexible(member, ConsumerMember::encode, value),
+            Self::TargetAssignmentEpoch(epoch) => encode_flexible(epoch, TargetAssignmentEpoch::encode, value),
+            Self::Target { partitions, .. } => encode_flexible(partitions, encode_target_assignment, value),
+            Self::Assignment { assignment, .. } => encode_flexible(assignment, MemberAssignment::encode, value),
+            Self::Pattern { topics, .. } => encode_flexible(topics, ResolvedPattern::encode, value),
+        }
     }
 
     /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
@@ -169,30 +143,6 @@ impl ConsumerGroupRecord {
             }
         }
     }
-}
-
-/// Decodes the group id and the member id or pattern. The second string is empty for record types without one.
-fn decode_key(record_type: i16, mut key: Reader<'_>) -> Result<(String, String), Malformed> {
-    let group = key.string()?.to_owned();
-    let name = match record_type {
-        GROUP_EPOCH_RECORD_TYPE | PARTITION_METADATA_RECORD_TYPE | TARGET_EPOCH_RECORD_TYPE => String::new(),
-        _ => key.string()?.to_owned(),
-    };
-    key.expect_end()?;
-    Ok((group, name))
-}
-
-/// Encodes the version and `content`. Returns false, and writes nothing, if `content` is `None`.
-fn encode_value<T>(
-    content: Option<&T>,
-    encode: fn(&T, &mut Writer<'_>) -> Result<(), TooLong>,
-    value: &mut Vec<u8>,
-) -> Result<bool, TooLong> {
-    let Some(content) = content else { return Ok(false) };
-    let mut writer = Writer::new(value, Encoding::Flexible);
-    writer.i16(VERSIONS.newest);
-    encode(content, &mut writer)?;
-    Ok(true)
 }
 
 impl GroupEpoch {
@@ -271,9 +221,6 @@ const TARGET_EPOCH_RECORD_TYPE: i16 = 6;
 const TARGET_ASSIGNMENT_RECORD_TYPE: i16 = 7;
 const CURRENT_ASSIGNMENT_RECORD_TYPE: i16 = 8;
 const RESOLVED_PATTERN_RECORD_TYPE: i16 = 16;
-
-/// All these record types have only version 0.
-const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 /// An upper bound on the encoded size of one assigned partition and its assignment epoch, in bytes. The worst case is a
 /// topic with only one assigned partition.

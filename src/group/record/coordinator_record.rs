@@ -5,7 +5,7 @@ use super::consumer_group_record::ConsumerGroupRecord;
 use super::error::{RecordDecodeError, RecordEncodeError};
 use super::group_metadata::GroupMetadata;
 use super::share_group_record::ShareGroupRecord;
-use super::value::{ValueVersions, decode_value};
+use super::value::{EncodedValue, FLEXIBLE, ValueVersions, decode_group_key};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::TopicPartition;
 
@@ -44,23 +44,24 @@ impl CoordinatorRecord {
     pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, RecordDecodeError> {
         let mut reader = Reader::new(key);
         let record_type = reader.i16().map_err(RecordDecodeError::Key)?;
+        let value = |versions| EncodedValue { record_type, versions, bytes: value };
         match record_type {
             LEGACY_OFFSET_COMMIT_RECORD_TYPE | OFFSET_COMMIT_RECORD_TYPE => {
                 let (group, topic, partition) = decode_offset_commit_key(reader).map_err(RecordDecodeError::Key)?;
-                let committed = decode_value(record_type, VERSIONS, value, CommittedOffset::decode)?;
+                let committed = value(VERSIONS).decode(CommittedOffset::decode)?;
                 Ok(CoordinatorRecord::OffsetCommit { group, topic, partition, committed })
             }
             GROUP_METADATA_RECORD_TYPE => {
-                let group = decode_group_metadata_key(reader).map_err(RecordDecodeError::Key)?;
-                let metadata = decode_value(record_type, VERSIONS, value, GroupMetadata::decode)?;
+                let (group, _) = decode_group_key(reader, false).map_err(RecordDecodeError::Key)?;
+                let metadata = value(VERSIONS).decode(GroupMetadata::decode)?;
                 Ok(CoordinatorRecord::GroupMetadata { group, metadata })
             }
             _ if ConsumerGroupRecord::is_consumer_group_record_type(record_type) => {
-                let (group, record) = ConsumerGroupRecord::decode(record_type, reader, value)?;
+                let (group, record) = ConsumerGroupRecord::decode(reader, value(FLEXIBLE))?;
                 Ok(CoordinatorRecord::ConsumerGroup { group, record })
             }
             _ if ShareGroupRecord::is_share_group_record_type(record_type) => {
-                let (group, record) = ShareGroupRecord::decode(record_type, reader, value)?;
+                let (group, record) = ShareGroupRecord::decode(reader, value(FLEXIBLE))?;
                 Ok(CoordinatorRecord::ShareGroup { group, record })
             }
             _ => Ok(CoordinatorRecord::Skipped { record_type }),
@@ -98,24 +99,18 @@ impl CoordinatorRecord {
         /// An upper bound on the fixed-size fields, length prefixes and topic id in the key, the value and the
         /// enclosing record.
         const MAX_FIXED_FIELD_BYTES: usize = 100;
-        match self {
+        let variable_bytes = match self {
             CoordinatorRecord::OffsetCommit { group, topic, committed, .. } => {
-                MAX_FIXED_FIELD_BYTES
-                    + group.len()
-                    + topic.len()
-                    + committed.as_ref().map_or(0, |committed| committed.metadata.len())
+                group.len() + topic.len() + committed.as_ref().map_or(0, |committed| committed.metadata.len())
             }
             CoordinatorRecord::GroupMetadata { group, metadata } => {
-                MAX_FIXED_FIELD_BYTES + group.len() + metadata.as_ref().map_or(0, GroupMetadata::max_encoded_len)
+                group.len() + metadata.as_ref().map_or(0, GroupMetadata::max_encoded_len)
             }
-            CoordinatorRecord::ConsumerGroup { group, record } => {
-                MAX_FIXED_FIELD_BYTES + group.len() + record.max_encoded_len()
-            }
-            CoordinatorRecord::ShareGroup { group, record } => {
-                MAX_FIXED_FIELD_BYTES + group.len() + record.max_encoded_len()
-            }
-            CoordinatorRecord::Skipped { .. } => MAX_FIXED_FIELD_BYTES,
-        }
+            CoordinatorRecord::ConsumerGroup { group, record } => group.len() + record.max_encoded_len(),
+            CoordinatorRecord::ShareGroup { group, record } => group.len() + record.max_encoded_len(),
+            CoordinatorRecord::Skipped { .. } => 0,
+        };
+        MAX_FIXED_FIELD_BYTES + variable_bytes
     }
 
     fn encode_key(&self, key: &mut Vec<u8>) -> Result<(), RecordEncodeError> {
@@ -156,12 +151,6 @@ fn decode_offset_commit_key(mut reader: Reader<'_>) -> Result<(String, String, i
     let key = (reader.string()?.to_owned(), reader.string()?.to_owned(), reader.i32()?);
     reader.expect_end()?;
     Ok(key)
-}
-
-fn decode_group_metadata_key(mut reader: Reader<'_>) -> Result<String, Malformed> {
-    let group = reader.string()?.to_owned();
-    reader.expect_end()?;
-    Ok(group)
 }
 
 // Record types (Kafka's CoordinatorRecordType).

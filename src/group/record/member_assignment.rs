@@ -44,13 +44,13 @@ impl Default for MemberAssignment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
     /// The member has its full target assignment for its epoch.
-    Stable,
+    Stable = 0,
     /// The member must revoke partitions before it can advance.
-    UnrevokedPartitions,
+    UnrevokedPartitions = 1,
     /// The member is waiting for other members to release partitions of its target.
-    UnreleasedPartitions,
+    UnreleasedPartitions = 2,
     /// A state code that this release does not recognize, written by a newer release.
-    Unknown,
+    Unknown = 127,
 }
 
 impl MemberState {
@@ -60,15 +60,6 @@ impl MemberState {
             1 => MemberState::UnrevokedPartitions,
             2 => MemberState::UnreleasedPartitions,
             _ => MemberState::Unknown,
-        }
-    }
-
-    fn code(self) -> i8 {
-        match self {
-            MemberState::Stable => 0,
-            MemberState::UnrevokedPartitions => 1,
-            MemberState::UnreleasedPartitions => 2,
-            MemberState::Unknown => i8::MAX,
         }
     }
 }
@@ -97,7 +88,7 @@ impl MemberAssignment {
     pub(super) fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
         writer.i32(self.epoch.unwrap_or(STATIC_LEAVE_EPOCH));
         writer.optional_i32(self.previous_epoch);
-        writer.i8(self.state.code());
+        writer.i8(self.state as i8);
         for partitions in [&self.assigned, &self.revoking] {
             let partitions: Vec<_> = partitions.iter().map(|(partition, epoch)| (*partition, Some(*epoch))).collect();
             encode_partitions(&partitions, writer)?;
@@ -154,12 +145,8 @@ fn decode_partitions(
     Ok(partitions)
 }
 
-fn decode_i32_array(reader: &mut Reader<'_>) -> Result<Vec<i32>, Malformed> {
-    let mut numbers = Vec::new();
-    for _ in 0..reader.array_count()? {
-        numbers.push(reader.i32()?);
-    }
-    Ok(numbers)
+pub(super) fn decode_i32_array(reader: &mut Reader<'_>) -> Result<Vec<i32>, Malformed> {
+    (0..reader.array_count()?).map(|_| reader.i32()).collect()
 }
 
 /// The inverse of [`decode_partitions`]. `partitions` must be sorted, and either all or none must have an epoch.
@@ -183,7 +170,7 @@ fn encode_partitions(partitions: &[(TopicIdPartition, Option<i32>)], writer: &mu
     Ok(())
 }
 
-fn encode_i32_array(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLong> {
+pub(super) fn encode_i32_array(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLong> {
     writer.array_count(numbers.len())?;
     numbers.iter().for_each(|number| writer.i32(*number));
     Ok(())

@@ -5,8 +5,9 @@ use uuid::Uuid;
 
 use super::consumer_group_record::GroupEpoch;
 use super::error::{RecordDecodeError, RecordEncodeError};
-use super::value::{ValueVersions, decode_value};
-use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
+use super::member_assignment::{decode_i32_array, encode_i32_array};
+use super::value::{EncodedValue, decode_group_key, encode_flexible};
+use crate::primitive::{Malformed, Reader, TooLong, Writer};
 
 /// One record of a share group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,27 +46,15 @@ impl ShareGroupRecord {
     }
 
     /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
-    pub(super) fn decode(
-        record_type: i16,
-        mut key: Reader<'_>,
-        value: Option<&[u8]>,
-    ) -> Result<(String, Self), RecordDecodeError> {
-        let group = key.string().map_err(RecordDecodeError::Key)?.to_owned();
+    pub(super) fn decode(key: Reader<'_>, value: EncodedValue<'_>) -> Result<(String, Self), RecordDecodeError> {
+        let record_type = value.record_type;
         let has_member = [MEMBER_METADATA_RECORD_TYPE, TARGET_ASSIGNMENT_RECORD_TYPE, CURRENT_ASSIGNMENT_RECORD_TYPE]
             .contains(&record_type);
-        let member_id = if has_member { Some(key.string().map_err(RecordDecodeError::Key)?.to_owned()) } else { None };
-        key.expect_end().map_err(RecordDecodeError::Key)?;
+        let (group, member_id) = decode_group_key(key, has_member).map_err(RecordDecodeError::Key)?;
         let record = match record_type {
-            GROUP_EPOCH_RECORD_TYPE => {
-                ShareGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, decode_epoch)?)
-            }
-            STATE_PARTITION_METADATA_RECORD_TYPE => ShareGroupRecord::Topics(decode_value(
-                record_type,
-                VERSIONS,
-                value,
-                ShareStatePartitionMetadata::decode,
-            )?),
-            _ => ShareGroupRecord::Members { record_type, member_id, has_value: value.is_some() },
+            GROUP_EPOCH_RECORD_TYPE => Self::Epoch(value.decode(decode_epoch)?),
+            STATE_PARTITION_METADATA_RECORD_TYPE => Self::Topics(value.decode(ShareStatePartitionMetadata::decode)?),
+            _ => Self::Members { record_type, member_id, has_value: value.bytes.is_some() },
         };
         Ok((group, record))
     }
@@ -83,26 +72,12 @@ impl ShareGroupRecord {
 
     /// Encodes the value. Returns false for a tombstone.
     pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
-        let mut writer = Writer::new(value, Encoding::Flexible);
         match self {
-            ShareGroupRecord::Epoch(None)
-            | ShareGroupRecord::Topics(None)
-            | ShareGroupRecord::Members { has_value: false, .. } => return Ok(false),
-            ShareGroupRecord::Members { record_type, .. } => {
-                return Err(RecordEncodeError::Skipped { record_type: *record_type });
-            }
-            ShareGroupRecord::Epoch(Some(epoch)) => {
-                writer.i16(VERSIONS.newest);
-                writer.i32(epoch.epoch);
-                writer.i64(epoch.metadata_hash);
-                writer.end_of_struct(&[])?;
-            }
-            ShareGroupRecord::Topics(Some(topics)) => {
-                writer.i16(VERSIONS.newest);
-                topics.encode(&mut writer)?;
-            }
+            Self::Epoch(epoch) => encode_flexible(epoch, encode_epoch, value),
+            Self::Topics(topics) => encode_flexible(topics, ShareStatePartitionMetadata::encode, value),
+            Self::Members { has_value: false, .. } => Ok(false),
+            Self::Members { record_type, .. } => Err(RecordEncodeError::Skipped { record_type: *record_type }),
         }
-        Ok(true)
     }
 
     /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
@@ -136,8 +111,7 @@ impl ShareStatePartitionMetadata {
             for topic in topics {
                 writer.uuid(topic.topic_id);
                 writer.string(&topic.name)?;
-                writer.array_count(topic.partitions.len())?;
-                topic.partitions.iter().for_each(|partition| writer.i32(*partition));
+                encode_i32_array(&topic.partitions, writer)?;
                 writer.end_of_struct(&[])?;
             }
         }
@@ -155,14 +129,17 @@ fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<TopicWithShareState>, Ma
     let mut topics = Vec::new();
     for _ in 0..reader.array_count()? {
         let (topic_id, name) = (reader.uuid()?, reader.string()?.to_owned());
-        let mut partitions = Vec::new();
-        for _ in 0..reader.array_count()? {
-            partitions.push(reader.i32()?);
-        }
+        let partitions = decode_i32_array(reader)?;
         reader.end_of_struct(|_, _| Ok(()))?;
         topics.push(TopicWithShareState { topic_id, name, partitions });
     }
     Ok(topics)
+}
+
+fn encode_epoch(epoch: &GroupEpoch, writer: &mut Writer<'_>) -> Result<(), TooLong> {
+    writer.i32(epoch.epoch);
+    writer.i64(epoch.metadata_hash);
+    writer.end_of_struct(&[])
 }
 
 fn decode_epoch(reader: &mut Reader<'_>, _version: i16) -> Result<GroupEpoch, Malformed> {
@@ -177,9 +154,6 @@ pub(super) const GROUP_EPOCH_RECORD_TYPE: i16 = 11;
 const TARGET_ASSIGNMENT_RECORD_TYPE: i16 = 13;
 const CURRENT_ASSIGNMENT_RECORD_TYPE: i16 = 14;
 pub(super) const STATE_PARTITION_METADATA_RECORD_TYPE: i16 = 15;
-
-/// The supported value versions of share group records. Only version 0 exists.
-const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 #[cfg(test)]
 mod tests {

@@ -267,27 +267,15 @@ impl NamePattern {
 fn tokenize(mut rest: &str) -> Option<Vec<AclToken<'_>>> {
     let mut words = Vec::new();
     while !rest.is_empty() && !rest.starts_with('#') {
-        let (word, after) = match rest.strip_prefix('"') {
-            Some(quoted) => {
-                let (text, after) = quoted.split_once('"')?;
-                (
-                    AclToken { text, is_quoted: true, has_wildcard: after.starts_with('*') },
-                    after.strip_prefix('*').unwrap_or(after),
-                )
-            }
-            None => {
-                let (text, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-                (
-                    AclToken {
-                        text: text.strip_suffix('*').unwrap_or(text),
-                        is_quoted: false,
-                        has_wildcard: text.ends_with('*'),
-                    },
-                    after,
-                )
-            }
+        let is_quoted = rest.starts_with('"');
+        let (text, has_wildcard, after) = if is_quoted {
+            let (text, after) = rest[1..].split_once('"')?;
+            (text, after.starts_with('*'), after.strip_prefix('*').unwrap_or(after))
+        } else {
+            let (text, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+            (text.strip_suffix('*').unwrap_or(text), text.ends_with('*'), after)
         };
-        words.push(word);
+        words.push(AclToken { text, is_quoted, has_wildcard });
         rest = after.trim_start();
     }
     Some(words)

@@ -3,7 +3,7 @@
 use crate::server::access::{AclBinding, Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeAclsRequestData as Filter;
-use crate::server::protocol::{ApiError, Disconnect, ErrorCode, RequestHeader, text, wire};
+use crate::server::protocol::{ApiError, Disconnect, ErrorCode, message, text, wire};
 
 /// The code that matches every resource type, pattern type, operation or permission type in a filter.
 const ANY: i8 = 1;
@@ -20,15 +20,9 @@ const ALLOW: i8 = 3;
 /// Rules apply to clients on every host.
 const ANY_HOST: &str = "*";
 
-pub(super) fn describe_acls(
-    client: &Client,
-    _: &RequestHeader,
-    filter: Filter,
-) -> Result<wire::DescribeAclsResponseData, Disconnect> {
-    let mut found = find_resources(client, &filter);
-    let resources = found.as_mut().map(std::mem::take).unwrap_or_default();
-    let ApiError { error_code, error_message } = ApiError::from_result(found);
-    Ok(wire::DescribeAclsResponseData { error_code, error_message, resources, ..Default::default() })
+pub(super) fn describe_acls(client: &Client, filter: Filter) -> Result<wire::DescribeAclsResponseData, Disconnect> {
+    let (resources, ApiError { error_code, error_message }) = ApiError::split(find_resources(client, &filter));
+    Ok(message!(wire::DescribeAclsResponseData { error_code, error_message, resources }))
 }
 
 fn find_resources(client: &Client, filter: &Filter) -> Result<Vec<wire::DescribeAclsResource>, ApiError> {
@@ -48,13 +42,12 @@ fn find_resources(client: &Client, filter: &Filter) -> Result<Vec<wire::Describe
     };
     let resources = bindings.chunk_by(same_resource).filter_map(|bindings| {
         let first = bindings.first()?;
-        Some(wire::DescribeAclsResource {
+        Some(message!(wire::DescribeAclsResource {
             resource_type: first.resource_type,
             resource_name: text(&first.resource_name),
             pattern_type: pattern_type(first),
-            acls: bindings.iter().map(describe).collect(),
-            ..Default::default()
-        })
+            acls: bindings.iter().map(describe).collect()
+        }))
     });
     Ok(resources.collect())
 }

@@ -6,37 +6,26 @@ use super::Request;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, text, wire,
+    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, message, text, wire,
 };
 
 pub(super) fn api_versions(request: &Request<'_>) -> Result<Response, Disconnect> {
-    let respond = |header: &RequestHeader, code: ErrorCode, apis: &[Api]| {
-        let offer = |api: &Api| {
-            let (min_version, max_version) = api.versions().into_inner();
-            wire::ApiVersion { api_key: *api as i16, min_version, max_version, ..Default::default() }
-        };
-        let api_keys = apis.iter().map(offer).collect();
-        Response::encode(
-            header,
-            &wire::ApiVersionsResponseData { error_code: code.code(), api_keys, ..Default::default() },
-        )
+    let mut header = request.header.clone();
+    let (code, apis): (_, &[Api]) = if header.api.versions().contains(&header.version) {
+        let requested: wire::ApiVersionsRequestData = request.decode()?;
+        let software = [requested.client_software_name, requested.client_software_version];
+        let is_valid = header.version < 3 || software.iter().all(is_valid_software_name);
+        if is_valid { (ErrorCode::None, Api::ALL) } else { (ErrorCode::InvalidRequest, &[]) }
+    } else {
+        header.version = 0; // which newer clients can also parse
+        (ErrorCode::UnsupportedVersion, &[Api::ApiVersions])
     };
-    let header = &request.header;
-    if !header.api.versions().contains(&header.version) {
-        // Respond in version 0, which newer clients can also parse.
-        return respond(
-            &RequestHeader { version: 0, ..header.clone() },
-            ErrorCode::UnsupportedVersion,
-            &[Api::ApiVersions],
-        );
-    }
-    let requested: wire::ApiVersionsRequestData = request.decode()?;
-    match header.version < 3
-        || [requested.client_software_name, requested.client_software_version].iter().all(is_valid_software_name)
-    {
-        true => respond(header, ErrorCode::None, Api::ALL),
-        false => respond(header, ErrorCode::InvalidRequest, &[]),
-    }
+    let offer = |api: &Api| {
+        let (min_version, max_version) = api.versions().into_inner();
+        message!(wire::ApiVersion { api_key: *api as i16, min_version, max_version })
+    };
+    let api_keys = apis.iter().map(offer).collect();
+    Response::encode(&header, &message!(wire::ApiVersionsResponseData { error_code: code.code(), api_keys }))
 }
 
 /// Validates a client software name or version, as Kafka's `ApiVersionsRequest.isValid` does.
@@ -53,24 +42,22 @@ pub(super) fn node_id_host_and_port(client: &Client) -> (i32, KafkaString, i32) 
 
 pub(super) fn describe_cluster(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeClusterRequestData,
 ) -> Result<wire::DescribeClusterResponseData, Disconnect> {
     const ENDPOINT_TYPE_BROKERS: i8 = 1;
     if request.endpoint_type != ENDPOINT_TYPE_BROKERS {
         let ApiError { error_code, error_message } =
             ApiError::new(ErrorCode::MismatchedEndpointType, "this endpoint is a broker, not a controller");
-        return Ok(wire::DescribeClusterResponseData { error_code, error_message, ..Default::default() });
+        return Ok(message!(wire::DescribeClusterResponseData { error_code, error_message }));
     }
     let (broker_id, host, port) = node_id_host_and_port(client);
-    Ok(wire::DescribeClusterResponseData {
+    Ok(message!(wire::DescribeClusterResponseData {
         cluster_id: text(&client.server_context.cluster_id),
         controller_id: broker_id,
-        brokers: vec![wire::DescribeClusterBroker { broker_id, host, port, ..Default::default() }],
+        brokers: vec![message!(wire::DescribeClusterBroker { broker_id, host, port })],
         cluster_authorized_operations: client
-            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations),
-        ..Default::default()
-    })
+            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations)
+    }))
 }
 
 pub(super) fn find_coordinator(
@@ -86,30 +73,22 @@ pub(super) fn find_coordinator(
             _ => Err(ErrorCode::InvalidRequest.into()),
         };
         let (node_id, host, port) = if allowed.is_ok() { node_id_host_and_port(client) } else { (-1, text(""), -1) };
-        wire::Coordinator {
-            key,
-            node_id,
-            host,
-            port,
-            error_code: ApiError::from_result(allowed).error_code,
-            ..Default::default()
-        }
+        message!(wire::Coordinator { key, node_id, host, port, error_code: ApiError::code_of(allowed) })
     };
     if header.version < 4 {
         let wire::Coordinator { node_id, host, port, error_code, .. } = find(request.key);
-        return Ok(wire::FindCoordinatorResponseData { error_code, node_id, host, port, ..Default::default() });
+        return Ok(message!(wire::FindCoordinatorResponseData { error_code, node_id, host, port }));
     }
     let coordinators = request.coordinator_keys.into_iter().map(find).collect();
-    Ok(wire::FindCoordinatorResponseData { coordinators, ..Default::default() })
+    Ok(message!(wire::FindCoordinatorResponseData { coordinators }))
 }
 
 pub(super) fn describe_log_dirs(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeLogDirsRequestData,
 ) -> Result<wire::DescribeLogDirsResponseData, Disconnect> {
     if let Err(ApiError { error_code, .. }) = client.authorize(Operation::Describe, Resource::Cluster) {
-        return Ok(wire::DescribeLogDirsResponseData { error_code, ..Default::default() });
+        return Ok(message!(wire::DescribeLogDirsResponseData { error_code }));
     }
     check_item_count(request.topics.iter().flatten().map(|topic| topic.partitions.len()))?;
     let mut requested = HashMap::<_, HashSet<i32>>::new();
@@ -123,28 +102,22 @@ pub(super) fn describe_log_dirs(
         let partitions = (0..).zip(topic.partitions()).filter(|(number, _)| is_requested(*number));
         let partitions = partitions.filter_map(|(partition_index, partition)| {
             let partition_size = partition.size().ok()?.try_into().ok()?;
-            Some(wire::DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
+            Some(message!(wire::DescribeLogDirsPartition { partition_index, partition_size }))
         });
-        wire::DescribeLogDirsTopic {
-            name: text(&**topic.name()),
-            partitions: partitions.collect(),
-            ..Default::default()
-        }
+        message!(wire::DescribeLogDirsTopic { name: text(&**topic.name()), partitions: partitions.collect() })
     });
-    let result = wire::DescribeLogDirsResult {
+    let result = message!(wire::DescribeLogDirsResult {
         log_dir: text(client.engine().topics.dir().to_string_lossy()),
-        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
-        ..Default::default()
-    };
-    Ok(wire::DescribeLogDirsResponseData { results: vec![result], ..Default::default() })
+        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect()
+    });
+    Ok(message!(wire::DescribeLogDirsResponseData { results: vec![result] }))
 }
 
 /// Returns an empty list, because a single node never reassigns partitions.
 pub(super) fn list_partition_reassignments(
     client: &Client,
-    _: &RequestHeader,
     _: wire::ListPartitionReassignmentsRequestData,
 ) -> Result<wire::ListPartitionReassignmentsResponseData, Disconnect> {
-    let error_code = ApiError::from_result(client.authorize(Operation::Describe, Resource::Cluster)).error_code;
-    Ok(wire::ListPartitionReassignmentsResponseData { error_code, ..Default::default() })
+    let error_code = ApiError::code_of(client.authorize(Operation::Describe, Resource::Cluster));
+    Ok(message!(wire::ListPartitionReassignmentsResponseData { error_code }))
 }

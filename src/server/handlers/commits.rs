@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use super::members::member_identity;
 use super::metadata::{TopicLookup, find_topic};
-use super::offsets::find_partition_and_check_leader_epoch;
+use super::offsets::find_partition;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::client_types::OffsetAndMetadata;
 use crate::error::ErrorKind;
@@ -13,7 +13,7 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count,
-    check_partition_count, text, wire,
+    check_partition_count, message, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -37,68 +37,67 @@ pub(super) fn offset_commit(
     request: wire::OffsetCommitRequestData,
 ) -> Result<wire::OffsetCommitResponseData, Disconnect> {
     check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let allowed = client.authorize(Operation::Read, Resource::Group(request.group_id.as_str()));
+    let group = request.group_id.as_str();
+    let allowed = client.authorize(Operation::Read, Resource::Group(group));
+    let topics =
+        commit_topics(client, group, &allowed, &request.topics, &|offsets| commit(client, header, &request, offsets));
+    Ok(message!(wire::OffsetCommitResponseData { topics }))
+}
+
+/// Stores the validated offsets of a request.
+type StoreOffsets<'a> = dyn Fn(&[(TopicPartition, OffsetAndMetadata)]) -> Result<(), ApiError> + 'a;
+
+/// Validates each requested offset, passes the valid ones to `store`, and returns the result for each partition.
+pub(super) fn commit_topics(
+    client: &Client,
+    group: &str,
+    allowed: &Result<(), ApiError>,
+    requested: &[wire::OffsetCommitRequestTopic],
+    store: &StoreOffsets<'_>,
+) -> Vec<wire::OffsetCommitResponseTopic> {
     let mut offsets = Vec::new();
-    let topics = request.topics.iter().map(|requested| {
+    let topics = requested.iter().map(|requested| {
         let topic = allowed.clone().and_then(|()| find_topic(client, Operation::Read, requested.name.as_str()));
         let partitions = requested.partitions.iter().map(|requested| {
-            let offset =
-                OffsetAndMetadata::new(requested.committed_offset).with_leader_epoch(requested.committed_leader_epoch);
-            let checked = validate_partition_commit(
-                client,
-                &topic,
-                requested.partition_index,
-                offset,
-                &requested.committed_metadata,
-            );
-            let error_code = ApiError::from_result(checked.map(|offset| offsets.push(offset))).error_code;
-            wire::OffsetCommitResponsePartition {
-                partition_index: requested.partition_index,
-                error_code,
-                ..Default::default()
-            }
+            let checked = validate_partition_commit(client, &topic, requested);
+            let error_code = ApiError::code_of(checked.map(|offset| offsets.push(offset)));
+            message!(wire::OffsetCommitResponsePartition { partition_index: requested.partition_index, error_code })
         });
-        wire::OffsetCommitResponseTopic {
-            name: requested.name.clone(),
-            partitions: partitions.collect(),
-            ..Default::default()
-        }
+        message!(wire::OffsetCommitResponseTopic { name: requested.name.clone(), partitions: partitions.collect() })
     });
     let mut topics: Vec<_> = topics.collect();
     let error_codes =
         topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|partition| &mut partition.error_code);
-    let group = request.group_id.as_str();
     // An oversized commit is rejected as a whole, and must not take the space of other commits meanwhile.
     let _permit =
         check_commit_size(group, offsets.len()).map(|()| client.admit_offsets(group, &mut offsets, error_codes));
     if !offsets.is_empty() {
-        let error_code = ApiError::from_result(commit(client, header, &request, &offsets)).error_code;
+        let error_code = ApiError::code_of(check_commit_size(group, offsets.len()).and_then(|()| store(&offsets)));
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
         for partition in passed {
             partition.error_code = error_code;
         }
     }
-    Ok(wire::OffsetCommitResponseData { topics, ..Default::default() })
+    topics
 }
 
 /// Validates the commit of one partition. A failure does not affect the request's other partitions.
-pub(super) fn validate_partition_commit(
+fn validate_partition_commit(
     client: &Client,
     topic: &TopicLookup,
-    number: i32,
-    offset: OffsetAndMetadata,
-    metadata: &Option<KafkaString>,
+    requested: &wire::OffsetCommitRequestPartition,
 ) -> Result<(TopicPartition, OffsetAndMetadata), ApiError> {
-    let (partition, metadata) =
-        (find_partition_and_check_leader_epoch(topic, number, -1)?, metadata.as_ref().map_or("", KafkaString::as_str));
+    let partition = find_partition(topic, requested.partition_index)?;
+    let offset = OffsetAndMetadata::new(requested.committed_offset).with_leader_epoch(requested.committed_leader_epoch);
+    let metadata = requested.committed_metadata.as_ref().map_or("", KafkaString::as_str);
     if client.engine().config.get_offset_metadata_max_bytes() < metadata.len() {
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }
     Ok((partition.name().clone(), offset.with_metadata(metadata)))
 }
 
-pub(super) fn check_commit_size(group: &str, count: usize) -> Result<(), ApiError> {
+fn check_commit_size(group: &str, count: usize) -> Result<(), ApiError> {
     if group.len() * count <= MAX_GROUP_ID_BYTES_WRITTEN_PER_COMMIT {
         Ok(())
     } else {
@@ -113,7 +112,6 @@ fn commit(
     offsets: &[(TopicPartition, OffsetAndMetadata)],
 ) -> Result<(), ApiError> {
     let group = request.group_id.as_str();
-    check_commit_size(group, offsets.len())?;
     let _permit = client.admit_group(group)?;
     let member = member_identity(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
     match client.engine().coordinator.commit_remote(group, &member, offsets) {
@@ -131,7 +129,7 @@ pub(super) fn offset_fetch(request: Request<'_>) -> Result<ResponseFuture, Disco
             .is_some_and(|count| count.saturating_mul(len_max) <= MAX_METADATA_BYTES_FOR_CONCURRENT_FETCH)
     };
     request
-        .handle_on_work_queue(if is_small { WorkQueue::Coordination } else { WorkQueue::LargeResponses }, fetch_offsets)
+        .handle_with_header(if is_small { WorkQueue::Coordination } else { WorkQueue::LargeResponses }, fetch_offsets)
 }
 
 /// Returns the number of partitions that a request names, or `None` if it requests all partitions of a group.
@@ -151,14 +149,11 @@ fn fetch_offsets(
     mut request: wire::OffsetFetchRequestData,
 ) -> Result<wire::OffsetFetchResponseData, Disconnect> {
     if header.version < FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION {
-        let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| wire::OffsetFetchRequestTopics {
-            name,
-            partition_indexes,
-            ..Default::default()
+        let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| {
+            message!(wire::OffsetFetchRequestTopics { name, partition_indexes })
         };
         let topics = request.topics.map(|topics| topics.into_iter().map(topic).collect());
-        request.groups =
-            vec![wire::OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() }];
+        request.groups = vec![message!(wire::OffsetFetchRequestGroup { group_id: request.group_id, topics })];
     }
     let requested = check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?;
     check_partition_count(
@@ -166,7 +161,7 @@ fn fetch_offsets(
     )?;
     let mut groups = requested.iter().map(|group| fetch_group_offsets(client, group, request.require_stable));
     if FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION <= header.version {
-        return Ok(wire::OffsetFetchResponseData { groups: groups.collect(), ..Default::default() });
+        return Ok(message!(wire::OffsetFetchResponseData { groups: groups.collect() }));
     }
     Ok(to_single_group_response(groups.next().unwrap_or_default()))
 }
@@ -190,38 +185,31 @@ fn fetch_group_offsets(
     };
     let unstable =
         if requires_stable { coordinator.partitions_with_pending_txn_offsets(group) } else { HashSet::default() };
-    let mut committed =
+    let committed =
         allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(ApiError::from_coordinator));
-    let mut offsets = committed.as_mut().map(std::mem::take).unwrap_or_default().into_iter();
-    let outcome = committed.map(drop);
+    let outcome = committed.as_ref().map(drop).map_err(ApiError::clone);
+    let mut offsets = committed.unwrap_or_default().into_iter();
     let topics = partitions.chunk_by(|a, b| a.topic() == b.topic()).map(|partitions| {
         let name = partitions[0].topic();
         let error_code =
-            ApiError::from_result(outcome.clone().and(client.authorize(Operation::Describe, Resource::Topic(name))))
-                .error_code;
+            ApiError::code_of(outcome.clone().and(client.authorize(Operation::Describe, Resource::Topic(name))));
         let partitions = partitions.iter().map(|partition| {
             let is_unstable = error_code == 0 && unstable.contains(partition);
             let error_code = if is_unstable { ErrorCode::UnstableOffsetCommit.code() } else { error_code };
             let offset =
                 offsets.next().flatten().filter(|_| error_code == 0).unwrap_or_else(|| OffsetAndMetadata::new(-1));
-            wire::OffsetFetchResponsePartitions {
+            message!(wire::OffsetFetchResponsePartitions {
                 partition_index: partition.partition(),
                 committed_offset: offset.offset(),
                 committed_leader_epoch: offset.leader_epoch().unwrap_or(-1),
                 metadata: Some(text(offset.metadata())),
-                error_code,
-                ..Default::default()
-            }
+                error_code
+            })
         });
-        wire::OffsetFetchResponseTopics { name: text(name), partitions: partitions.collect(), ..Default::default() }
+        message!(wire::OffsetFetchResponseTopics { name: text(name), partitions: partitions.collect() })
     });
     let (group_id, topics) = (requested.group_id.clone(), topics.collect());
-    wire::OffsetFetchResponseGroup {
-        group_id,
-        topics,
-        error_code: ApiError::from_result(outcome).error_code,
-        ..Default::default()
-    }
+    message!(wire::OffsetFetchResponseGroup { group_id, topics, error_code: ApiError::code_of(outcome) })
 }
 
 /// Returns the requested partitions without duplicates. If none are named, returns all partitions with a commit that
@@ -229,7 +217,7 @@ fn fetch_group_offsets(
 fn requested_partitions(client: &Client, requested: &wire::OffsetFetchRequestGroup) -> Vec<TopicPartition> {
     let Some(topics) = &requested.topics else {
         let mut all = client.engine().coordinator.committed_partitions(requested.group_id.as_str());
-        all.retain(|partition| client.is_authorized(Operation::Describe, Resource::Topic(partition.topic())));
+        all.retain(|partition| client.can_see_topic(partition.topic()));
         return all;
     };
     let named = topics.iter().flat_map(|topic| {
@@ -252,14 +240,13 @@ fn to_single_group_response(group: wire::OffsetFetchResponseGroup) -> wire::Offs
             error_code: partition.error_code,
             ..Default::default()
         });
-        wire::OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect(), ..Default::default() }
+        message!(wire::OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect() })
     });
-    wire::OffsetFetchResponseData { topics: topics.collect(), error_code: group.error_code, ..Default::default() }
+    message!(wire::OffsetFetchResponseData { topics: topics.collect(), error_code: group.error_code })
 }
 
 pub(super) fn offset_delete(
     client: &Client,
-    _: &RequestHeader,
     request: wire::OffsetDeleteRequestData,
 ) -> Result<wire::OffsetDeleteResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
@@ -268,10 +255,8 @@ pub(super) fn offset_delete(
         check_commit_size(group, request.topics.iter().map(|topic| topic.partitions.len()).sum())?;
         request.topics.iter().map(|topic| delete_offsets(client, group, topic)).collect()
     });
-    Ok(match deleted {
-        Ok(topics) => wire::OffsetDeleteResponseData { topics, ..Default::default() },
-        Err(ApiError { error_code, .. }) => wire::OffsetDeleteResponseData { error_code, ..Default::default() },
-    })
+    let (topics, ApiError { error_code, .. }) = ApiError::split(deleted);
+    Ok(message!(wire::OffsetDeleteResponseData { error_code, topics }))
 }
 
 /// Deletes a group's offsets for one topic. A returned error applies to the whole group.
@@ -281,9 +266,7 @@ fn delete_offsets(
     requested: &wire::OffsetDeleteRequestTopic,
 ) -> Result<wire::OffsetDeleteResponseTopic, ApiError> {
     let topic = find_topic(client, Operation::Read, requested.name.as_str());
-    let find = |requested: &wire::OffsetDeleteRequestPartition| {
-        find_partition_and_check_leader_epoch(&topic, requested.partition_index, -1)
-    };
+    let find = |requested: &wire::OffsetDeleteRequestPartition| find_partition(&topic, requested.partition_index);
     let names: Vec<_> = requested.partitions.iter().flat_map(find).map(|partition| partition.name().clone()).collect();
     let deleted = match client.engine().coordinator.delete_offsets(group, &names) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupSubscribedToTopic { .. }) => Err(ApiError::from(error)),
@@ -291,12 +274,8 @@ fn delete_offsets(
     };
     let partitions = requested.partitions.iter().map(|requested| wire::OffsetDeleteResponsePartition {
         partition_index: requested.partition_index,
-        error_code: ApiError::from_result(find(requested).and(deleted.clone())).error_code,
+        error_code: ApiError::code_of(find(requested).and(deleted.clone())),
         ..Default::default()
     });
-    Ok(wire::OffsetDeleteResponseTopic {
-        name: requested.name.clone(),
-        partitions: partitions.collect(),
-        ..Default::default()
-    })
+    Ok(message!(wire::OffsetDeleteResponseTopic { name: requested.name.clone(), partitions: partitions.collect() }))
 }

@@ -14,7 +14,7 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    ApiError, Disconnect, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, message, text,
     wire,
 };
 use crate::topic::TopicTotals;
@@ -61,7 +61,6 @@ type Settings<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn describe_configs(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeConfigsRequestData,
 ) -> Result<wire::DescribeConfigsResponseData, Disconnect> {
     let resources = check_count_and_deduplicate(request.resources, |requested| {
@@ -69,26 +68,18 @@ pub(super) fn describe_configs(
     })?;
     let results = resources.into_iter().map(|requested| {
         let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = requested;
-        let mut described = describe(client, resource_type, resource_name.as_str());
-        let mut configs = described.as_mut().map(std::mem::take).unwrap_or_default();
+        let described = describe(client, resource_type, resource_name.as_str());
+        let (mut configs, ApiError { error_code, error_message }) = ApiError::split(described);
         configs.retain(|entry| {
             configuration_keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.contains(&entry.name))
         });
         for entry in configs.iter_mut().filter(|_| request.include_synonyms) {
             let (name, value, source) = (entry.name.clone(), entry.value.clone(), entry.config_source);
-            entry.synonyms = vec![wire::DescribeConfigsSynonym { name, value, source, ..Default::default() }];
+            entry.synonyms = vec![message!(wire::DescribeConfigsSynonym { name, value, source })];
         }
-        let ApiError { error_code, error_message } = ApiError::from_result(described);
-        wire::DescribeConfigsResult {
-            error_code,
-            error_message,
-            resource_type,
-            resource_name,
-            configs,
-            ..Default::default()
-        }
+        message!(wire::DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs })
     });
-    Ok(wire::DescribeConfigsResponseData { results: results.collect(), ..Default::default() })
+    Ok(message!(wire::DescribeConfigsResponseData { results: results.collect() }))
 }
 
 fn describe(client: &Client, resource_type: i8, name: &str) -> Result<Vec<Entry>, ApiError> {
@@ -98,7 +89,7 @@ fn describe(client: &Client, resource_type: i8, name: &str) -> Result<Vec<Entry>
         }
         RESOURCE_TYPE_BROKER => describe_broker(client, name),
         RESOURCE_TYPE_GROUP => group_configs::describe(client, name),
-        _ => Err(ApiError::new(ErrorCode::InvalidRequest, "this resource type has no configuration on this server")),
+        _ => Err(ApiError::invalid_request("this resource type has no configuration on this server")),
     }
 }
 
@@ -128,7 +119,7 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> 
     if name.is_empty() {
         return Ok(Vec::new()); // the cluster-wide dynamic settings: there are none
     } else if name != id {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, format!("unknown broker: the only broker has id {id}")));
+        return Err(ApiError::invalid_request(format!("unknown broker: the only broker has id {id}")));
     }
     let defaults = broker_settings(&BrokerConfig::new(), &ServerConfig::new());
     let mut settings = broker_settings(&client.engine().config, &client.server_context.config);
@@ -143,13 +134,12 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> 
 }
 
 fn to_config_entry(name: &'static str, value: String, config_source: i8) -> Entry {
-    Entry {
+    message!(Entry {
         config_type: config_type_code(name, &value),
         config_source,
         name: KafkaString::from_static(name),
-        value: Some(text(value)),
-        ..Default::default()
-    }
+        value: Some(text(value))
+    })
 }
 
 /// Infers Kafka's `ConfigType` from a value. Every integer is reported as `LONG`.
@@ -172,7 +162,6 @@ fn config_type_code(name: &str, value: &str) -> i8 {
 /// Replaces all settings of each resource.
 pub(super) fn alter_configs(
     client: &Client,
-    _: &RequestHeader,
     request: wire::AlterConfigsRequestData,
 ) -> Result<wire::AlterConfigsResponseData, Disconnect> {
     use wire::alter_configs_response::AlterConfigsResourceResponse as Response;
@@ -184,15 +173,14 @@ pub(super) fn alter_configs(
         };
         let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
         let ApiError { error_code, error_message } = ApiError::from_result(altered);
-        Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
+        message!(Response { error_code, error_message, resource_type, resource_name })
     });
-    Ok(wire::AlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
+    Ok(message!(wire::AlterConfigsResponseData { responses: responses.collect() }))
 }
 
 /// Changes individual settings of each resource.
 pub(super) fn incremental_alter_configs(
     client: &Client,
-    _: &RequestHeader,
     request: wire::IncrementalAlterConfigsRequestData,
 ) -> Result<wire::IncrementalAlterConfigsResponseData, Disconnect> {
     use wire::incremental_alter_configs_response::AlterConfigsResourceResponse as Response;
@@ -207,9 +195,9 @@ pub(super) fn incremental_alter_configs(
             _ => alter(client, resource_type, resource_name.as_str(), request.validate_only, change),
         };
         let ApiError { error_code, error_message } = ApiError::from_result(altered);
-        Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
+        message!(Response { error_code, error_message, resource_type, resource_name })
     });
-    Ok(wire::IncrementalAlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
+    Ok(message!(wire::IncrementalAlterConfigsResponseData { responses: responses.collect() }))
 }
 
 fn alter(
@@ -220,13 +208,10 @@ fn alter(
     change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, ApiError>,
 ) -> Result<(), ApiError> {
     if resource_type == RESOURCE_TYPE_GROUP {
-        return Err(ApiError::new(
-            ErrorCode::InvalidRequest,
-            "group settings can only be changed with IncrementalAlterConfigs",
-        ));
+        return Err(ApiError::invalid_request("group settings can only be changed with IncrementalAlterConfigs"));
     }
     if resource_type != RESOURCE_TYPE_TOPIC {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
+        return Err(ApiError::invalid_request("these settings cannot be changed while the server runs"));
     }
     let topic = find_topic(client, Operation::AlterConfigs, name)?;
     let config = change(topic.config())?;
@@ -264,10 +249,7 @@ fn apply_config_changes(
     for change in changes {
         let name = change.name.as_str();
         if !seen.insert(name) {
-            return Err(ApiError::new(
-                ErrorCode::InvalidRequest,
-                format!("the request changes the setting {name} more than once"),
-            ));
+            return Err(ApiError::invalid_request(format!("the request changes the setting {name} more than once")));
         }
         let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
             (DELETE, _) => {
@@ -284,10 +266,9 @@ fn apply_config_changes(
                 Some(list.join(","))
             }
             _ => {
-                return Err(ApiError::new(
-                    ErrorCode::InvalidConfig,
-                    format!("unsupported operation for the setting {name}: it can only be set or deleted"),
-                ));
+                return Err(ApiError::invalid_config(format!(
+                    "unsupported operation for the setting {name}: it can only be set or deleted"
+                )));
             }
         };
         settings.extend(value.map(|value| (name, value)));
@@ -303,7 +284,7 @@ fn with_settings(client: &Client, config: TopicConfig, settings: &Settings<'_>) 
 }
 
 fn missing_value_error(name: &KafkaString) -> ApiError {
-    ApiError::new(ErrorCode::InvalidConfig, format!("{name} needs a value"))
+    ApiError::invalid_config(format!("{name} needs a value"))
 }
 
 pub(super) fn list_config_resources(
@@ -315,11 +296,8 @@ pub(super) fn list_config_resources(
     let kinds = &request.resource_types;
     // Version 0 lists only client metrics subscriptions, and this server has none.
     let is_requested = |kind| allowed.is_ok() && 0 < header.version && (kinds.is_empty() || kinds.contains(&kind));
-    let resource = |resource_type, name: &str| wire::ConfigResource {
-        resource_type,
-        resource_name: text(name),
-        ..Default::default()
-    };
+    let resource =
+        |resource_type, name: &str| message!(wire::ConfigResource { resource_type, resource_name: text(name) });
     let mut config_resources = Vec::from_iter(
         is_requested(RESOURCE_TYPE_BROKER)
             .then(|| resource(RESOURCE_TYPE_BROKER, &client.server_context.node_id.to_string())),
@@ -330,6 +308,6 @@ pub(super) fn list_config_resources(
     let share_groups = &client.engine().share_groups;
     let groups = if is_requested(RESOURCE_TYPE_GROUP) { share_groups.groups_with_settings() } else { Ok(Vec::new()) };
     config_resources.extend(groups.iter().flatten().map(|group| resource(RESOURCE_TYPE_GROUP, group)));
-    let error_code = ApiError::from_result(allowed.and(groups.map_err(ApiError::from))).error_code;
-    Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })
+    let error_code = ApiError::code_of(allowed.and(groups.map_err(ApiError::from)));
+    Ok(message!(wire::ListConfigResourcesResponseData { error_code, config_resources }))
 }

@@ -6,9 +6,10 @@ use uuid::Uuid;
 
 use super::members::{check_member_metadata_size, leaving_member};
 use super::metadata::find_topic_by_id;
+use super::share_groups::in_millis;
 use super::{duration_from_millis, to_optional_string};
+use crate::group::TopicIdPartition;
 use crate::group::wire::{ConsumerHeartbeat, ConsumerMemberDescription, GroupMembership};
-use crate::group::{GroupState, TopicIdPartition};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::{
@@ -17,7 +18,7 @@ use crate::server::protocol::wire::{
 };
 use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
-    check_item_count, check_partition_count, text, wire,
+    check_item_count, check_partition_count, message, text, wire,
 };
 use crate::topic::encode_topic_id;
 
@@ -37,8 +38,7 @@ pub(super) fn consumer_group_heartbeat(
 ) -> Result<Response, Disconnect> {
     check_item_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
     check_partition_count(request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()))?;
-    let error_response =
-        |ApiError { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
+    let error_response = |ApiError { error_code, error_message }| message!(Response { error_code, error_message });
     Ok(heartbeat(client, header, request).unwrap_or_else(error_response))
 }
 
@@ -52,7 +52,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
             member_epoch == STATIC_LEAVE_EPOCH,
         )?;
         coordinator.wait_until_durable(group)?;
-        return Ok(Response { member_id: Some(requested.member_id), member_epoch, ..Default::default() });
+        return Ok(message!(Response { member_id: Some(requested.member_id), member_epoch }));
     }
     if header.version == 0 && requested.member_epoch == 0 && requested.member_id.is_empty() {
         requested.member_id = text(encode_topic_id(Uuid::new_v4()));
@@ -61,16 +61,15 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
     let result = coordinator.heartbeat_remote(group, &to_coordinator_heartbeat(client, header, &requested))?;
     let assignment = result.assignment.map(|partitions| {
         let topics = group_partitions_by_topic(client, &partitions)
-            .map(|(topic_id, _, partitions)| assigned::TopicPartitions { topic_id, partitions, ..Default::default() });
-        Box::new(assigned::Assignment { topic_partitions: topics.collect(), ..Default::default() })
+            .map(|(topic_id, _, partitions)| message!(assigned::TopicPartitions { topic_id, partitions }));
+        Box::new(message!(assigned::Assignment { topic_partitions: topics.collect() }))
     });
-    Ok(Response {
+    Ok(message!(Response {
         member_id: Some(requested.member_id),
         member_epoch: result.member_epoch,
-        heartbeat_interval_ms: i32::try_from(result.heartbeat_interval.as_millis()).unwrap_or(i32::MAX),
-        assignment,
-        ..Default::default()
-    })
+        heartbeat_interval_ms: in_millis(result.heartbeat_interval),
+        assignment
+    }))
 }
 
 fn validate_heartbeat(client: &Client, header: &RequestHeader, requested: &Heartbeat) -> Result<(), ApiError> {
@@ -131,18 +130,17 @@ fn group_partitions_by_topic(
 
 pub(super) fn consumer_group_describe(
     client: &Client,
-    _: &RequestHeader,
     request: wire::ConsumerGroupDescribeRequestData,
 ) -> Result<wire::ConsumerGroupDescribeResponseData, Disconnect> {
     let groups = check_count_and_deduplicate(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
-            described::DescribedGroup { error_code, error_message, ..Default::default() }
+            message!(described::DescribedGroup { error_code, error_message })
         });
         let authorized_operations =
             client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
         described::DescribedGroup { group_id, authorized_operations, ..group }
     });
-    Ok(wire::ConsumerGroupDescribeResponseData { groups: groups.collect(), ..Default::default() })
+    Ok(message!(wire::ConsumerGroupDescribeResponseData { groups: groups.collect() }))
 }
 
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
@@ -153,27 +151,25 @@ fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Ap
             format!("group {name} does not exist, or is not of type consumer"),
         ));
     };
-    Ok(described::DescribedGroup {
-        group_state: text(GroupState::from(group.state).to_string()),
+    Ok(message!(described::DescribedGroup {
+        group_state: text(group.state.to_string()),
         group_epoch: group.epoch,
         assignment_epoch: group.target_assignment_epoch,
         assignor_name: text(group.assignor),
-        members: group.members.iter().map(|member| describe_member(client, member)).collect(),
-        ..Default::default()
-    })
+        members: group.members.iter().map(|member| describe_member(client, member)).collect()
+    }))
 }
 
 fn describe_member(client: &Client, member: &ConsumerMemberDescription) -> described::Member {
     let assignment = |partitions| {
         let topics = group_partitions_by_topic(client, partitions).map(|(topic_id, topic_name, partitions)| {
-            described::TopicPartitions { topic_id, topic_name, partitions, ..Default::default() }
+            message!(described::TopicPartitions { topic_id, topic_name, partitions })
         });
-        described::Assignment { topic_partitions: topics.collect(), ..Default::default() }
+        message!(described::Assignment { topic_partitions: topics.collect() })
     };
     let description = &member.metadata;
-    let topics =
-        description.topics.iter().filter(|topic| client.is_authorized(Operation::Describe, Resource::Topic(topic)));
-    described::Member {
+    let topics = description.topics.iter().filter(|topic| client.can_see_topic(topic));
+    message!(described::Member {
         member_id: text(&member.member_id),
         instance_id: description.instance_id.as_ref().map(text),
         rack_id: description.rack_id.as_ref().map(text),
@@ -184,7 +180,6 @@ fn describe_member(client: &Client, member: &ConsumerMemberDescription) -> descr
         subscribed_topic_regex: description.pattern.as_ref().map(text),
         assignment: assignment(&member.assigned),
         target_assignment: assignment(&member.target_partitions),
-        member_type: description.classic.is_none().into(),
-        ..Default::default()
-    }
+        member_type: description.classic.is_none().into()
+    })
 }

@@ -7,7 +7,7 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
-use crate::server::protocol::{ApiError, ErrorCode, text};
+use crate::server::protocol::{ApiError, text};
 use crate::server::resource_limits::IdPermit;
 use crate::server::threads::WorkQueue;
 use crate::share::wire::DEAD_LETTER_TOPIC_KEY;
@@ -41,17 +41,11 @@ pub(super) fn alter(
             (DELETE, _) => None,
             (SET, Some(value)) => Some(value.as_str().trim()),
             _ => {
-                return Err(ApiError::new(
-                    ErrorCode::InvalidConfig,
-                    format!("{name} can only be set to a value or deleted"),
-                ));
+                return Err(ApiError::invalid_config(format!("{name} can only be set to a value or deleted")));
             }
         };
         if changes.insert(name.as_str(), value).is_some() {
-            return Err(ApiError::new(
-                ErrorCode::InvalidRequest,
-                format!("the request changes the setting {name} more than once"),
-            ));
+            return Err(ApiError::invalid_request(format!("the request changes the setting {name} more than once")));
         }
     }
     // Require write (and, if needed, create) permission on the dead-letter topic. Otherwise a client that may configure
@@ -66,12 +60,8 @@ pub(super) fn alter(
     let _permit = if changes.values().any(Option::is_some) { admit_settings(client, group)? } else { None };
     // A change to `share.order=key` reads the keys of all unfinished records.
     let _decompressing = client.server_context.work_queues.enter_blocking(WorkQueue::Decompression);
-    Ok(client.engine().share_groups.alter_settings(
-        group,
-        &changes,
-        client.server_context.share_group_members.timing(),
-        validate_only,
-    )?)
+    let timing = client.server_context.share_group_members.timing();
+    Ok(client.engine().share_groups.alter_settings(group, &changes, timing, validate_only)?)
 }
 
 /// Applies `max.groups` to a group that gets its first settings. Groups that have only settings count here too.

@@ -6,13 +6,12 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
-    wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count,
+    message, text, wire,
 };
 
 pub(super) fn list_groups(
     client: &Client,
-    _: &RequestHeader,
     request: wire::ListGroupsRequestData,
 ) -> Result<wire::ListGroupsResponseData, Disconnect> {
     check_item_count([request.states_filter.len(), request.types_filter.len()])?;
@@ -21,23 +20,22 @@ pub(super) fn list_groups(
     };
     if client.engine().coordinator.check_all_groups_loaded().is_err() {
         let error_code = ErrorCode::CoordinatorNotAvailable.code();
-        return Ok(wire::ListGroupsResponseData { error_code, ..Default::default() });
+        return Ok(message!(wire::ListGroupsResponseData { error_code }));
     }
     let sees_all = client.is_authorized(Operation::Describe, Resource::Cluster);
     let groups = client.engine().groups().into_iter().filter_map(|group| {
         let (state, kind) = (group.state.to_string(), client.engine().coordinator.group_type(&group.group)?);
         let is_visible = sees_all || client.is_authorized(Operation::Describe, Resource::Group(&group.group));
         (is_visible && passes(&request.states_filter, &state) && passes(&request.types_filter, kind)).then(|| {
-            wire::ListedGroup {
+            message!(wire::ListedGroup {
                 group_id: text(group.group),
                 protocol_type: text(group.protocol_type),
                 group_state: text(state),
-                group_type: text(kind),
-                ..Default::default()
-            }
+                group_type: text(kind)
+            })
         })
     });
-    Ok(wire::ListGroupsResponseData { groups: groups.collect(), ..Default::default() })
+    Ok(message!(wire::ListGroupsResponseData { groups: groups.collect() }))
 }
 
 /// Describes classic groups.
@@ -56,7 +54,7 @@ pub(super) fn describe_groups(
             client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
         DescribedGroup { group_id, authorized_operations, ..group }
     });
-    Ok(wire::DescribeGroupsResponseData { groups: groups.collect(), ..Default::default() })
+    Ok(message!(wire::DescribeGroupsResponseData { groups: groups.collect() }))
 }
 
 fn describe(client: &Client, header: &RequestHeader, name: &str) -> Result<DescribedGroup, ApiError> {
@@ -94,23 +92,18 @@ fn describe_classic(state: GroupState, group: GroupMetadata) -> DescribedGroup {
 }
 
 fn described_group_with_state(state: GroupState) -> DescribedGroup {
-    DescribedGroup { group_state: text(state.to_string()), ..Default::default() }
+    message!(DescribedGroup { group_state: text(state.to_string()) })
 }
 
 pub(super) fn delete_groups(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DeleteGroupsRequestData,
 ) -> Result<wire::DeleteGroupsResponseData, Disconnect> {
     let results = check_count_and_deduplicate(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
         let allowed = client.authorize(Operation::Delete, Resource::Group(group_id.as_str()));
         let deleted =
             allowed.and_then(|()| client.engine().delete_group(group_id.as_str()).map_err(ApiError::from_coordinator));
-        wire::DeletableGroupResult {
-            group_id,
-            error_code: ApiError::from_result(deleted).error_code,
-            ..Default::default()
-        }
+        message!(wire::DeletableGroupResult { group_id, error_code: ApiError::code_of(deleted) })
     });
-    Ok(wire::DeleteGroupsResponseData { results: results.collect(), ..Default::default() })
+    Ok(message!(wire::DeleteGroupsResponseData { results: results.collect() }))
 }

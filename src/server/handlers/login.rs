@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 use crate::server::access::{ClientCertChain, SaslExchange, SaslProgress};
 use crate::server::client::Client;
-use crate::server::protocol::{Api, ApiError, Disconnect, ErrorCode, RequestHeader, Response, text, wire};
+use crate::server::protocol::{Api, ApiError, Disconnect, ErrorCode, RequestHeader, Response, message, text, wire};
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 
@@ -101,7 +101,7 @@ impl Authenticator {
             let ApiError { error_code, error_message } =
                 ApiError::from_result(self.handshake(client, request.mechanism.as_str()));
             let mechanisms = SaslExchange::mechanisms(self.with_plain).map(text).collect();
-            let response = wire::SaslHandshakeResponseData { error_code, mechanisms, ..Default::default() };
+            let response = message!(wire::SaslHandshakeResponseData { error_code, mechanisms });
             return Ok((
                 Response::encode(header, &response)?,
                 error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason))),
@@ -110,7 +110,7 @@ impl Authenticator {
         let message = header.decode::<wire::SaslAuthenticateRequestData>(body)?.auth_bytes;
         let response =
             self.authenticate(client, message).await.unwrap_or_else(|ApiError { error_code, error_message }| {
-                wire::SaslAuthenticateResponseData { error_code, error_message, ..Default::default() }
+                message!(wire::SaslAuthenticateResponseData { error_code, error_message })
             });
         Ok((
             Response::encode(header, &response)?,
@@ -162,7 +162,7 @@ impl Authenticator {
         let known = Arc::clone(&users);
         let progress = client.run_blocking(WorkQueue::Authentication, move |_| exchange.step(&known, &message));
         let (progress, reply) = progress.await.ok().flatten().ok_or_else(failed)?;
-        let mut response = wire::SaslAuthenticateResponseData { auth_bytes: reply.into(), ..Default::default() };
+        let mut response = message!(wire::SaslAuthenticateResponseData { auth_bytes: reply.into() });
         match progress {
             SaslProgress::Next(exchange) => *next = Some(exchange),
             SaslProgress::Authenticated(user) if client.set_principal(&user) => {

@@ -8,7 +8,7 @@ use crate::group::{self, GroupCoordinator, GroupError, JoinGroupResponse, Protoc
 use crate::server::access::{Operation, Resource};
 use crate::server::client::{Client, MAX_GROUP_MEMBER_OR_TXN_ID_BYTES};
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, text, wire,
+    ApiError, Disconnect, KafkaString, RequestHeader, Response, check_item_count, message, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -46,10 +46,9 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, D
             }
             other => {
                 let rejection = group_error_of(other);
-                let id = if let GroupError::MemberIdRequired { member_id } = &rejection {
-                    member_id.clone()
-                } else {
-                    member_id
+                let id = match &rejection {
+                    GroupError::MemberIdRequired { member_id } => member_id.clone(),
+                    _ => member_id,
                 };
                 join_error_response(&header, rejection.into(), text(id))
             }
@@ -75,7 +74,7 @@ fn join_error_response(
     ApiError { error_code, .. }: ApiError,
     member_id: KafkaString,
 ) -> Result<Response, Disconnect> {
-    Response::encode(header, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
+    Response::encode(header, &message!(wire::JoinGroupResponseData { error_code, member_id }))
 }
 
 /// Checks that the ACLs allow the client to read the group. Handlers call this both before and after they wait for a
@@ -95,7 +94,7 @@ pub(super) fn check_member_metadata_size<'a>(
     let reason = format!(
         "member metadata is limited to {MAX_MEMBER_METADATA_BYTES} bytes in total and {MAX_GROUP_MEMBER_OR_TXN_ID_BYTES} bytes per name"
     );
-    Err(ApiError::new(ErrorCode::InvalidRequest, reason))
+    Err(ApiError::invalid_request(reason))
 }
 
 fn to_coordinator_join(client: &Client, header: &RequestHeader, requested: &wire::JoinGroupRequestData) -> JoinGroup {
@@ -131,16 +130,15 @@ fn to_wire_join_response(joined: JoinGroupResponse, protocol_type: String) -> wi
         metadata: member.metadata.into(),
         ..Default::default()
     });
-    wire::JoinGroupResponseData {
+    message!(wire::JoinGroupResponseData {
         generation_id: joined.generation,
         protocol_type: Some(text(protocol_type)),
         protocol_name: joined.protocol.map(text),
         leader: text(joined.leader),
         skip_assignment: joined.skip_assignment,
         member_id: text(joined.member_id),
-        members: members.collect(),
-        ..Default::default()
-    }
+        members: members.collect()
+    })
 }
 
 pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
@@ -149,7 +147,7 @@ pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, D
     // Copy the request's protocol type and name for the response. The coordinator verifies that they match the group's
     // protocol before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
-    let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
+    let mut response = message!(wire::SyncGroupResponseData { protocol_type, protocol_name });
     if let Err(ApiError { error_code, .. }) = authorize_group_read(&client, &group) {
         return Response::encode(&header, &wire::SyncGroupResponseData { error_code, ..response }).map(ready_response);
     }
@@ -217,15 +215,12 @@ fn group_error_of(result: Result<group::GroupResponse, GroupError>) -> GroupErro
 
 pub(super) fn heartbeat(
     client: &Client,
-    _: &RequestHeader,
     request: wire::HeartbeatRequestData,
 ) -> Result<wire::HeartbeatResponseData, Disconnect> {
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
     let member = member_identity(&request.member_id, &request.group_instance_id, request.generation_id);
-    let outcome = client
-        .authorize(Operation::Read, Resource::Group(group))
-        .and_then(|()| Ok(coordinator.heartbeat(group, &member)?));
-    Ok(wire::HeartbeatResponseData { error_code: ApiError::from_result(outcome).error_code, ..Default::default() })
+    let outcome = authorize_group_read(client, group).and_then(|()| Ok(coordinator.heartbeat(group, &member)?));
+    Ok(message!(wire::HeartbeatResponseData { error_code: ApiError::code_of(outcome) }))
 }
 
 pub(super) fn leave_group(
@@ -241,8 +236,7 @@ pub(super) fn leave_group(
     } else if header.version < 3 {
         let left: Result<(), _> =
             coordinator.leave_members(group, &[leaving_member(&request.member_id, &None)]).into_iter().collect();
-        response.error_code =
-            ApiError::from_result(left.and_then(|()| coordinator.wait_until_durable(group))).error_code;
+        response.error_code = ApiError::code_of(left.and_then(|()| coordinator.wait_until_durable(group)));
     } else {
         let all: Vec<_> =
             request.members.iter().map(|member| leaving_member(&member.member_id, &member.group_instance_id)).collect();
@@ -250,10 +244,10 @@ pub(super) fn leave_group(
         response.members.extend(left.map(|(member, outcome)| wire::MemberResponse {
             member_id: member.member_id,
             group_instance_id: member.group_instance_id,
-            error_code: ApiError::from_result(outcome).error_code,
+            error_code: ApiError::code_of(outcome),
             ..Default::default()
         }));
-        response.error_code = ApiError::from_result(coordinator.wait_until_durable(group)).error_code;
+        response.error_code = ApiError::code_of(coordinator.wait_until_durable(group));
     }
     Ok(response)
 }

@@ -7,8 +7,8 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_topic_partitions_response::Cursor;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, text,
-    wire,
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, message,
+    text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -42,7 +42,7 @@ pub(super) fn visible_topic_names(client: &Client) -> Vec<Arc<str>> {
     let topics = &client.engine().topics;
     let mut names: Vec<_> = topics.all().iter().map(|topic| Arc::clone(topic.name())).collect();
     names.extend(topics.unreadable().into_iter().map(|(name, _)| Arc::from(name)));
-    names.retain(|name| client.is_authorized(Operation::Describe, Resource::Topic(name)));
+    names.retain(|name| client.can_see_topic(name));
     names.sort();
     names
 }
@@ -64,10 +64,8 @@ pub(super) fn metadata(request: Request<'_>) -> Result<ResponseFuture, Disconnec
         requested.allow_auto_topic_creation
             && names.any(|name| should_auto_create(&request.client, name) && is_possible(name))
     };
-    request.handle_on_work_queue(
-        if creates { WorkQueue::AdminChanges } else { WorkQueue::Queries },
-        build_metadata_response,
-    )
+    let queue = if creates { WorkQueue::AdminChanges } else { WorkQueue::Queries };
+    request.handle_with_header(queue, build_metadata_response)
 }
 
 fn build_metadata_response(
@@ -82,12 +80,8 @@ fn build_metadata_response(
             Some(name) if topic_id.is_nil() => find_or_auto_create_topic(client, name.as_str(), creations.as_mut()),
             _ => find_topic_by_id(client, Operation::Describe, topic_id),
         };
-        let missing = |ApiError { error_code, .. }| wire::MetadataResponseTopic {
-            error_code,
-            name,
-            topic_id,
-            ..Default::default()
-        };
+        let missing =
+            |ApiError { error_code, .. }| message!(wire::MetadataResponseTopic { error_code, name, topic_id });
         found.map_or_else(missing, describe)
     };
     // In version 0, an empty list means all topics.
@@ -101,25 +95,23 @@ fn build_metadata_response(
         None => {
             let describe_existing = |name: Arc<str>| match client.engine().topics.find(&name) {
                 Ok(topic) => topic.map(describe),
-                Err(error) => Some(wire::MetadataResponseTopic {
+                Err(error) => Some(message!(wire::MetadataResponseTopic {
                     error_code: error.kafka_code(),
-                    name: Some(text(&*name)),
-                    ..Default::default()
-                }),
+                    name: Some(text(&*name))
+                })),
             };
             visible_topic_names(client).into_iter().filter_map(describe_existing).collect()
         }
     };
     let (node_id, host, port) = node_id_host_and_port(client);
-    Ok(wire::MetadataResponseData {
-        brokers: vec![wire::MetadataResponseBroker { node_id, host, port, ..Default::default() }],
+    Ok(message!(wire::MetadataResponseData {
+        brokers: vec![message!(wire::MetadataResponseBroker { node_id, host, port })],
         cluster_id: Some(text(&client.server_context.cluster_id)),
         controller_id: node_id,
         topics,
         cluster_authorized_operations: client
-            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations),
-        ..Default::default()
-    })
+            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations)
+    }))
 }
 
 fn should_auto_create(client: &Client, name: &str) -> bool {
@@ -162,20 +154,18 @@ fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::Meta
         isr_nodes: vec![client.server_context.node_id],
         ..Default::default()
     };
-    wire::MetadataResponseTopic {
+    message!(wire::MetadataResponseTopic {
         name: Some(text(&**topic.name())),
         topic_id: KafkaUuid::from_uuid(topic.id()),
         is_internal: is_internal(topic.name()),
         partitions: topic.partitions().iter().map(partition).collect(),
-        topic_authorized_operations: client.authorized_operations(Resource::Topic(topic.name()), with_operations),
-        ..Default::default()
-    }
+        topic_authorized_operations: client.authorized_operations(Resource::Topic(topic.name()), with_operations)
+    })
 }
 
 /// Handles `DescribeTopicPartitions`, the paginated form of `Metadata` (KIP-966).
 pub(super) fn describe_topic_partitions(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeTopicPartitionsRequestData,
 ) -> Result<wire::DescribeTopicPartitionsResponseData, Disconnect> {
     check_item_count([request.topics.len()])?;
@@ -187,14 +177,14 @@ pub(super) fn describe_topic_partitions(
     let mut remaining = request.response_partition_limit.clamp(1, MAX_PARTITIONS_PER_PAGE);
     let mut response = wire::DescribeTopicPartitionsResponseData::default();
     for name in names.split_off(cursor.topic_name.as_str()) {
-        let mut page = wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)), ..Default::default() };
+        let mut page = message!(wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)) });
         match find_or_auto_create_topic(client, &name, None) {
             Err(api_error) => page.error_code = api_error.error_code,
             Ok(topic) => {
                 let count = topic.partition_count();
                 let first = if name == cursor.topic_name.as_str() { cursor.partition_index.clamp(0, count) } else { 0 };
                 let end = count.min(first + remaining);
-                let next = Cursor { topic_name: text(&name), partition_index: end, ..Default::default() };
+                let next = message!(Cursor { topic_name: text(&name), partition_index: end });
                 response.next_cursor = (end < count).then(|| Box::new(next));
                 if remaining == 0 {
                     break;
@@ -226,12 +216,11 @@ fn to_paginated_topic_response(
         last_known_elr: Some(Vec::new()),
         ..Default::default()
     });
-    wire::DescribeTopicPartitionsResponseTopic {
+    message!(wire::DescribeTopicPartitionsResponseTopic {
         name: topic.name,
         topic_id: topic.topic_id,
         is_internal: topic.is_internal,
         partitions: partitions.collect(),
-        topic_authorized_operations: topic.topic_authorized_operations,
-        ..Default::default()
-    }
+        topic_authorized_operations: topic.topic_authorized_operations
+    })
 }

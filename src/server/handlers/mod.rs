@@ -58,12 +58,8 @@ pub(super) async fn dispatch(
     match call_handler(Request { client: Arc::clone(client), header, body }).await {
         Err(Disconnect::TooManyItems(reason)) => {
             let reject = || reject_too_many_items(client, &response_header, body, &reason);
-            client
-                .server_context
-                .work_queues
-                .run_on_current_thread(WorkQueue::LargeRequests, reject)
-                .await
-                .map(ready_response)
+            let work_queues = &client.server_context.work_queues;
+            work_queues.run_on_current_thread(WorkQueue::LargeRequests, reject).await.map(ready_response)
         }
         outcome => outcome,
     }
@@ -74,69 +70,61 @@ async fn call_handler(request: Request<'_>) -> Result<ResponseFuture, Disconnect
         Api::Produce => produce::produce(request).await,
         Api::Fetch => fetch::fetch(request).await,
         Api::ListOffsets => offsets::list_offsets(request).await,
-        Api::OffsetForLeaderEpoch => request.handle_on_work_queue(Queries, offsets::offset_for_leader_epoch),
-        Api::DeleteRecords => request.handle_on_work_queue(AdminChanges, offsets::delete_records),
-        Api::InitProducerId => request.handle_on_work_queue(Coordination, producer_ids::init_producer_id),
+        Api::OffsetForLeaderEpoch => request.handle(Queries, offsets::offset_for_leader_epoch),
+        Api::DeleteRecords => request.handle(AdminChanges, offsets::delete_records),
+        Api::InitProducerId => request.handle_with_header(Coordination, producer_ids::init_producer_id),
 
-        Api::AddPartitionsToTxn => request.handle_on_work_queue(Coordination, transactions::add_partitions_to_txn),
-        Api::AddOffsetsToTxn => request.handle_on_work_queue(Coordination, transactions::add_offsets_to_txn),
-        Api::TxnOffsetCommit => request.handle_on_work_queue(Coordination, transactions::txn_offset_commit),
-        Api::EndTxn => request.handle_on_work_queue(Coordination, transactions::end_txn),
-        Api::DescribeProducers => request.handle_on_work_queue(LargeResponses, transaction_states::describe_producers),
-        Api::DescribeTransactions => {
-            request.handle_on_work_queue(LargeResponses, transaction_states::describe_transactions)
-        }
-        Api::ListTransactions => request.handle_on_work_queue(LargeResponses, transaction_states::list_transactions),
+        Api::AddPartitionsToTxn => request.handle_with_header(Coordination, transactions::add_partitions_to_txn),
+        Api::AddOffsetsToTxn => request.handle_with_header(Coordination, transactions::add_offsets_to_txn),
+        Api::TxnOffsetCommit => request.handle_with_header(Coordination, transactions::txn_offset_commit),
+        Api::EndTxn => request.handle_with_header(Coordination, transactions::end_txn),
+        Api::DescribeProducers => request.handle(LargeResponses, transaction_states::describe_producers),
+        Api::DescribeTransactions => request.handle(LargeResponses, transaction_states::describe_transactions),
+        Api::ListTransactions => request.handle(LargeResponses, transaction_states::list_transactions),
 
         Api::ApiVersions => request.decode_without_stalling_runtime(cluster::api_versions).await.map(ready_response),
-        Api::DescribeCluster => request.handle_on_work_queue(Queries, cluster::describe_cluster),
-        Api::FindCoordinator => request.handle_on_work_queue(Coordination, cluster::find_coordinator),
-        Api::DescribeLogDirs => request.handle_on_work_queue(Queries, cluster::describe_log_dirs),
-        Api::ListPartitionReassignments => request.handle_on_work_queue(Queries, cluster::list_partition_reassignments),
-        Api::DescribeAcls => request.handle_on_work_queue(Queries, acls::describe_acls),
+        Api::DescribeCluster => request.handle(Queries, cluster::describe_cluster),
+        Api::FindCoordinator => request.handle_with_header(Coordination, cluster::find_coordinator),
+        Api::DescribeLogDirs => request.handle(Queries, cluster::describe_log_dirs),
+        Api::ListPartitionReassignments => request.handle(Queries, cluster::list_partition_reassignments),
+        Api::DescribeAcls => request.handle(Queries, acls::describe_acls),
         Api::SaslHandshake | Api::SaslAuthenticate => {
             Err(Disconnect::because("SASL requests must be handled by the connection"))
         }
 
         Api::Metadata => metadata::metadata(request),
-        Api::DescribeTopicPartitions => request.handle_on_work_queue(Queries, metadata::describe_topic_partitions),
-        Api::CreateTopics => request.handle_on_work_queue(AdminChanges, topics::create_topics),
-        Api::DeleteTopics => request.handle_on_work_queue(AdminChanges, topics::delete_topics),
-        Api::CreatePartitions => request.handle_on_work_queue(AdminChanges, topics::create_partitions),
-        Api::DescribeConfigs => request.handle_on_work_queue(Queries, configs::describe_configs),
-        Api::AlterConfigs => request.handle_on_work_queue(AdminChanges, configs::alter_configs),
-        Api::IncrementalAlterConfigs => request.handle_on_work_queue(AdminChanges, configs::incremental_alter_configs),
-        Api::ListConfigResources => request.handle_on_work_queue(Queries, configs::list_config_resources),
+        Api::DescribeTopicPartitions => request.handle(Queries, metadata::describe_topic_partitions),
+        Api::CreateTopics => request.handle(AdminChanges, topics::create_topics),
+        Api::DeleteTopics => request.handle(AdminChanges, topics::delete_topics),
+        Api::CreatePartitions => request.handle(AdminChanges, topics::create_partitions),
+        Api::DescribeConfigs => request.handle(Queries, configs::describe_configs),
+        Api::AlterConfigs => request.handle(AdminChanges, configs::alter_configs),
+        Api::IncrementalAlterConfigs => request.handle(AdminChanges, configs::incremental_alter_configs),
+        Api::ListConfigResources => request.handle_with_header(Queries, configs::list_config_resources),
 
         Api::JoinGroup => members::join_group(request).await,
         Api::SyncGroup => members::sync_group(request).await,
-        Api::Heartbeat => request.handle_on_work_queue(Coordination, members::heartbeat),
-        Api::LeaveGroup => request.handle_on_work_queue(Coordination, members::leave_group),
+        Api::Heartbeat => request.handle(Coordination, members::heartbeat),
+        Api::LeaveGroup => request.handle_with_header(Coordination, members::leave_group),
         Api::ConsumerGroupHeartbeat => {
-            request.handle_on_work_queue(Coordination, consumer_groups::consumer_group_heartbeat)
+            request.handle_with_header(Coordination, consumer_groups::consumer_group_heartbeat)
         }
-        Api::ConsumerGroupDescribe => {
-            request.handle_on_work_queue(LargeResponses, consumer_groups::consumer_group_describe)
-        }
-        Api::OffsetCommit => request.handle_on_work_queue(Coordination, commits::offset_commit),
+        Api::ConsumerGroupDescribe => request.handle(LargeResponses, consumer_groups::consumer_group_describe),
+        Api::OffsetCommit => request.handle_with_header(Coordination, commits::offset_commit),
         Api::OffsetFetch => commits::offset_fetch(request),
-        Api::OffsetDelete => request.handle_on_work_queue(AdminChanges, commits::offset_delete),
-        Api::ListGroups => request.handle_on_work_queue(LargeResponses, groups::list_groups),
-        Api::DescribeGroups => request.handle_on_work_queue(LargeResponses, groups::describe_groups),
-        Api::DeleteGroups => request.handle_on_work_queue(AdminChanges, groups::delete_groups),
+        Api::OffsetDelete => request.handle(AdminChanges, commits::offset_delete),
+        Api::ListGroups => request.handle(LargeResponses, groups::list_groups),
+        Api::DescribeGroups => request.handle_with_header(LargeResponses, groups::describe_groups),
+        Api::DeleteGroups => request.handle(AdminChanges, groups::delete_groups),
 
-        Api::ShareGroupHeartbeat => request.handle_on_work_queue(Coordination, share_groups::share_group_heartbeat),
-        Api::ShareGroupDescribe => request.handle_on_work_queue(LargeResponses, share_groups::share_group_describe),
+        Api::ShareGroupHeartbeat => request.handle_with_header(Coordination, share_groups::share_group_heartbeat),
+        Api::ShareGroupDescribe => request.handle(LargeResponses, share_groups::share_group_describe),
         Api::ShareFetch | Api::ShareAcknowledge => share_fetch::share_fetch_or_acknowledge(request).await,
         Api::DescribeShareGroupOffsets => {
-            request.handle_on_work_queue(LargeResponses, share_offsets::describe_share_group_offsets)
+            request.handle_with_header(LargeResponses, share_offsets::describe_share_group_offsets)
         }
-        Api::AlterShareGroupOffsets => {
-            request.handle_on_work_queue(AdminChanges, share_offsets::alter_share_group_offsets)
-        }
-        Api::DeleteShareGroupOffsets => {
-            request.handle_on_work_queue(AdminChanges, share_offsets::delete_share_group_offsets)
-        }
+        Api::AlterShareGroupOffsets => request.handle(AdminChanges, share_offsets::alter_share_group_offsets),
+        Api::DeleteShareGroupOffsets => request.handle(AdminChanges, share_offsets::delete_share_group_offsets),
     }
 }
 
@@ -172,10 +160,10 @@ impl Request<'_> {
     /// Decodes the request and runs `handler` on a blocking thread, within the concurrency limit of `queue`. A request
     /// above `LARGE_REQUEST_BYTES` uses `WorkQueue::LargeRequests` instead, unless `queue` is
     /// `WorkQueue::AdminChanges`.
-    fn handle_on_work_queue<Q: RequestBody + 'static, A: ResponseBody + 'static>(
+    fn handle_with_header<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         queue: WorkQueue,
-        handler: fn(&Client, &RequestHeader, Q) -> Result<A, Disconnect>,
+        handler: impl FnOnce(&Client, &RequestHeader, Q) -> Result<A, Disconnect> + Send + 'static,
     ) -> Result<ResponseFuture, Disconnect> {
         let (header, body) = (self.header, Bytes::copy_from_slice(self.body));
         let queue = if LARGE_REQUEST_BYTES < body.len() && !matches!(queue, AdminChanges) {
@@ -188,6 +176,15 @@ impl Request<'_> {
             response => Response::encode(&header, &response?),
         };
         Ok(blocking_response(self.client, queue, Box::new(work)))
+    }
+
+    /// Like [`Request::handle_with_header`], for a handler that needs nothing from the request's header.
+    fn handle<Q: RequestBody + 'static, A: ResponseBody + 'static>(
+        self,
+        queue: WorkQueue,
+        handler: fn(&Client, Q) -> Result<A, Disconnect>,
+    ) -> Result<ResponseFuture, Disconnect> {
+        self.handle_with_header(queue, move |client, _, request| handler(client, request))
     }
 }
 

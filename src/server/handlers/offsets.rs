@@ -11,7 +11,8 @@ use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, RequestHeader, Response, check_item_count, check_partition_count, text, wire,
+    ApiError, Disconnect, ErrorCode, RequestHeader, Response, check_item_count, check_partition_count, message, text,
+    wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -93,14 +94,14 @@ fn build_list_offsets_response(
 ) -> Result<Response, Disconnect> {
     let topics = topics.into_iter().map(|(name, parts)| {
         let partitions = parts.into_iter().map(|(partition_index, lookup)| {
-            let mut response = wire::ListOffsetsPartitionResponse { partition_index, ..Default::default() };
+            let mut response = message!(wire::ListOffsetsPartitionResponse { partition_index });
             let listed =
                 lookup.and_then(|(partition, spec)| list_offset(header, level, &partition, spec, &mut response));
-            wire::ListOffsetsPartitionResponse { error_code: ApiError::from_result(listed).error_code, ..response }
+            wire::ListOffsetsPartitionResponse { error_code: ApiError::code_of(listed), ..response }
         });
-        wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: text(name), ..Default::default() }
+        message!(wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: text(name) })
     });
-    Response::encode(header, &wire::ListOffsetsResponseData { topics: topics.collect(), ..Default::default() })
+    Response::encode(header, &message!(wire::ListOffsetsResponseData { topics: topics.collect() }))
 }
 
 fn list_offset(
@@ -130,7 +131,6 @@ fn pending_appends(partition: &Arc<Partition>) -> Option<PendingWrite> {
 
 pub(super) fn offset_for_leader_epoch(
     client: &Client,
-    _: &RequestHeader,
     request: wire::OffsetForLeaderEpochRequestData,
 ) -> Result<wire::OffsetForLeaderEpochResponseData, Disconnect> {
     check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
@@ -141,54 +141,44 @@ pub(super) fn offset_for_leader_epoch(
                 find_partition_and_check_leader_epoch(&topic, requested.partition, requested.current_leader_epoch)
                     .and_then(|partition| Ok(partition.log()?.end_offset_for_epoch(requested.leader_epoch)));
             let known = end.as_ref().ok().copied().flatten().filter(|_| 0 <= requested.leader_epoch);
-            let ((leader_epoch, end_offset), error_code) =
-                (known.unwrap_or((-1, -1)), ApiError::from_result(end).error_code);
-            EpochEndOffset {
-                error_code,
-                partition: requested.partition,
-                leader_epoch,
-                end_offset,
-                ..Default::default()
-            }
+            let ((leader_epoch, end_offset), error_code) = (known.unwrap_or((-1, -1)), ApiError::code_of(end));
+            message!(EpochEndOffset { error_code, partition: requested.partition, leader_epoch, end_offset })
         });
-        wire::OffsetForLeaderTopicResult {
-            partitions: partitions.collect(),
-            topic: requested.topic,
-            ..Default::default()
-        }
+        message!(wire::OffsetForLeaderTopicResult { partitions: partitions.collect(), topic: requested.topic })
     });
-    Ok(wire::OffsetForLeaderEpochResponseData { topics: topics.collect(), ..Default::default() })
+    Ok(message!(wire::OffsetForLeaderEpochResponseData { topics: topics.collect() }))
 }
 
 pub(super) fn delete_records(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DeleteRecordsRequestData,
 ) -> Result<wire::DeleteRecordsResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Delete, requested.name.as_str());
         let partitions = requested.partitions.iter().map(|requested| {
-            let start =
-                find_partition_and_check_leader_epoch(&topic, requested.partition_index, -1).and_then(|partition| {
-                    client.engine().check_topic_is_mutable(partition.name().topic())?;
-                    let _ = pending_appends(&partition).map(|all| all.wait()); // a failed log reports its current offsets
-                    match requested.offset {
-                        ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
-                        -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
-                        before => Ok(partition.delete_records(before)?),
-                    }
-                });
-            wire::DeleteRecordsPartitionResult {
+            let start = find_partition(&topic, requested.partition_index).and_then(|partition| {
+                client.engine().check_topic_is_mutable(partition.name().topic())?;
+                let _ = pending_appends(&partition).map(|all| all.wait()); // a failed log reports its current offsets
+                match requested.offset {
+                    ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
+                    -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
+                    before => Ok(partition.delete_records(before)?),
+                }
+            });
+            message!(wire::DeleteRecordsPartitionResult {
                 partition_index: requested.partition_index,
                 low_watermark: *start.as_ref().unwrap_or(&-1),
-                error_code: ApiError::from_result(start).error_code,
-                ..Default::default()
-            }
+                error_code: ApiError::code_of(start)
+            })
         });
-        wire::DeleteRecordsTopicResult { partitions: partitions.collect(), name: requested.name, ..Default::default() }
+        message!(wire::DeleteRecordsTopicResult { partitions: partitions.collect(), name: requested.name })
     });
-    Ok(wire::DeleteRecordsResponseData { topics: topics.collect(), ..Default::default() })
+    Ok(message!(wire::DeleteRecordsResponseData { topics: topics.collect() }))
+}
+
+pub(super) fn find_partition(topic: &TopicLookup, number: i32) -> Result<Arc<Partition>, ApiError> {
+    Ok(Arc::clone(topic.as_ref().map_err(ApiError::clone)?.partition(number)?))
 }
 
 /// Looks up a partition and validates the client's leader epoch. An epoch of -1 skips the validation.
@@ -197,11 +187,11 @@ pub(super) fn find_partition_and_check_leader_epoch(
     number: i32,
     leader_epoch: i32,
 ) -> Result<Arc<Partition>, ApiError> {
-    let partition = topic.as_ref().map_err(ApiError::clone)?.partition(number)?;
-    match leader_epoch.cmp(&latest_leader_epoch(partition)) {
+    let partition = find_partition(topic, number)?;
+    match leader_epoch.cmp(&latest_leader_epoch(&partition)) {
         Ordering::Less if 0 <= leader_epoch => Err(ErrorCode::FencedLeaderEpoch.into()),
         Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch.into()),
-        _ => Ok(Arc::clone(partition)),
+        _ => Ok(partition),
     }
 }
 

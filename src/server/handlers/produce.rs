@@ -12,7 +12,7 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
 use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, KafkaString, OutlineReader, ProduceRequest,
-    RequestHeader, RequestOutline, Response, ResponseBuilder, text, wire,
+    RequestHeader, RequestOutline, Response, ResponseBuilder, message, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -113,13 +113,9 @@ pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Re
                     wait_for_required_acks(&client, &request, appended, deadline).await.unwrap_or_else(error_response);
                 partition_responses.push(PartitionProduceResponse { index, ..response });
             }
-            responses.push(wire::TopicProduceResponse {
-                name: text(topic.name),
-                partition_responses,
-                ..Default::default()
-            });
+            responses.push(message!(wire::TopicProduceResponse { name: text(topic.name), partition_responses }));
         }
-        Response::encode(&header, &wire::ProduceResponseData { responses, ..Default::default() })
+        Response::encode(&header, &message!(wire::ProduceResponseData { responses }))
     }))
 }
 
@@ -174,27 +170,25 @@ async fn append_partition_batch(
     number: i32,
     batch: &mut [u8],
 ) -> AppendResult {
-    let codec = BatchHeader::from_prefix_unchecked(batch)
-        .and_then(|header| header.compression().ok())
-        .unwrap_or(Compression::None);
+    let header = BatchHeader::from_prefix_unchecked(batch);
+    let codec = header.and_then(|header| header.compression().ok()).unwrap_or(Compression::None);
     let topic = topic.as_ref().map_err(ApiError::clone)?;
     if codec == Compression::Zstd && request_header.version < FIRST_VERSION_WITH_ZSTD {
         return Err(ApiError::from(ErrorCode::UnsupportedCompressionType).into());
     }
     let (partition, producer) = (topic.partition(number)?, transactions::producer_of(batch));
-    let producer_id = BatchHeader::from_prefix_unchecked(batch).and_then(BatchHeader::producer_id);
+    let producer_id = header.and_then(BatchHeader::producer_id);
     let _permit = producer_id.map(|id| client.admit_producer(id, [&**partition])).transpose()?;
     let (engine, len) = (client.engine(), batch.len() as u64);
+    let work_queues = &client.server_context.work_queues;
     if engine.topics.needs_room() {
         let make_room = || engine.topics.make_room();
-        client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, make_room).await;
+        work_queues.run_on_current_thread(WorkQueue::Decompression, make_room).await;
     }
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
         _ => {
-            client
-                .server_context
-                .work_queues
+            work_queues
                 .run_on_current_thread(WorkQueue::Decompression, || append(client, request, partition, batch))
                 .await
         }
@@ -205,8 +199,7 @@ async fn append_partition_batch(
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
         let free_and_append = || store.make_space(engine, len).and_then(|()| append(client, request, partition, batch));
-        appended =
-            client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, free_and_append).await;
+        appended = work_queues.run_on_current_thread(WorkQueue::Decompression, free_and_append).await;
     }
     let failure = |error: Error| {
         if matches!(error.kind(), ErrorKind::StoreFull { .. }) {
@@ -271,16 +264,15 @@ async fn wait_for_required_acks(
     if let Some((id, producer)) = request.transactional_id.as_deref().zip(producer) {
         client.engine().transactions.record_acknowledged_offsets(id, producer, &partition, batch.last_offset + 1);
     }
-    Ok(PartitionProduceResponse {
+    Ok(message!(PartitionProduceResponse {
         base_offset: batch.base_offset,
         log_append_time_ms: batch.log_append_time.unwrap_or(NO_TIMESTAMP),
-        log_start_offset: partition.log_start().unwrap_or(-1),
-        ..Default::default()
-    })
+        log_start_offset: partition.log_start().unwrap_or(-1)
+    }))
 }
 
 fn error_response(
     BatchError(ApiError { error_code, error_message }, record_errors): BatchError,
 ) -> PartitionProduceResponse {
-    PartitionProduceResponse { error_code, error_message, record_errors, base_offset: -1, ..Default::default() }
+    message!(PartitionProduceResponse { error_code, error_message, record_errors, base_offset: -1 })
 }

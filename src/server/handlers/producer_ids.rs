@@ -3,7 +3,7 @@
 use super::transactions;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{ApiError, Disconnect, ErrorCode, RequestHeader, wire};
+use crate::server::protocol::{ApiError, Disconnect, ErrorCode, RequestHeader, message, wire};
 
 pub(super) fn init_producer_id(
     client: &Client,
@@ -21,6 +21,6 @@ pub(super) fn init_producer_id(
         Err(ErrorCode::ClusterAuthorizationFailed.into())
     };
     let (producer_id, producer_epoch) = *assigned.as_ref().unwrap_or(&(-1, -1));
-    let error_code = ApiError::from_result(assigned).error_code;
-    Ok(wire::InitProducerIdResponseData { error_code, producer_id, producer_epoch, ..Default::default() })
+    let error_code = ApiError::code_of(assigned);
+    Ok(message!(wire::InitProducerIdResponseData { error_code, producer_id, producer_epoch }))
 }

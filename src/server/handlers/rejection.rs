@@ -5,19 +5,12 @@ use super::produce::reject_old_message_format;
 use crate::server::client::Client;
 use crate::server::protocol::{
     Api, ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, OutlineItem, OutlineReader,
-    RequestHeader, RequestOutline, Response, text, wire,
+    RequestHeader, RequestOutline, Response, message, text, wire,
 };
 use crate::wait::block_on;
 
 /// Only this many items of a response get the error message, which would otherwise be most of a large response.
 const MAX_REPEATED_MESSAGES: usize = 20_000;
-
-/// Builds a protocol message with these fields, and defaults for the others.
-macro_rules! message {
-    ($($name:ident)::+ { $($field:ident $(: $value:expr)?),* $(,)? }) => {
-        wire::$($name)::+ { $($field $(: $value)?,)* ..Default::default() }
-    };
-}
 
 /// Responds to a request that names too many items. This takes time in proportion to `body`.
 pub(super) fn reject_too_many_items(
@@ -45,7 +38,7 @@ pub(in crate::server) fn reject_oversized(
     reject(client, header, outline, code, &reason)
 }
 
-/// Builds a response that reports an error for the whole request or, if it has no field for that, for each item.
+/// Logs a rejected request and responds to it, or disconnects a client that expects no response.
 fn reject(
     client: &Client,
     header: &RequestHeader,
@@ -57,26 +50,38 @@ fn reject(
         return Err(Disconnect::because(reason)); // the client expects no response
     }
     client.log_limit_exceeded(format_args!("{:?}: {reason}", header.api));
-    let ApiError { error_code, error_message } = ApiError::new(code, reason);
-    let mut messages = std::iter::repeat_n(error_message, MAX_REPEATED_MESSAGES);
+    encode_rejection(client, header, outline, ApiError::new(code, reason), reason)
+}
+
+/// Builds a response that reports an error for the whole request or, if it has no field for that, for each item.
+///
+/// This is one table, so that the compiler demands a row for each API.
+fn encode_rejection(
+    client: &Client,
+    header: &RequestHeader,
+    outline: &RequestOutline,
+    ApiError { error_code, error_message }: ApiError,
+    reason: &str,
+) -> Result<Response, Disconnect> {
+    let mut messages = std::iter::repeat_n(error_message.clone(), MAX_REPEATED_MESSAGES);
     let mut next_message = || messages.next().flatten();
     let name = |item: &OutlineItem| item.name.clone().unwrap_or_default();
 
     macro_rules! respond {
         ($($response:tt)*) => {
-            Response::encode(header, &message!($($response)*))
+            Response::encode(header, &message!(wire::$($response)*))
         };
     }
     // One message for each item of the request.
     macro_rules! items {
         ($item:ident => $($entry:tt)*) => {
-            outline.items.iter().map(|$item| message!($($entry)*)).collect()
+            outline.items.iter().map(|$item| message!(wire::$($entry)*)).collect()
         };
     }
     // One message for each partition of a topic.
     macro_rules! partitions {
         ($topic:ident, $index:ident => $($entry:tt)*) => {
-            $topic.partitions.iter().map(|&$index| message!($($entry)*)).collect()
+            $topic.partitions.iter().map(|&$index| message!(wire::$($entry)*)).collect()
         };
     }
 
@@ -109,7 +114,7 @@ fn reject(
         (Api::Metadata, _) => {
             let (node_id, host, port) = node_id_host_and_port(client);
             respond!(MetadataResponseData {
-                brokers: vec![message!(MetadataResponseBroker { node_id, host, port })],
+                brokers: vec![message!(wire::MetadataResponseBroker { node_id, host, port })],
                 cluster_id: Some(text(&client.server_context.cluster_id)),
                 controller_id: node_id,
                 topics: items!(topic => MetadataResponseTopic {
@@ -206,7 +211,9 @@ fn reject(
             })
         }),
         (Api::DescribeLogDirs, ..3) => {
-            respond!(DescribeLogDirsResponseData { results: vec![message!(DescribeLogDirsResult { error_code })] })
+            respond!(DescribeLogDirsResponseData {
+                results: vec![message!(wire::DescribeLogDirsResult { error_code })]
+            })
         }
         (Api::CreatePartitions, _) => respond!(CreatePartitionsResponseData {
             results: items!(topic => CreatePartitionsTopicResult {
@@ -263,30 +270,30 @@ fn reject(
         (Api::ListTransactions, _) => respond!(ListTransactionsResponseData { error_code }),
         (Api::ListConfigResources, _) => respond!(ListConfigResourcesResponseData { error_code }),
         (Api::FindCoordinator, _) => {
-            respond!(FindCoordinatorResponseData { error_code, error_message: next_message() })
+            respond!(FindCoordinatorResponseData { error_code, error_message })
         }
-        (Api::DescribeAcls, _) => respond!(DescribeAclsResponseData { error_code, error_message: next_message() }),
+        (Api::DescribeAcls, _) => respond!(DescribeAclsResponseData { error_code, error_message }),
         (Api::ListPartitionReassignments, _) => {
-            respond!(ListPartitionReassignmentsResponseData { error_code, error_message: next_message() })
+            respond!(ListPartitionReassignmentsResponseData { error_code, error_message })
         }
         (Api::DescribeCluster, _) => {
-            respond!(DescribeClusterResponseData { error_code, error_message: next_message() })
+            respond!(DescribeClusterResponseData { error_code, error_message })
         }
         (Api::ConsumerGroupHeartbeat, _) => {
-            respond!(ConsumerGroupHeartbeatResponseData { error_code, error_message: next_message() })
+            respond!(ConsumerGroupHeartbeatResponseData { error_code, error_message })
         }
         (Api::ShareGroupHeartbeat, _) => {
-            respond!(ShareGroupHeartbeatResponseData { error_code, error_message: next_message() })
+            respond!(ShareGroupHeartbeatResponseData { error_code, error_message })
         }
-        (Api::ShareFetch, _) => respond!(ShareFetchResponseData { error_code, error_message: next_message() }),
+        (Api::ShareFetch, _) => respond!(ShareFetchResponseData { error_code, error_message }),
         (Api::ShareAcknowledge, _) => {
-            respond!(ShareAcknowledgeResponseData { error_code, error_message: next_message() })
+            respond!(ShareAcknowledgeResponseData { error_code, error_message })
         }
         (Api::AlterShareGroupOffsets, _) => {
-            respond!(AlterShareGroupOffsetsResponseData { error_code, error_message: next_message() })
+            respond!(AlterShareGroupOffsetsResponseData { error_code, error_message })
         }
         (Api::DeleteShareGroupOffsets, _) => {
-            respond!(DeleteShareGroupOffsetsResponseData { error_code, error_message: next_message() })
+            respond!(DeleteShareGroupOffsetsResponseData { error_code, error_message })
         }
         (Api::SaslHandshake | Api::SaslAuthenticate, _) => Err(Disconnect::because(reason)),
     }

@@ -20,7 +20,7 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::share_acknowledge_response as acknowledged;
 use crate::server::protocol::{
     Api, ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, Response, ResponseBuilder,
-    check_item_count, wire,
+    check_item_count, message, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::share::ShareAck;
@@ -49,6 +49,7 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 const MAX_RESPONSE_RECORDS: usize = 10_000;
 
 /// The fields of a `ShareFetch` or `ShareAcknowledge` request.
+#[derive(Default)]
 struct ShareRequest {
     group: Option<KafkaString>,
     member: Option<KafkaString>,
@@ -79,10 +80,8 @@ struct SharePartitionResponse {
 /// Handles `ShareFetch` and `ShareAcknowledge`, which is the same request without the fetch.
 pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let (body, Request { client, header, .. }) = (bytes::Bytes::copy_from_slice(request.body), request);
-    let (queue, cloned) = (
-        if LARGE_REQUEST_BYTES < body.len() { WorkQueue::LargeRequests } else { WorkQueue::Coordination },
-        header.clone(),
-    );
+    let queue = if LARGE_REQUEST_BYTES < body.len() { WorkQueue::LargeRequests } else { WorkQueue::Coordination };
+    let cloned = header.clone();
     let is_fetch = header.api == Api::ShareFetch;
     let pending = client.run_blocking(queue, move |client| {
         let request =
@@ -100,12 +99,8 @@ pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<R
         if let Err(api_error) = pending.acquire(&client).await? {
             return write(&header, api_error, 0, &[]);
         }
-        write(
-            &header,
-            ApiError::default(),
-            in_millis(pending.session.lock_duration()),
-            &Vec::from_iter(pending.partition_responses),
-        )
+        let lock_ms = in_millis(pending.session.lock_duration());
+        write(&header, ApiError::default(), lock_ms, &Vec::from_iter(pending.partition_responses))
     }))
 }
 
@@ -125,15 +120,8 @@ macro_rules! share_request {
             }
         }
         let (group, member, epoch) = ($request.group_id, $request.member_id, $request.share_session_epoch);
-        ShareRequest {
-            group,
-            member,
-            epoch,
-            is_renew_ack: $request.is_renew_ack,
-            acknowledgements_by_partition: named,
-            forgotten_partitions: Vec::new(),
-            fetch_limits_and_max_wait: None,
-        }
+        let is_renew_ack = $request.is_renew_ack;
+        ShareRequest { group, member, epoch, is_renew_ack, acknowledgements_by_partition: named, ..Default::default() }
     }};
 }
 
@@ -172,12 +160,8 @@ fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<Pend
             session.add(partition);
         }
         match find_partition(client, key) {
-            Ok(partition) => {
-                acks.extend(
-                    (!acknowledgements.is_empty())
-                        .then(|| (key, session.acknowledge(&partition, &acknowledgements, request.is_renew_ack))),
-                );
-            }
+            Ok(_) if acknowledgements.is_empty() => {}
+            Ok(partition) => acks.push((key, session.acknowledge(&partition, &acknowledgements, request.is_renew_ack))),
             Err(api_error) if acknowledgements.is_empty() && request.fetch_limits_and_max_wait.is_some() => {
                 part.fetch_error = api_error
             }
@@ -216,8 +200,7 @@ fn find_session(client: &Client, request: &ShareRequest) -> Result<Arc<ShareSess
         ));
     }
     if request.acknowledgements_by_partition.values().any(|acknowledgements| !acknowledgements.is_empty()) {
-        return Err(ApiError::new(
-            ErrorCode::InvalidRequest,
+        return Err(ApiError::invalid_request(
             "the request that opens a share session must not contain acknowledgements",
         ));
     }
@@ -270,7 +253,8 @@ impl PendingShareRequest {
             let waiter = Arc::<Waiter>::default();
             let (session, cloned) = (Arc::clone(&self.session), Arc::clone(&waiter));
             let attempt = client.run_blocking(WorkQueue::Decompression, move |client| {
-                (session.watch_for_available_records(&cloned), try_acquire(client, &session, demand))
+                let watch = session.watch_for_available_records(&cloned);
+                (watch, session.acquire(demand, |topic| client.authorize(Operation::Read, Resource::Topic(topic))))
             });
             let (_watch, found) = attempt.await?;
             let has_news = found.iter().any(|(key, outcome)| outcome.is_ok() || !already_reported.contains(key));
@@ -289,14 +273,6 @@ impl PendingShareRequest {
     }
 }
 
-fn try_acquire(
-    client: &Client,
-    session: &ShareSession,
-    limits: ShareFetchLimits,
-) -> Vec<(Key, Result<AcquiredBatches, ApiError>)> {
-    session.acquire(limits, |topic| client.authorize(Operation::Read, Resource::Topic(topic)))
-}
-
 fn group_responses_by_topic(
     parts: &[(Key, SharePartitionResponse)],
 ) -> impl Iterator<Item = (Uuid, &[(Key, SharePartitionResponse)])> {
@@ -312,27 +288,20 @@ fn encode_share_acknowledge_response(
 ) -> Result<Response, Disconnect> {
     let partition = |((_, number), part): &(Key, SharePartitionResponse)| {
         let ApiError { error_code, error_message } = part.acknowledge_error.clone();
-        let current_leader = acknowledged::LeaderIdAndEpoch { leader_id: -1, leader_epoch: -1, ..Default::default() };
-        acknowledged::PartitionData {
-            partition_index: *number,
-            error_code,
-            error_message,
-            current_leader,
-            ..Default::default()
-        }
+        let current_leader = message!(acknowledged::LeaderIdAndEpoch { leader_id: -1, leader_epoch: -1 });
+        message!(acknowledged::PartitionData { partition_index: *number, error_code, error_message, current_leader })
     };
     let topics = group_responses_by_topic(parts).map(|(id, parts)| acknowledged::ShareAcknowledgeTopicResponse {
         topic_id: KafkaUuid::from_uuid(id),
         partitions: parts.iter().map(partition).collect(),
         ..Default::default()
     });
-    let response = wire::ShareAcknowledgeResponseData {
+    let response = message!(wire::ShareAcknowledgeResponseData {
         error_code: api_error.error_code,
         error_message: api_error.error_message,
         acquisition_lock_timeout_ms: if 2 <= header.version { lock_ms } else { 0 },
-        responses: topics.collect(),
-        ..Default::default()
-    };
+        responses: topics.collect()
+    });
     Response::encode(header, &response)
 }
 

@@ -11,8 +11,8 @@ use crate::server::protocol::wire::{
     share_group_describe_response as described, share_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
-    check_item_count, text, wire,
+    ApiError, Disconnect, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count,
+    message, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::share::wire::{DescribedMember, Heartbeat, MemberKey};
@@ -26,8 +26,7 @@ pub(super) fn share_group_heartbeat(
     request: HeartbeatRequest,
 ) -> Result<Response, Disconnect> {
     check_item_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
-    let error_response =
-        |ApiError { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
+    let error_response = |ApiError { error_code, error_message }| message!(Response { error_code, error_message });
     Ok(heartbeat(client, header, request).unwrap_or_else(error_response))
 }
 
@@ -54,25 +53,21 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
             partitions: (0..count).collect(),
             ..Default::default()
         });
-        Box::new(assigned::Assignment { topic_partitions: topics.collect(), ..Default::default() })
+        Box::new(message!(assigned::Assignment { topic_partitions: topics.collect() }))
     });
-    Ok(Response {
+    Ok(message!(Response {
         member_id: Some(requested.member_id),
         member_epoch: result.epoch,
         heartbeat_interval_ms: in_millis(result.interval),
-        assignment,
-        ..Default::default()
-    })
+        assignment
+    }))
 }
 
 /// Authorizes access to the group, validates the member id, and returns both as a member key.
 pub(super) fn member_key(client: &Client, group: &str, id: &str) -> Result<MemberKey, ApiError> {
     client.authorize(Operation::Read, Resource::Group(group))?;
     if id.is_empty() || MAX_MEMBER_ID_BYTES < id.len() {
-        return Err(ApiError::new(
-            ErrorCode::InvalidRequest,
-            format!("a member id must have 1 to {MAX_MEMBER_ID_BYTES} bytes"),
-        ));
+        return Err(ApiError::invalid_request(format!("a member id must have 1 to {MAX_MEMBER_ID_BYTES} bytes")));
     }
     Ok(MemberKey { group: group.to_owned(), id: id.to_owned() })
 }
@@ -83,18 +78,17 @@ pub(super) fn in_millis(time: Duration) -> i32 {
 
 pub(super) fn share_group_describe(
     client: &Client,
-    _: &RequestHeader,
     request: wire::ShareGroupDescribeRequestData,
 ) -> Result<wire::ShareGroupDescribeResponseData, Disconnect> {
     let groups = check_count_and_deduplicate(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
-            described::DescribedGroup { error_code, error_message, ..Default::default() }
+            message!(described::DescribedGroup { error_code, error_message })
         });
         let authorized_operations =
             client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
         described::DescribedGroup { group_id, authorized_operations, ..group }
     });
-    Ok(wire::ShareGroupDescribeResponseData { groups: groups.collect(), ..Default::default() })
+    Ok(message!(wire::ShareGroupDescribeResponseData { groups: groups.collect() }))
 }
 
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
@@ -103,22 +97,17 @@ fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Ap
     // Report the highest member epoch as the group epoch. The server keeps no group epoch, because each member's
     // assignment is independent of the other members.
     let epoch = members.iter().map(|member| member.epoch).max().unwrap_or(1);
-    Ok(described::DescribedGroup {
+    Ok(message!(described::DescribedGroup {
         group_state: text(client.engine().share_groups.state(name).to_string()),
         group_epoch: epoch,
         assignment_epoch: epoch,
         assignor_name: text("simple"),
-        members: members.into_iter().map(|member| describe_member(client, member)).collect(),
-        ..Default::default()
-    })
+        members: members.into_iter().map(|member| describe_member(client, member)).collect()
+    }))
 }
 
 fn describe_member(client: &Client, member: DescribedMember) -> described::Member {
-    let names = member
-        .topics
-        .iter()
-        .map(|name| &**name)
-        .filter(|name| client.is_authorized(Operation::Describe, Resource::Topic(name)));
+    let names = member.topics.iter().map(|name| &**name).filter(|name| client.can_see_topic(name));
     let topics = names.clone().filter_map(|name| find_topic(client, Operation::Describe, name).ok());
     let topics = topics.map(|topic| described::TopicPartitions {
         topic_id: KafkaUuid::from_uuid(topic.id()),
@@ -126,14 +115,13 @@ fn describe_member(client: &Client, member: DescribedMember) -> described::Membe
         partitions: (0..topic.partition_count()).collect(),
         ..Default::default()
     });
-    described::Member {
+    message!(described::Member {
         member_id: text(member.id),
         rack_id: member.rack.map(text),
         member_epoch: member.epoch,
         client_id: text(member.client_id),
         client_host: text(member.host),
         subscribed_topic_names: names.map(text).collect(),
-        assignment: described::Assignment { topic_partitions: topics.collect(), ..Default::default() },
-        ..Default::default()
-    }
+        assignment: message!(described::Assignment { topic_partitions: topics.collect() })
+    })
 }

@@ -7,8 +7,8 @@ use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, text,
-    wire,
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, message,
+    text, wire,
 };
 use crate::share::SharePartitionDescription;
 use crate::sync::Arc;
@@ -26,17 +26,11 @@ pub(super) fn describe_share_group_offsets(
     let groups =
         check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?.into_iter().map(|requested| {
             let (topics, ApiError { error_code, error_message }) =
-                split_into_items_and_error(describe(client, header, &requested));
+                ApiError::split(describe(client, header, &requested));
             let group_id = requested.group_id;
-            wire::DescribeShareGroupOffsetsResponseGroup {
-                group_id,
-                topics,
-                error_code,
-                error_message,
-                ..Default::default()
-            }
+            message!(wire::DescribeShareGroupOffsetsResponseGroup { group_id, topics, error_code, error_message })
         });
-    Ok(wire::DescribeShareGroupOffsetsResponseData { groups: groups.collect(), ..Default::default() })
+    Ok(message!(wire::DescribeShareGroupOffsetsResponseData { groups: groups.collect() }))
 }
 
 /// Describes one group's offsets. An unknown group, topic or partition has no offsets, which is not an error.
@@ -60,10 +54,10 @@ fn describe(
         for (name, number) in known.keys() {
             selected.entry(name).or_default().push(*number);
         }
-        selected.retain(|name, _| client.is_authorized(Operation::Describe, Resource::Topic(name)));
+        selected.retain(|name, _| client.can_see_topic(name));
     }
     let topics = selected.into_iter().map(|(name, numbers)| {
-        let error_code = ApiError::from_result(client.authorize(Operation::Describe, Resource::Topic(name))).error_code;
+        let error_code = ApiError::code_of(client.authorize(Operation::Describe, Resource::Topic(name)));
         let partitions = numbers.into_iter().map(|partition_index| {
             let found = known.get(&(name, partition_index)).copied().filter(|_| error_code == 0);
             wire::DescribeShareGroupOffsetsResponsePartition {
@@ -72,12 +66,11 @@ fn describe(
                 ..describe_partition_offsets(client, header, found)
             }
         });
-        wire::DescribeShareGroupOffsetsResponseTopic {
+        message!(wire::DescribeShareGroupOffsetsResponseTopic {
             topic_name: text(name),
             topic_id: topic_id_of(&find_topic(client, Operation::Describe, name)),
-            partitions: partitions.collect(),
-            ..Default::default()
-        }
+            partitions: partitions.collect()
+        })
     });
     Ok(topics.collect())
 }
@@ -88,22 +81,20 @@ fn describe_partition_offsets(
     found: Option<&SharePartitionDescription>,
 ) -> wire::DescribeShareGroupOffsetsResponsePartition {
     let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
-    wire::DescribeShareGroupOffsetsResponsePartition {
+    message!(wire::DescribeShareGroupOffsetsResponsePartition {
         start_offset: found.map_or(-1, |found| found.start),
         leader_epoch: partition.map_or(-1, |partition| latest_leader_epoch(&partition)),
-        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1),
-        ..Default::default()
-    }
+        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1)
+    })
 }
 
 pub(super) fn alter_share_group_offsets(
     client: &Client,
-    _: &RequestHeader,
     request: wire::AlterShareGroupOffsetsRequestData,
 ) -> Result<wire::AlterShareGroupOffsetsResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let (responses, ApiError { error_code, error_message }) = split_into_items_and_error(alter(client, request));
-    Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
+    let (responses, ApiError { error_code, error_message }) = ApiError::split(alter(client, request));
+    Ok(message!(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses }))
 }
 
 /// Sets a group's start offsets, creating the group if necessary. Each offset is clamped to the log's range, because an
@@ -126,15 +117,10 @@ fn alter(
                 offsets.push((partition.name().clone(), offset));
                 Ok(())
             }));
-            wire::AlterShareGroupOffsetsResponsePartition {
-                partition_index,
-                error_code,
-                error_message,
-                ..Default::default()
-            }
+            message!(wire::AlterShareGroupOffsetsResponsePartition { partition_index, error_code, error_message })
         });
         let (topic_name, topic_id, partitions) = (requested.topic_name, topic_id_of(&topic), partitions.collect());
-        wire::AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() }
+        message!(wire::AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions })
     });
     let topics = topics.collect();
     match engine
@@ -151,7 +137,6 @@ fn alter(
 
 pub(super) fn delete_share_group_offsets(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DeleteShareGroupOffsetsRequestData,
 ) -> Result<wire::DeleteShareGroupOffsetsResponseData, Disconnect> {
     let (group, topics) =
@@ -166,25 +151,13 @@ pub(super) fn delete_share_group_offsets(
                 .map_err(ApiError::from_coordinator)?;
         }
         let (topic_id, ApiError { error_code, error_message }) = (topic_id_of(&topic), ApiError::from_result(topic));
-        Ok(wire::DeleteShareGroupOffsetsResponseTopic {
-            topic_name,
-            topic_id,
-            error_code,
-            error_message,
-            ..Default::default()
-        })
+        Ok(message!(wire::DeleteShareGroupOffsetsResponseTopic { topic_name, topic_id, error_code, error_message }))
     });
     let allowed = client.authorize(Operation::Delete, Resource::Group(group));
-    let (responses, ApiError { error_code, error_message }) =
-        split_into_items_and_error(allowed.and_then(|()| deleted.collect()));
-    Ok(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
+    let (responses, ApiError { error_code, error_message }) = ApiError::split(allowed.and_then(|()| deleted.collect()));
+    Ok(message!(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses }))
 }
 
 fn topic_id_of(topic: &Result<Arc<Topic>, ApiError>) -> KafkaUuid {
     KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
-}
-
-/// Splits a result into the list and the error, because a response has a field for each.
-fn split_into_items_and_error<T>(outcome: Result<Vec<T>, ApiError>) -> (Vec<T>, ApiError) {
-    outcome.map_or_else(|api_error| (Vec::new(), api_error), |list| (list, ApiError::default()))
 }

@@ -7,8 +7,8 @@ use super::metadata::{find_topic, find_topic_by_id};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader,
-    check_count_and_deduplicate, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, check_count_and_deduplicate, message,
+    text, wire,
 };
 use crate::server::resource_limits::TopicGrowthGuard;
 use crate::topic::{MAX_PARTITIONS, TopicTotals};
@@ -39,7 +39,7 @@ impl<'c> PartitionCreationBudget<'c> {
     /// the topic twice. Returns whether to actually create it, which is `false` for a `validate_only` request.
     fn charge(&mut self, name: &KafkaString, growth: TopicTotals) -> Result<bool, ApiError> {
         if self.duplicate_topic_names.contains(name) {
-            return Err(ApiError::new(ErrorCode::InvalidRequest, "the request names this topic more than once"));
+            return Err(ApiError::invalid_request("the request names this topic more than once"));
         }
         let too_many = || {
             ApiError::new(
@@ -57,7 +57,6 @@ impl<'c> PartitionCreationBudget<'c> {
 
 pub(super) fn create_topics(
     client: &Client,
-    _: &RequestHeader,
     request: wire::CreateTopicsRequestData,
 ) -> Result<wire::CreateTopicsResponseData, Disconnect> {
     let mut budget =
@@ -66,16 +65,11 @@ pub(super) fn create_topics(
         check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
             let result =
                 create(client, &requested, &mut budget).unwrap_or_else(|ApiError { error_code, error_message }| {
-                    wire::CreatableTopicResult {
-                        error_code,
-                        error_message,
-                        configs: Some(Vec::new()),
-                        ..Default::default()
-                    }
+                    message!(wire::CreatableTopicResult { error_code, error_message, configs: Some(Vec::new()) })
                 });
             wire::CreatableTopicResult { name: requested.name, ..result }
         });
-    Ok(wire::CreateTopicsResponseData { topics: topics.collect(), ..Default::default() })
+    Ok(message!(wire::CreateTopicsResponseData { topics: topics.collect() }))
 }
 
 fn create(
@@ -90,14 +84,14 @@ fn create(
         default_topic_config_with(client, requested.configs.iter().map(|config| (&config.name, &config.value)))?;
     engine.check_topic_is_mutable(name)?;
     engine.topics.check_can_create(name, num_partitions, &config)?;
-    let mut result = wire::CreatableTopicResult { num_partitions, replication_factor: 1, ..Default::default() };
+    let mut result = message!(wire::CreatableTopicResult { num_partitions, replication_factor: 1 });
     let visible = client.authorize(Operation::DescribeConfigs, Resource::Topic(name));
     let configs = describe_topic(client, &config).into_iter().filter(|_| visible.is_ok()).map(|entry| {
         let wire::DescribeConfigsResourceResult { name, value, config_source, .. } = entry;
-        wire::CreatableTopicConfigs { name, value, config_source, ..Default::default() }
+        message!(wire::CreatableTopicConfigs { name, value, config_source })
     });
     result.configs = Some(configs.collect());
-    result.topic_config_error_code = ApiError::from_result(visible).error_code;
+    result.topic_config_error_code = ApiError::code_of(visible);
     if budget.charge(&requested.name, TopicTotals::of_new_topic(num_partitions, &config))? {
         result.topic_id = KafkaUuid::from_uuid(engine.create_topic(name, num_partitions, config)?.id());
         if 1 < requested.replication_factor {
@@ -124,7 +118,7 @@ fn partition_count(client: &Client, requested: &wire::CreatableTopic) -> Result<
     }
     if (requested.num_partitions, requested.replication_factor) != (-1, -1) {
         let reason = "with a replica assignment, the number of partitions and the replication factor must be -1";
-        return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
+        return Err(ApiError::invalid_request(reason));
     }
     let count = i32::try_from(requested.assignments.len()).unwrap_or(i32::MAX);
     let local = requested.assignments.iter().filter(|partition| accepts_replicas(client, &partition.broker_ids));
@@ -149,7 +143,6 @@ fn invalid_assignment_error(client: &Client) -> ApiError {
 
 pub(super) fn create_partitions(
     client: &Client,
-    _: &RequestHeader,
     request: wire::CreatePartitionsRequestData,
 ) -> Result<wire::CreatePartitionsResponseData, Disconnect> {
     let mut budget =
@@ -158,9 +151,9 @@ pub(super) fn create_partitions(
         check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
             let ApiError { error_code, error_message } =
                 ApiError::from_result(add_partitions(client, &requested, &mut budget));
-            wire::CreatePartitionsTopicResult { name: requested.name, error_code, error_message, ..Default::default() }
+            message!(wire::CreatePartitionsTopicResult { name: requested.name, error_code, error_message })
         });
-    Ok(wire::CreatePartitionsResponseData { results: results.collect(), ..Default::default() })
+    Ok(message!(wire::CreatePartitionsResponseData { results: results.collect() }))
 }
 
 fn add_partitions(
@@ -192,31 +185,24 @@ fn add_partitions(
 
 pub(super) fn delete_topics(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DeleteTopicsRequestData,
 ) -> Result<wire::DeleteTopicsResponseData, Disconnect> {
-    let by_name = check_count_and_deduplicate(request.topic_names, KafkaString::clone)?
-        .into_iter()
-        .map(|name| (Some(name), KafkaUuid::default()));
+    let names = check_count_and_deduplicate(request.topic_names, KafkaString::clone)?;
+    let by_name = names.into_iter().map(|name| message!(wire::DeleteTopicState { name: Some(name) }));
     let by_either = check_count_and_deduplicate(request.topics, |topic| (topic.name.clone(), topic.topic_id))?;
-    let responses =
-        by_name.chain(by_either.into_iter().map(|topic| (topic.name, topic.topic_id))).map(|(name, topic_id)| {
-            let found = match (&name, topic_id.is_nil()) {
-                (Some(name), true) => {
-                    client.authorize(Operation::Delete, Resource::Topic(name.as_str())).map(|()| name.clone())
-                }
-                (None, false) => {
-                    find_topic_by_id(client, Operation::Delete, topic_id).map(|topic| text(&**topic.name()))
-                }
-                _ => {
-                    Err(ApiError::new(ErrorCode::InvalidRequest, "specify either a topic name or a topic id, not both"))
-                }
-            };
-            let name = found.clone().ok().or(name);
-            let id = (!topic_id.is_nil()).then(|| *topic_id.inner());
-            let deleted = found.and_then(|name| Ok(client.engine().delete_topic_with_id(name.as_str(), id)?));
-            let ApiError { error_code, error_message } = ApiError::from_result(deleted);
-            wire::DeletableTopicResult { name, topic_id, error_code, error_message, ..Default::default() }
-        });
-    Ok(wire::DeleteTopicsResponseData { responses: responses.collect(), ..Default::default() })
+    let responses = by_name.chain(by_either).map(|wire::DeleteTopicState { name, topic_id, .. }| {
+        let found = match (&name, topic_id.is_nil()) {
+            (Some(name), true) => {
+                client.authorize(Operation::Delete, Resource::Topic(name.as_str())).map(|()| name.clone())
+            }
+            (None, false) => find_topic_by_id(client, Operation::Delete, topic_id).map(|topic| text(&**topic.name())),
+            _ => Err(ApiError::invalid_request("specify either a topic name or a topic id, not both")),
+        };
+        let name = found.clone().ok().or(name);
+        let id = (!topic_id.is_nil()).then(|| *topic_id.inner());
+        let deleted = found.and_then(|name| Ok(client.engine().delete_topic_with_id(name.as_str(), id)?));
+        let ApiError { error_code, error_message } = ApiError::from_result(deleted);
+        message!(wire::DeletableTopicResult { name, topic_id, error_code, error_message })
+    });
+    Ok(message!(wire::DeleteTopicsResponseData { responses: responses.collect() }))
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::metadata::find_topic;
-use super::offsets::find_partition_and_check_leader_epoch;
+use super::offsets::find_partition;
 use crate::client_types::TopicPattern;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::{Client, MAX_GROUP_MEMBER_OR_TXN_ID_BYTES};
@@ -12,43 +12,28 @@ use crate::server::protocol::wire::{
     list_transactions_response as listed,
 };
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
-    wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, check_count_and_deduplicate, check_item_count, message, text, wire,
 };
 use crate::topic::Partition;
 use crate::transaction::TransactionState;
 
 pub(super) fn describe_producers(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeProducersRequestData,
 ) -> Result<wire::DescribeProducersResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
     let mut topics = Vec::new();
     for requested in check_count_and_deduplicate(request.topics, |topic| topic.name.clone())? {
         let topic = find_topic(client, Operation::Read, requested.name.as_str());
-        let partitions = check_count_and_deduplicate(requested.partition_indexes, |number| *number)?.into_iter().map(
-            |partition_index| {
-                let mut found = find_partition_and_check_leader_epoch(&topic, partition_index, -1)
-                    .and_then(|found| producers_of(&found));
-                let active_producers = found.as_mut().map(std::mem::take).unwrap_or_default();
-                let ApiError { error_code, error_message } = ApiError::from_result(found);
-                producers::PartitionResponse {
-                    partition_index,
-                    error_code,
-                    error_message,
-                    active_producers,
-                    ..Default::default()
-                }
-            },
-        );
-        topics.push(producers::TopicResponse {
-            name: requested.name,
-            partitions: partitions.collect(),
-            ..Default::default()
+        let numbers = check_count_and_deduplicate(requested.partition_indexes, |number| *number)?;
+        let partitions = numbers.into_iter().map(|partition_index| {
+            let found = find_partition(&topic, partition_index).and_then(|found| producers_of(&found));
+            let (active_producers, ApiError { error_code, error_message }) = ApiError::split(found);
+            message!(producers::PartitionResponse { partition_index, error_code, error_message, active_producers })
         });
+        topics.push(message!(producers::TopicResponse { name: requested.name, partitions: partitions.collect() }));
     }
-    Ok(wire::DescribeProducersResponseData { topics, ..Default::default() })
+    Ok(message!(wire::DescribeProducersResponseData { topics }))
 }
 
 fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, ApiError> {
@@ -67,45 +52,35 @@ fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, 
 
 pub(super) fn describe_transactions(
     client: &Client,
-    _: &RequestHeader,
     request: wire::DescribeTransactionsRequestData,
 ) -> Result<wire::DescribeTransactionsResponseData, Disconnect> {
     let states =
         check_count_and_deduplicate(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
-            match describe(client, transactional_id.as_str()) {
-                Ok(state) => described::TransactionState { transactional_id, ..state },
-                Err(ApiError { error_code, .. }) => {
-                    described::TransactionState { transactional_id, error_code, ..Default::default() }
-                }
-            }
+            let failed = |ApiError { error_code, .. }| message!(described::TransactionState { error_code });
+            let state = describe(client, transactional_id.as_str()).unwrap_or_else(failed);
+            described::TransactionState { transactional_id, ..state }
         });
-    Ok(wire::DescribeTransactionsResponseData { transaction_states: states.collect(), ..Default::default() })
+    Ok(message!(wire::DescribeTransactionsResponseData { transaction_states: states.collect() }))
 }
 
 fn describe(client: &Client, id: &str) -> Result<described::TransactionState, ApiError> {
     client.authorize(Operation::Describe, Resource::TransactionalId(id))?;
     client.engine().transactions.check_id_loaded(id).map_err(ApiError::from_coordinator)?;
     let known = client.engine().transactions.describe(id).ok_or(ErrorCode::TransactionalIdNotFound)?;
-    let topics = known
-        .topics()
-        .into_iter()
-        .filter(|(topic, _)| client.is_authorized(Operation::Describe, Resource::Topic(topic)));
-    let topics =
-        topics.map(|(topic, partitions)| described::TopicData { topic: text(topic), partitions, ..Default::default() });
-    Ok(described::TransactionState {
+    let topics = known.topics().into_iter().filter(|(topic, _)| client.can_see_topic(topic));
+    let topics = topics.map(|(topic, partitions)| message!(described::TopicData { topic: text(topic), partitions }));
+    Ok(message!(described::TransactionState {
         transaction_state: transaction_state_name(known.state),
         transaction_timeout_ms: known.timeout_ms,
         transaction_start_time_ms: known.start_time,
         producer_id: known.producer.id,
         producer_epoch: known.producer.epoch,
-        topics: topics.collect(),
-        ..Default::default()
-    })
+        topics: topics.collect()
+    }))
 }
 
 pub(super) fn list_transactions(
     client: &Client,
-    _: &RequestHeader,
     request: wire::ListTransactionsRequestData,
 ) -> Result<wire::ListTransactionsResponseData, Disconnect> {
     check_item_count([request.state_filters.len(), request.producer_id_filters.len()])?;
@@ -115,11 +90,11 @@ pub(super) fn list_transactions(
     };
     let Ok(pattern) = pattern.map(|pattern| compile(pattern.as_str())).transpose() else {
         let error_code = ErrorCode::InvalidRegularExpression.code();
-        return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
+        return Ok(message!(wire::ListTransactionsResponseData { error_code }));
     };
     if client.engine().transactions.unavailable_partitions().next().is_some() {
         let error_code = ErrorCode::CoordinatorNotAvailable.code();
-        return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
+        return Ok(message!(wire::ListTransactionsResponseData { error_code }));
     }
     let states: HashSet<_> = request.state_filters.into_iter().collect();
     let producers: HashSet<_> = request.producer_id_filters.into_iter().collect();
@@ -140,11 +115,7 @@ pub(super) fn list_transactions(
     let (transaction_states, names) = (matching.collect(), TransactionState::ALL.map(transaction_state_name));
     // `PrepareEpochFence` is a valid Kafka state, although no transaction here is ever in it.
     let unknown = states.into_iter().filter(|state| !names.contains(state) && state.as_str() != "PrepareEpochFence");
-    Ok(wire::ListTransactionsResponseData {
-        transaction_states,
-        unknown_state_filters: unknown.collect(),
-        ..Default::default()
-    })
+    Ok(message!(wire::ListTransactionsResponseData { transaction_states, unknown_state_filters: unknown.collect() }))
 }
 
 fn transaction_state_name(state: TransactionState) -> KafkaString {

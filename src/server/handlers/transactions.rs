@@ -6,11 +6,11 @@
 //! A request never waits for another request with the same `transactional.id`. It gets a retriable
 //! error instead.
 
-use super::commits::{check_commit_size, validate_partition_commit};
+use super::commits::commit_topics;
 use super::duration_from_millis;
 use super::members::member_identity;
 use super::metadata::find_topic;
-use super::offsets::find_partition_and_check_leader_epoch;
+use super::offsets::find_partition;
 use crate::broker::Engine;
 use crate::client_types::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind};
@@ -20,7 +20,8 @@ use crate::record::{BatchHeader, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, check_partition_count, wire,
+    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, check_partition_count, message,
+    wire,
 };
 use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
@@ -65,16 +66,14 @@ pub(super) fn add_partitions_to_txn(
             if is_internal(topic.name()) { Err(ErrorCode::InvalidTopicException.into()) } else { Ok(topic) }
         });
         let results = requested.partitions.iter().map(|&partition_index| {
-            let found =
-                find_partition_and_check_leader_epoch(&topic, partition_index, -1).map(|found| partitions.push(found));
-            let partition_error_code = ApiError::from_result(found).error_code;
-            wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code, ..Default::default() }
+            let found = find_partition(&topic, partition_index).map(|found| partitions.push(found));
+            let partition_error_code = ApiError::code_of(found);
+            message!(wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code })
         });
-        wire::AddPartitionsToTxnTopicResult {
+        message!(wire::AddPartitionsToTxnTopicResult {
             name: requested.name.clone(),
-            results_by_partition: results.collect(),
-            ..Default::default()
-        }
+            results_by_partition: results.collect()
+        })
     });
     let mut topics: Vec<_> = topics.collect();
     let results = topics.iter_mut().flat_map(|topic| &mut topic.results_by_partition);
@@ -85,11 +84,11 @@ pub(super) fn add_partitions_to_txn(
         Ok(id) if failed.is_empty() => add_partitions(client, header, id, producer, &partitions),
         _ => Err(ErrorCode::OperationNotAttempted.into()),
     };
-    let error_code = ApiError::from_result(added).error_code;
+    let error_code = ApiError::code_of(added);
     for result in passed {
         result.partition_error_code = error_code;
     }
-    Ok(wire::AddPartitionsToTxnResponseData { results_by_topic_v3_and_below: topics, ..Default::default() })
+    Ok(message!(wire::AddPartitionsToTxnResponseData { results_by_topic_v3_and_below: topics }))
 }
 
 /// Adds partitions to a transaction. Each gets a marker and producer state when the transaction ends, even without
@@ -130,7 +129,7 @@ pub(super) fn add_offsets_to_txn(
             .add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))
             .or_else(|error| ignore_error_if_transaction_aborted(header, error))
     });
-    Ok(wire::AddOffsetsToTxnResponseData { error_code: ApiError::from_result(added).error_code, ..Default::default() })
+    Ok(message!(wire::AddOffsetsToTxnResponseData { error_code: ApiError::code_of(added) }))
 }
 
 pub(super) fn txn_offset_commit(
@@ -139,50 +138,32 @@ pub(super) fn txn_offset_commit(
     request: wire::TxnOffsetCommitRequestData,
 ) -> Result<wire::TxnOffsetCommitResponseData, Disconnect> {
     check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let allowed_result = authorize_transactional_id(client, &request.transactional_id)
-        .and_then(|_| client.authorize(Operation::Read, Resource::Group(request.group_id.as_str())));
-    let mut offsets = Vec::new();
-    let topics = request.topics.iter().map(|requested| {
-        let topic = allowed_result.clone().and_then(|()| find_topic(client, Operation::Read, requested.name.as_str()));
-        let partitions = requested.partitions.iter().map(|requested| {
-            let offset =
-                OffsetAndMetadata::new(requested.committed_offset).with_leader_epoch(requested.committed_leader_epoch);
-            let checked = validate_partition_commit(
-                client,
-                &topic,
-                requested.partition_index,
-                offset,
-                &requested.committed_metadata,
-            );
-            let error_code = ApiError::from_result(checked.map(|offset| offsets.push(offset))).error_code;
-            wire::TxnOffsetCommitResponsePartition {
-                partition_index: requested.partition_index,
-                error_code,
-                ..Default::default()
-            }
-        });
-        wire::TxnOffsetCommitResponseTopic {
-            name: requested.name.clone(),
-            partitions: partitions.collect(),
-            ..Default::default()
-        }
-    });
-    let mut topics: Vec<_> = topics.collect();
-    let error_codes =
-        topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|partition| &mut partition.error_code);
     let group = request.group_id.as_str();
-    // An oversized commit is rejected as a whole, and must not take the space of other commits meanwhile.
-    let _permit =
-        check_commit_size(group, offsets.len()).map(|()| client.admit_offsets(group, &mut offsets, error_codes));
-    if !offsets.is_empty() {
-        let error_code = ApiError::from_result(commit(client, header, &request, &offsets)).error_code;
-        let passed =
-            topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
-        for partition in passed {
-            partition.error_code = error_code;
-        }
-    }
-    Ok(wire::TxnOffsetCommitResponseData { topics, ..Default::default() })
+    let allowed = authorize_transactional_id(client, &request.transactional_id)
+        .and_then(|_| client.authorize(Operation::Read, Resource::Group(group)));
+    let requested: Vec<_> = request.topics.iter().map(to_offset_commit_topic).collect();
+    let topics =
+        commit_topics(client, group, &allowed, &requested, &|offsets| commit(client, header, &request, offsets));
+    let topics = topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(
+            |&wire::OffsetCommitResponsePartition { partition_index, error_code, .. }| {
+                message!(wire::TxnOffsetCommitResponsePartition { partition_index, error_code })
+            },
+        );
+        message!(wire::TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() })
+    });
+    Ok(message!(wire::TxnOffsetCommitResponseData { topics: topics.collect() }))
+}
+
+fn to_offset_commit_topic(topic: &wire::TxnOffsetCommitRequestTopic) -> wire::OffsetCommitRequestTopic {
+    let partitions = topic.partitions.iter().map(|requested| wire::OffsetCommitRequestPartition {
+        partition_index: requested.partition_index,
+        committed_offset: requested.committed_offset,
+        committed_leader_epoch: requested.committed_leader_epoch,
+        committed_metadata: requested.committed_metadata.clone(),
+        ..Default::default()
+    });
+    message!(wire::OffsetCommitRequestTopic { name: topic.name.clone(), partitions: partitions.collect() })
 }
 
 fn commit(
@@ -192,7 +173,6 @@ fn commit(
     offsets: &[(TopicPartition, OffsetAndMetadata)],
 ) -> Result<(), ApiError> {
     let (id, group) = (request.transactional_id.as_str(), request.group_id.as_str());
-    check_commit_size(group, offsets.len())?;
     let (engine, _permit) = (client.engine(), client.admit_group(group)?);
     let member = Some(member_identity(&request.member_id, &request.group_instance_id, request.generation_id));
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
@@ -230,7 +210,7 @@ pub(super) fn end_txn(
             .end(id, producer, request.committed, Some(engine.clock.instant()))
             .map_err(|error| to_api_error(header, error))
     });
-    Ok(wire::EndTxnResponseData { error_code: ApiError::from_result(ended).error_code, ..Default::default() })
+    Ok(message!(wire::EndTxnResponseData { error_code: ApiError::code_of(ended) }))
 }
 
 /// Appends a batch that was sent with a `transactional.id`. If the batch is transactional, the transaction must be open

@@ -61,6 +61,14 @@ impl ApiError {
         ApiError::with_code(code.code(), message)
     }
 
+    pub(in crate::server) fn invalid_request(message: impl fmt::Display) -> Self {
+        ApiError::new(ErrorCode::InvalidRequest, message)
+    }
+
+    pub(in crate::server) fn invalid_config(message: impl fmt::Display) -> Self {
+        ApiError::new(ErrorCode::InvalidConfig, message)
+    }
+
     fn with_code(error_code: i16, message: impl fmt::Display) -> Self {
         let message: String = message.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
         ApiError { error_code, error_message: Some(text(message)) }
@@ -69,6 +77,16 @@ impl ApiError {
     /// Returns the error of `outcome`, or the success value if it is `Ok`.
     pub(in crate::server) fn from_result<T>(outcome: Result<T, impl Into<ApiError>>) -> Self {
         outcome.err().map(Into::into).unwrap_or_default()
+    }
+
+    /// Returns the error code of `outcome`, or 0 for a success.
+    pub(in crate::server) fn code_of<T>(outcome: Result<T, impl Into<ApiError>>) -> i16 {
+        outcome.err().map_or(0, |error| error.into().error_code)
+    }
+
+    /// Splits `outcome` into the items and the error of a response. A failure has no items.
+    pub(in crate::server) fn split<T>(outcome: Result<Vec<T>, ApiError>) -> (Vec<T>, ApiError) {
+        outcome.map_or_else(|api_error| (Vec::new(), api_error), |items| (items, ApiError::default()))
     }
 
     /// Converts an error of a coordinator. Group members do not handle storage errors, so those become

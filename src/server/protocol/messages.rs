@@ -137,3 +137,11 @@ fn malformed(api: Api, version: i16, error: &dyn std::error::Error) -> Disconnec
 pub(in crate::server) fn text(text: impl Into<String>) -> KafkaString {
     KafkaString::from(text.into())
 }
+
+/// Builds a protocol message with these fields, and defaults for the others.
+macro_rules! message {
+    ($($name:ident)::+ { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        $($name)::+ { $($field $(: $value)?,)* ..Default::default() }
+    };
+}
+pub(in crate::server) use message;

@@ -9,7 +9,7 @@ mod request_header;
 mod response;
 
 pub(super) use codes::{ApiError, Disconnect};
-pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
+pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, message, text, wire};
 pub(super) use outline::{OutlineItem, OutlineReader, RequestOutline};
 pub(super) use produce_request::{FIRST_PRODUCE_VERSION_WITH_BATCHES, ProduceRequest};
 pub(super) use request_header::{

@@ -1,8 +1,9 @@
 //! Tests of `JoinGroup`, `SyncGroup` and `LeaveGroup`: admission, leader election and the choice of assignor.
 
 use super::test_group::*;
-use crate::group::classic::ClassicState::{CompletingRebalance, PreparingRebalance, Stable};
-use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState};
+use crate::group::GroupState;
+use crate::group::GroupState::{CompletingRebalance, PreparingRebalance, Stable};
+use crate::group::classic::{ClassicConfig, ClassicGroup};
 
 use crate::group::event::{JoinGroup, SyncGroup};
 use crate::sync::Arc;
@@ -185,7 +186,7 @@ fn removing_several_members_at_once_triggers_one_rebalance() {
     assert_eq!(names, ["ok", "UnknownMemberId", "ok", "UnknownMemberId"]);
     assert_eq!((group.state(), group.group.generation()), (PreparingRebalance, 1));
     group.leave(&[leaving("c")]);
-    assert_eq!((group.state(), group.group.generation()), (ClassicState::Empty, 2));
+    assert_eq!((group.state(), group.group.generation()), (GroupState::Empty, 2));
 }
 
 #[test]
@@ -254,7 +255,7 @@ fn closing_the_group_fails_waiting_requests() {
     group.apply_effects(effects);
     assert_eq!(group.outcome(join), "CoordinatorNotAvailable");
     group.advance_time(10 * SESSION);
-    assert_eq!(group.state(), ClassicState::Dead);
+    assert_eq!(group.state(), GroupState::Dead);
 }
 
 #[test]

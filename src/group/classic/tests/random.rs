@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use super::client::ClientKind::{Dynamic, Static, TwoStepJoin};
 use super::test_group::*;
 use super::world::GroupModel;
+use crate::group::GroupState::{CompletingRebalance, Stable};
 use crate::group::classic::ClassicConfig;
-use crate::group::classic::ClassicState::{CompletingRebalance, Stable};
 use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::search_size::search_size;
 

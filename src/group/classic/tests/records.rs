@@ -1,8 +1,9 @@
 //! Tests of the group metadata record: when it is written, how it is restored, and what happens if the write fails.
 
 use super::test_group::*;
-use crate::group::classic::ClassicState::{Empty, PreparingRebalance, Stable};
-use crate::group::classic::{ClassicGroup, ClassicState};
+use crate::group::GroupState;
+use crate::group::GroupState::{Empty, PreparingRebalance, Stable};
+use crate::group::classic::ClassicGroup;
 use crate::group::event::JoinGroup;
 use crate::group::record::GroupMetadata;
 
@@ -141,7 +142,7 @@ fn group_is_unused_only_until_its_first_generation() {
 
 #[test]
 fn state_names_match_kafka() {
-    let all = [Empty, PreparingRebalance, ClassicState::CompletingRebalance, Stable, ClassicState::Dead];
+    let all = [Empty, PreparingRebalance, GroupState::CompletingRebalance, Stable, GroupState::Dead];
     assert_eq!(
         all.map(|state| state.to_string()),
         ["Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead"]

@@ -1,7 +1,7 @@
 //! Tests of static members that rejoin under a new member id.
 
 use super::test_group::*;
-use crate::group::classic::ClassicState::{CompletingRebalance, PreparingRebalance, Stable};
+use crate::group::GroupState::{CompletingRebalance, PreparingRebalance, Stable};
 use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity};
 
 /// Creates a stable group with the static leader `a` (instance id `i`) and the static follower `b` (instance id `j`).

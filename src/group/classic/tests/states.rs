@@ -1,13 +1,14 @@
 //! Table tests of the response to each request in each group state.
 
 use super::test_group::*;
-use crate::group::classic::ClassicState::{self, CompletingRebalance, Dead, Empty, PreparingRebalance, Stable};
+use crate::group::GroupState::{self, CompletingRebalance, Dead, Empty, PreparingRebalance, Stable};
 use crate::group::event::{JoinGroup, MemberIdentity, SyncGroup};
 
 /// Creates a group in `state` with the leader `a` and the follower `b`, or with no members if it is `Empty`. In
 /// `PreparingRebalance`, `c` has joined and the other two have not.
-fn group_in(state: ClassicState) -> TestGroup {
+fn group_in(state: GroupState) -> TestGroup {
     match state {
+        GroupState::Assigning | GroupState::Reconciling | GroupState::Unknown => unreachable!("not a classic state"),
         Empty => {
             let mut group = TestGroup::stable(&["a", "b"]);
             group.leave(&[leaving("a"), leaving("b")]);
@@ -29,7 +30,7 @@ fn group_in(state: ClassicState) -> TestGroup {
 }
 
 /// One table cell: the state before the request, the expected outcome, and the state afterwards.
-type Transition = (ClassicState, &'static str, ClassicState);
+type Transition = (GroupState, &'static str, GroupState);
 
 fn check(request: &str, cells: [Transition; 5], send: impl Fn(&mut TestGroup) -> String) {
     assert_eq!(cells.map(|(state, ..)| state), [Empty, PreparingRebalance, CompletingRebalance, Stable, Dead]);

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
 use crate::error::Error;
-use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, GroupEffects};
+use crate::group::GroupState;
+use crate::group::classic::{ClassicConfig, ClassicGroup, GroupEffects};
 use crate::group::event::{
     EventTime, GroupError, GroupResponse, JoinGroup, JoinGroupResponse, LeavingMember, MemberIdentity, Protocol,
     RequestId, SyncGroup,
@@ -68,7 +69,7 @@ impl TestGroup {
     pub(super) fn stable(ids: &[&str]) -> Self {
         let mut group = TestGroup::completing(ids);
         group.sync_all(ids);
-        assert_eq!(group.state(), ClassicState::Stable);
+        assert_eq!(group.state(), GroupState::Stable);
         group.notified.clear();
         group
     }
@@ -79,15 +80,15 @@ impl TestGroup {
         for id in ids {
             group.join(new_member(id));
         }
-        while group.state() == ClassicState::PreparingRebalance {
+        while group.state() == GroupState::PreparingRebalance {
             group.advance_time(DELAY);
         }
-        assert_eq!(group.state(), ClassicState::CompletingRebalance);
+        assert_eq!(group.state(), GroupState::CompletingRebalance);
         group.responses.clear();
         group
     }
 
-    pub(super) fn state(&self) -> ClassicState {
+    pub(super) fn state(&self) -> GroupState {
         self.group.state()
     }
 

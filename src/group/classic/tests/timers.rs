@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::test_group::*;
-use crate::group::classic::ClassicState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
+use crate::group::GroupState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 use crate::group::event::JoinGroup;
 
 const MILLISECOND: Duration = Duration::from_millis(1);

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::client::{ClientKind, ClientState, ModelClient};
 use super::test_group::*;
-use crate::group::classic::phase::{ClassicStateWithTimer, InitialRebalanceDelay};
-use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, GroupEffects};
+use crate::group::GroupState;
+use crate::group::classic::phase::{ClassicPhase, InitialRebalanceDelay};
+use crate::group::classic::{ClassicConfig, ClassicGroup, GroupEffects};
 use crate::group::event::{GroupError, GroupResponse, JoinGroup, MemberIdentity, Protocol, RequestId, SyncGroup};
 
 /// One tick of model time. All timeouts are two ticks, like the fixed timeout of a new member, and the initial
@@ -105,7 +106,7 @@ impl GroupModel {
     /// Returns the action that a well-behaved client would take next, or a tick if all are waiting. `live` is the bit
     /// set of the clients that act at all.
     pub(super) fn progress_action(&self, live: u8) -> ModelAction {
-        let is_preparing = self.test.state() == ClassicState::PreparingRebalance;
+        let is_preparing = self.test.state() == GroupState::PreparingRebalance;
         let action = self.live(live).find_map(|(number, client)| match client.state {
             ClientState::Unjoined => Some(ModelAction::Join(number)),
             ClientState::Member if is_preparing || !self.is_current_member(client) => Some(ModelAction::Join(number)),
@@ -138,9 +139,9 @@ impl GroupModel {
     pub(super) fn has_converged(&self, live: u8) -> bool {
         let (group, live) = (&self.test.group, self.live(live));
         if live.clone().next().is_none() {
-            return group.state() == ClassicState::Empty && self.waiting_requests.is_empty();
+            return group.state() == GroupState::Empty && self.waiting_requests.is_empty();
         }
-        group.state() == ClassicState::Stable
+        group.state() == GroupState::Stable
             && self.waiting_requests.is_empty()
             && live.clone().all(|(_, client)| client.state == ClientState::Member && self.is_current_member(client))
             && live.clone().count() == group.members.len()
@@ -313,7 +314,7 @@ impl GroupModel {
         if !is_noticed || first.is_none() && !self.waiting_requests.is_empty() {
             return Err(format!("the first timer expires at {first:?}, but next_deadline is {next:?}"));
         }
-        if group.state() == ClassicState::Stable && Some(&group.metadata()) != self.test.recorded.as_deref() {
+        if group.state() == GroupState::Stable && Some(&group.metadata()) != self.test.recorded.as_deref() {
             return Err(format!("the group is {group:?}, but {:?} is recorded", self.test.recorded));
         }
         Ok(())
@@ -364,19 +365,19 @@ impl GroupModel {
         let (group, state) = (&self.test.group, self.test.state());
         let left = |deadline: Instant| deadline.saturating_duration_since(self.test.now.instant).as_secs();
         (state, group.phase.deadline().map(left), &group.leader).hash(hasher);
-        if let ClassicStateWithTimer::PreparingRebalance {
+        if let ClassicPhase::PreparingRebalance {
             initial_delay: Some(InitialRebalanceDelay { latest_deadline: limit, has_new_member_joined: has_grown }),
             ..
         } = group.phase
         {
             (left(limit), has_grown).hash(hasher);
         }
-        let is_sync_due = state != ClassicState::PreparingRebalance && group.phase.deadline().is_some();
+        let is_sync_due = state != GroupState::PreparingRebalance && group.phase.deadline().is_some();
         for member in group.members.iter() {
             (&member.id, &member.instance_id, member.awaiting_join.is_some(), member.awaiting_sync.is_some())
                 .hash(hasher);
             (member.is_new, is_sync_due && member.has_synced, member.active_session_deadline().map(left)).hash(hasher);
-            (state == ClassicState::Stable).then_some(&member.assignment).hash(hasher);
+            (state == GroupState::Stable).then_some(&member.assignment).hash(hasher);
         }
         for (id, deadline) in &group.pending_members {
             (id, left(*deadline)).hash(hasher);

@@ -7,10 +7,10 @@ use super::test_group::{
 };
 use super::test_topics::TestTopics;
 use crate::client_types::{MemberSubscription, PartitionAssignor};
+use crate::group::GroupState;
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, MemberIdentity};
 use crate::group::modern::config::ConsumerProtocolConfig;
 use crate::group::modern::group::RECORD_WRITE_RETRY_INTERVAL;
-use crate::group::modern::group_records::ConsumerGroupState;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, GroupEpoch, TopicIdPartition};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -24,23 +24,23 @@ fn stable_pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPart
     let of_a = group.heartbeat(&heartbeat_owning("a", group.epoch("a"), &all)).unwrap().assignment.unwrap();
     group.heartbeat(&heartbeat_owning("a", group.epoch("a"), &of_a)).unwrap();
     let of_b = group.heartbeat(&plain_heartbeat("b", group.epoch("b"))).unwrap().assignment.unwrap();
-    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    assert_eq!(group.group.state(), GroupState::Stable);
     (group, of_a, of_b)
 }
 
 #[test]
 fn partition_is_revoked_before_it_is_reassigned() {
     let mut group = TestGroup::new(&[("t", 4)]);
-    assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+    assert_eq!(group.group.state(), GroupState::Empty);
     let first = group.heartbeat(&join_request("a", &["t"])).unwrap();
     let all = first.assignment.unwrap();
     assert_eq!(group.names(&all), ["t-0", "t-1", "t-2", "t-3"]);
-    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    assert_eq!(group.group.state(), GroupState::Stable);
     let second = group.heartbeat(&join_request("b", &["t"])).unwrap();
     assert_eq!(second.assignment, Some(BTreeSet::new()));
-    assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "the assignment interval has not passed yet");
+    assert_eq!(group.group.state(), GroupState::Assigning, "the assignment interval has not passed yet");
     group.advance_time(SECOND);
-    assert_eq!(group.group.state(), ConsumerGroupState::Reconciling);
+    assert_eq!(group.group.state(), GroupState::Reconciling);
     assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["a", "b"]);
     let response = group.heartbeat(&plain_heartbeat("a", first.member_epoch)).unwrap();
     let half = response.assignment.unwrap();
@@ -59,7 +59,7 @@ fn partition_is_revoked_before_it_is_reassigned() {
     assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["b"]);
     let rest = group.heartbeat(&plain_heartbeat("b", waiting.member_epoch)).unwrap().assignment.unwrap();
     assert_eq!(group.names(&rest), ["t-1", "t-3"]);
-    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    assert_eq!(group.group.state(), GroupState::Stable);
     assert!(group.group.members_with_pending_assignment_change(&group.topics).is_empty());
 }
 
@@ -334,7 +334,7 @@ fn group_tombstones_remove_all_state() {
     let records = group.group.tombstones();
     group.write(records);
     assert!(group.group.has_no_records());
-    assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+    assert_eq!(group.group.state(), GroupState::Empty);
 }
 
 #[test]
@@ -356,6 +356,6 @@ fn first_member_of_an_emptied_group_gets_partitions_immediately() {
     for member_id in ["a", "b"] {
         assert_eq!(group.heartbeat(&join_request(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);
         group.leave(member_id, None, false).unwrap();
-        assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+        assert_eq!(group.group.state(), GroupState::Empty);
     }
 }

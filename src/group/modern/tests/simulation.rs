@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::test_group::{SECOND, TestGroup, join_request, plain_heartbeat, static_join_request};
+use crate::group::GroupState;
 use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::modern::TopicsImage;
-use crate::group::modern::group_records::ConsumerGroupState;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
 use crate::search_size::search_size;
 
@@ -262,7 +262,7 @@ proptest! {
         }
         world.converge();
         let description = world.group.group.describe();
-        prop_assert_eq!(description.state, ConsumerGroupState::Stable);
+        prop_assert_eq!(description.state, GroupState::Stable);
         prop_assert_eq!(description.members.len(), CLIENTS);
         for client in &world.clients {
             let member = description.members.iter().find(|member| member.member_id == client.member_id).unwrap();

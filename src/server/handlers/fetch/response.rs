@@ -5,11 +5,11 @@ use super::{FIRST_VERSION_WITH_SESSIONS, FIRST_VERSION_WITH_TOPIC_IDS};
 use crate::config::IsolationLevel;
 use crate::log::Fetched;
 use crate::primitive::Encoding;
-use crate::server::protocol::{Disconnect, ErrorCode, RequestHeader, Response, ResponseBuilder, wire};
+use crate::server::protocol::{Disconnect, ErrorCode, RequestHeader, Response, ResponseBuilder, message, wire};
 
 /// Returns a response that refuses the whole request.
 pub(super) fn error_response(header: &RequestHeader, code: ErrorCode) -> Result<Response, Disconnect> {
-    Response::encode(header, &wire::FetchResponseData { error_code: code.code(), ..Default::default() })
+    Response::encode(header, &message!(wire::FetchResponseData { error_code: code.code() }))
 }
 
 /// `session_id` is 0 if the client has no session after this response.
