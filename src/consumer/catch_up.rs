@@ -147,7 +147,7 @@ impl Consumer {
                 // The client library does not tell when it has skipped markers or a gap, so a stall needs a second look.
                 #[cfg(feature = "kafka")]
                 ConsumerBackend::Cluster(cluster) => {
-                    stall < Some(3 * POLL_TIMEOUT) || cluster.may_have_records(partition, offsets.clone())?
+                    stall < Some(3 * POLL_TIMEOUT) || cluster.transport.may_have_records(partition, offsets.clone())?
                 }
             };
             if !may_have_records {
@@ -156,7 +156,7 @@ impl Consumer {
             if Some(dispatch!(&mut self.backend, config_mut()).get_default_api_timeout()) < stall {
                 let what =
                     format!("reading up to offset {}, because the position stays at {}", offsets.end, offsets.start);
-                return Err(Error::new(ErrorKind::Timeout { what }).in_partition(partition));
+                return Err(Error::timeout(what).in_partition(partition));
             }
             (self.catch_up.remaining, self.catch_up.stall) = (remaining, stall);
             return Ok(true);

@@ -9,29 +9,25 @@
 mod background;
 mod commits;
 mod lookups;
-mod pending_errors;
 mod positions;
 mod reader;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
-use std::mem::discriminant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::{Context, Poll};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use self::background::{BackgroundRequest, take_response};
-use self::pending_errors::PendingErrors;
 use self::positions::{FetchFailureCause, ResolvedPositions};
 use super::auto_commit::AutoCommit;
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, ConsumerBackend};
-use super::interceptors::Interceptors;
 use super::metrics::ConsumerCounters;
-use super::mode::{SubscriptionMode, mode_conflict_error};
-use super::notify::ApplicationCallbackRunner;
+use super::mode::SubscriptionMode;
+use super::notify::{ApplicationCallbackRunner, ConsumerCallbacks};
 use super::pending_commits::PendingCommits;
 use super::rebalance::{ListenerEvent, RebalanceListener};
 use super::records::{ConsumerRecords, PartitionRecordsMetadata};
@@ -70,7 +66,7 @@ const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A consumer that reads from a Kafka cluster.
 pub(super) struct ClusterConsumer {
-    transport: Arc<dyn ConsumerTransport>,
+    pub(super) transport: Arc<dyn ConsumerTransport>,
     config: ConsumerConfig,
     mode: SubscriptionMode,
     topics: Vec<Arc<str>>,
@@ -95,12 +91,13 @@ pub(super) struct ClusterConsumer {
     paused: BTreeSet<TopicPartition>,
     /// Incremented whenever the group assigns or revokes partitions.
     generation: Arc<AtomicU64>,
-    listener: Option<Box<dyn RebalanceListener>>,
-    is_in_callback: bool,
     waiter: Arc<Waiter>,
     /// The timer that wakes an async poll at its next deadline.
     async_poll_timer: Option<Arc<DeadlineRegistration>>,
-    errors: PendingErrors,
+    /// The first error that a poll postponed because it had records to return. Later polls run into the others again.
+    deferred_error: Option<Error>,
+    /// Fails all further polls and commits.
+    fatal_error: Option<Error>,
     auto_commit: AutoCommit,
     commits: PendingCommits,
     /// The result of the last commit that was sent.
@@ -109,7 +106,7 @@ pub(super) struct ClusterConsumer {
     commit_wait_deadline: Option<Instant>,
     /// The pending result of the last automatic commit. It is cleared once the consumer has checked that result.
     last_auto_commit_result: Option<Arc<OneShot<Result<()>>>>,
-    interceptors: Interceptors,
+    callbacks: ConsumerCallbacks,
     is_closing: Arc<AtomicBool>,
     closed: bool,
     /// Whether `close_async` has made the final automatic commit, successfully or not.
@@ -118,7 +115,7 @@ pub(super) struct ClusterConsumer {
 }
 
 /// The state of an assigned partition.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct AssignedPartition {
     position: FetchPosition,
     /// Whether the client library is fetching from the current position.
@@ -131,23 +128,16 @@ struct AssignedPartition {
 }
 
 /// The position of a partition, or how to find it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum FetchPosition {
     /// Use the committed offset, or the reset policy if there is none.
+    #[default]
     Unknown,
     Reset(AutoOffsetReset),
     At(Offset),
 }
 
 impl AssignedPartition {
-    const NEW: AssignedPartition = AssignedPartition {
-        position: FetchPosition::Unknown,
-        is_fetching: false,
-        awaits_lookup: false,
-        is_paused: false,
-        records_consumed: 0,
-    };
-
     fn move_to(&mut self, position: FetchPosition) {
         (self.position, self.is_fetching, self.awaits_lookup) = (position, false, false);
     }
@@ -192,17 +182,16 @@ impl ClusterConsumer {
             must_pass_assignment_to_transport: false,
             paused: BTreeSet::new(),
             generation: Arc::default(),
-            listener: None,
-            is_in_callback: false,
             waiter,
             async_poll_timer: None,
-            errors: PendingErrors::default(),
+            deferred_error: None,
+            fatal_error: None,
             auto_commit: AutoCommit::new(config.auto_commit_interval_if_enabled(), OFFSETS_RETENTION, now()),
             commits: PendingCommits::default(),
             last_commit_result: None,
             commit_wait_deadline: None,
             last_auto_commit_result: None,
-            interceptors: Interceptors::new(&config),
+            callbacks: ConsumerCallbacks::new(&config),
             is_closing: Arc::default(),
             closed: false,
             has_tried_final_commit: false,
@@ -254,14 +243,12 @@ impl ClusterConsumer {
     ) -> Result<()> {
         self.check_open()?;
         self.group()?;
-        if !matches!(self.mode, SubscriptionMode::None) && discriminant(&self.mode) != discriminant(&mode) {
-            return Err(mode_conflict_error());
-        }
+        self.mode.check_can_change_to(&mode)?;
         if !topics.is_empty() {
             self.acknowledge_pending_assignment()?;
             self.transport.subscribe(&topics)?;
         }
-        (self.mode, self.topics, self.listener) = (mode, topics, Some(listener));
+        (self.mode, self.topics, self.callbacks.listener) = (mode, topics, Some(listener));
         if self.topics.is_empty() { self.leave_group() } else { Ok(()) }
     }
 
@@ -307,9 +294,7 @@ impl ClusterConsumer {
 
     pub(super) fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.check_open()?;
-        if !matches!(self.mode, SubscriptionMode::None | SubscriptionMode::Assigned) {
-            return Err(mode_conflict_error());
-        }
+        self.mode.check_can_change_to(&SubscriptionMode::Assigned)?;
         if partitions.is_empty() {
             return self.unsubscribe();
         }
@@ -324,9 +309,8 @@ impl ClusterConsumer {
             self.start_auto_commit();
         }
         self.mode = SubscriptionMode::Assigned;
-        let assigned = partitions
-            .iter()
-            .map(|name| (name.clone(), self.partitions.get(name).copied().unwrap_or(AssignedPartition::NEW)));
+        let assigned =
+            partitions.iter().map(|name| (name.clone(), self.partitions.get(name).copied().unwrap_or_default()));
         self.partitions = assigned.collect();
         self.must_pass_assignment_to_transport = true;
         Ok(())
@@ -344,25 +328,25 @@ impl ClusterConsumer {
     /// Notifies the listener, and clears the subscription and the assignment. Waits up to `commit_timeout` for in-flight commits.
     fn clear_subscription(&mut self, commit_timeout: Duration) -> Result<()> {
         let mut notified = Ok(());
-        if !matches!(self.mode, SubscriptionMode::None | SubscriptionMode::Assigned) && !self.partitions.is_empty() {
-            notified = self.notify_listener(ListenerEvent::Revoked, &self.assignment());
+        if self.mode.is_group_managed() && !self.partitions.is_empty() {
+            notified = self.call_listener(ListenerEvent::Revoked, &self.assignment());
         }
         self.partitions.clear();
         self.paused.clear();
         self.await_commits_and_bump_generation(commit_timeout);
         self.last_auto_commit_result = None;
         (self.pattern_refresh, self.position_lookup, self.fetch_failure_search) = (None, None, None);
-        (self.mode, self.pending_event, self.must_pass_assignment_to_transport, self.listener) =
+        (self.mode, self.pending_event, self.must_pass_assignment_to_transport, self.callbacks.listener) =
             (SubscriptionMode::None, None, false, None);
         self.topics.clear();
-        self.errors.take();
+        self.deferred_error.take();
         self.auto_commit.on_commit_result(false);
         notified
     }
 
     pub(super) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
         self.check_open()?;
-        if matches!(self.mode, SubscriptionMode::None | SubscriptionMode::Assigned) {
+        if !self.mode.is_group_managed() {
             return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
         tracing::warn!(reason, "enforce_rebalance has no effect on a Kafka cluster");
@@ -440,30 +424,30 @@ impl ClusterConsumer {
 
     fn try_poll(&mut self) -> Result<ConsumerRecords> {
         self.check_open()?;
-        self.check_subscribed_or_assigned()?;
+        self.mode.check_subscribed_or_assigned()?;
         self.check_wakeup()?;
-        self.errors.check_fatal()?;
+        self.fatal_error.clone().map_or(Ok(()), Err)?;
         self.run_completed_commit_callbacks();
-        self.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
+        self.mode.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
         self.refresh_pattern()?;
         self.auto_commit_if_due();
-        if let Some(error) = self.errors.take() {
+        if let Some(error) = self.deferred_error.take() {
             return Err(error);
         }
         loop {
             let records = self.take_records()?;
             if records.has_advanced_any_position() {
                 self.auto_commit.mark_position_changed();
-                return Ok(self.interceptors.on_consume(records));
+                return Ok(self.callbacks.interceptors.on_consume(records));
             }
             match self.pending_event.take() {
                 None | Some(ClientEvent::Nothing | ClientEvent::Record) => {
-                    return self.errors.take().map_or(Ok(records), Err);
+                    return self.deferred_error.take().map_or(Ok(records), Err);
                 }
                 Some(ClientEvent::Failed(error)) => return Err(error),
                 Some(ClientEvent::Unreadable(error)) => self.search_unreadable_batch(error),
                 Some(ClientEvent::Fatal(error)) => {
-                    self.errors.set_fatal(error.clone());
+                    self.fatal_error = Some(error.clone());
                     return Err(error);
                 }
                 Some(ClientEvent::OutOfRange) => self.search_out_of_range_positions(),
@@ -498,14 +482,12 @@ impl ClusterConsumer {
             return Ok(ConsumerRecords::default());
         }
         self.update_fetch_positions()?;
-        let (mut parts, mut bytes) = (
-            PolledRecordCollector {
-                partitions: &mut self.partitions,
-                records_by_partition: Vec::new(),
-                unreadable_record_error: None,
-            },
-            0,
-        );
+        let mut parts = PolledRecordCollector {
+            partitions: &mut self.partitions,
+            records_by_partition: Vec::new(),
+            unreadable_record_error: None,
+        };
+        let mut bytes = 0;
         let bytes_max = self.config.get_fetch_max_bytes().clamp(1, POLL_BYTES_MAX);
         let mut left = self.config.get_max_poll_records();
         while 0 < left && bytes < bytes_max && parts.unreadable_record_error.is_none() {
@@ -524,7 +506,7 @@ impl ClusterConsumer {
         }
         self.counters.record_fetch(bytes);
         if let Some(error) = parts.unreadable_record_error {
-            self.errors.defer(error);
+            self.deferred_error.get_or_insert(error);
         }
         let mut records = ConsumerRecords::default();
         for part in parts.records_by_partition {
@@ -561,12 +543,12 @@ impl ClusterConsumer {
         self.await_commits_and_bump_generation(Duration::ZERO);
         for name in partitions {
             let is_paused = self.paused.remove(name);
-            self.partitions.insert(name.clone(), AssignedPartition { is_paused, ..AssignedPartition::NEW });
+            self.partitions.insert(name.clone(), AssignedPartition { is_paused, ..AssignedPartition::default() });
         }
         self.paused.clear();
         self.must_pass_assignment_to_transport = true;
         self.auto_commit.restart_interval(now());
-        let notified = self.notify_listener(ListenerEvent::Assigned, partitions);
+        let notified = self.call_listener(ListenerEvent::Assigned, partitions);
         self.counters.group.end_rebalance(now());
         notified
     }
@@ -592,9 +574,9 @@ impl ClusterConsumer {
         self.counters.group.begin_rebalance(now());
         if is_lost {
             self.partitions.retain(|name, _| !partitions.contains(name));
-            self.notify_listener(ListenerEvent::Lost, partitions)
+            self.call_listener(ListenerEvent::Lost, partitions)
         } else {
-            let notified = self.notify_listener(ListenerEvent::Revoked, partitions);
+            let notified = self.call_listener(ListenerEvent::Revoked, partitions);
             let is_paused = |name: &&TopicPartition| self.partitions.get(*name).is_some_and(|state| state.is_paused);
             self.paused = partitions.iter().filter(is_paused).cloned().collect();
             self.partitions.retain(|name, _| !partitions.contains(name));
@@ -602,27 +584,12 @@ impl ClusterConsumer {
         }
     }
 
-    fn notify_listener(&mut self, event: ListenerEvent, partitions: &[TopicPartition]) -> Result<()> {
-        let Some(mut listener) = self.listener.take() else { return Ok(()) };
-        let notified = self.call_listener(&mut *listener, event, partitions);
-        self.listener = Some(listener);
-        notified
-    }
-
     pub(super) fn config_mut(&mut self) -> &mut ConsumerConfig {
         &mut self.config
     }
 
-    pub(super) fn may_have_records(
-        &self,
-        partition: &TopicPartition,
-        offsets: std::ops::Range<Offset>,
-    ) -> Result<bool> {
-        self.transport.may_have_records(partition, offsets)
-    }
-
     pub(super) fn defer_error(&mut self, error: Error) {
-        self.errors.defer(error);
+        self.deferred_error.get_or_insert(error);
     }
 
     pub(super) fn waker(&self) -> Waker {
@@ -632,15 +599,6 @@ impl ClusterConsumer {
     fn check_wakeup(&self) -> Result<()> {
         let is_woken = !self.is_closing() && self.waiter.take_interruption();
         if is_woken { Err(Error::new(ErrorKind::Wakeup)) } else { Ok(()) }
-    }
-
-    fn check_subscribed_or_assigned(&self) -> Result<()> {
-        match self.mode {
-            SubscriptionMode::None => {
-                Err(Error::illegal_state("the consumer is neither subscribed to topics nor assigned partitions"))
-            }
-            _ => Ok(()),
-        }
     }
 
     fn check_open(&self) -> Result<()> {
@@ -688,7 +646,7 @@ impl ClusterConsumer {
         let left = self.clear_subscription(options.timeout.min(REBALANCE_COMMIT_WAIT_MAX));
         self.run_completed_commit_callbacks(); // commits that the listener made
         self.transport.shut_down();
-        self.interceptors.close();
+        self.callbacks.interceptors.close();
         committed.and(left)
     }
 }
@@ -706,16 +664,12 @@ impl ApplicationCallbackRunner for ClusterConsumer {
         outcome
     }
 
+    fn callbacks(&mut self) -> &mut ConsumerCallbacks {
+        &mut self.callbacks
+    }
+
     fn pending_commits(&mut self) -> &mut PendingCommits {
         &mut self.commits
-    }
-
-    fn is_in_callback(&mut self) -> &mut bool {
-        &mut self.is_in_callback
-    }
-
-    fn interceptors(&self) -> &Interceptors {
-        &self.interceptors
     }
 }
 

@@ -108,30 +108,16 @@ impl fmt::Debug for AsyncCommit {
 }
 
 impl AsyncCommit {
-    #[cfg(any(test, feature = "kafka"))]
-    pub(super) fn new(
-        offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
-        sent: Result<InFlightCommit>,
-        is_closing: &Arc<AtomicBool>,
-    ) -> Arc<Self> {
-        AsyncCommit::with_deleted_topic_error(offsets, sent, None, is_closing)
-    }
-
     /// Creates a commit of `offsets`. If other offsets were omitted because their topic was deleted, `deleted_topic_error` is the
     /// error that the commit reports after `offsets` are committed.
-    pub(super) fn with_deleted_topic_error(
+    pub(super) fn new(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
         sent: Result<InFlightCommit>,
         deleted_topic_error: Option<Error>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        Arc::new(AsyncCommit {
-            offsets,
-            sent,
-            deleted_topic_error,
-            callback_state: Mutex::default(),
-            is_closing: Arc::clone(is_closing),
-        })
+        let is_closing = Arc::clone(is_closing);
+        Arc::new(AsyncCommit { offsets, sent, deleted_topic_error, callback_state: Mutex::default(), is_closing })
     }
 
     pub(super) fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -321,7 +307,7 @@ mod tests {
     /// This matters because an unreported failure is logged.
     #[test]
     fn awaiting_failed_commit_marks_its_error_as_reported() {
-        let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
+        let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), None, &Arc::default());
         let is_reported = |commit: &AsyncCommit| matches!(*commit.callback_state.lock(), CommitCallbackState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));
         assert!(!is_reported(&commit));

@@ -77,6 +77,6 @@ impl Consumer {
     /// [`InvalidGroupId`](ErrorKind::InvalidGroupId), [`Wakeup`](ErrorKind::Wakeup), or the error from reading the group's
     /// records.
     pub fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
-        dispatch!(&self.backend, committed(partitions))
+        Ok(partitions.iter().cloned().zip(dispatch!(&self.backend, committed(partitions))?).collect())
     }
 }

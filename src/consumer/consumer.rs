@@ -13,7 +13,7 @@ use crate::broker::Broker;
 use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, TopicPattern};
 #[cfg(doc)]
 use crate::config::GroupProtocol;
-use crate::config::{CloseOptions, ConsumerConfig};
+use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
@@ -161,20 +161,23 @@ impl Consumer {
         topics: &[S],
         listener: impl RebalanceListener + 'static,
     ) -> Result<()> {
+        self.subscribe_to_names(topics.iter().map(|topic| topic.as_ref().into()).collect(), Box::new(listener))
+    }
+
+    fn subscribe_to_names(&mut self, mut names: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
         dispatch!(&self.backend, group())?;
-        if topics.is_empty() {
+        if names.is_empty() {
             return self.unsubscribe();
         }
-        if topics.iter().any(|topic| topic.as_ref().trim().is_empty()) {
+        if names.iter().any(|name| name.trim().is_empty()) {
             return Err(Error::illegal_argument("cannot subscribe to a topic with an empty name"));
         }
-        let mut names: Vec<Arc<str>> = topics.iter().map(|topic| topic.as_ref().into()).collect();
         names.sort();
         names.dedup();
         // Fail here only if all topic names are invalid. If at least one is valid, the subscription succeeds and the
         // first poll returns the error for an invalid name. Existing applications depend on this behaviour.
         names.iter().map(|name| check_topic_name(name)).reduce(Result::or).unwrap_or(Ok(()))?;
-        dispatch!(&mut self.backend, subscribe(names, Box::new(listener)))
+        dispatch!(&mut self.backend, subscribe(names, listener))
     }
 
     /// Subscribes like [`subscribe_with`](Consumer::subscribe_with) to all topics whose whole name matches a regular expression.
@@ -348,7 +351,7 @@ impl Consumer {
     ///
     /// No position changes after an error.
     pub fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        dispatch!(&mut self.backend, seek_to_beginning(partitions))
+        self.reset_positions(partitions, AutoOffsetReset::Earliest)
     }
 
     /// Seeks to the end of these partitions, or of all assigned partitions if the list is empty.
@@ -360,7 +363,13 @@ impl Consumer {
     ///
     /// The same as [`seek_to_beginning`](Consumer::seek_to_beginning).
     pub fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        dispatch!(&mut self.backend, seek_to_end(partitions))
+        self.reset_positions(partitions, AutoOffsetReset::Latest)
+    }
+
+    /// Requests an offset reset for `partitions`, or for the whole assignment if there are none.
+    fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
+        let partitions = if partitions.is_empty() { &self.assignment() } else { partitions };
+        dispatch!(&mut self.backend, reset_positions(partitions, to))
     }
 
     /// Stops polls from returning records of these partitions until they are [resumed](Consumer::resume).
@@ -512,16 +521,6 @@ impl Consumer {
     /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
     pub(super) fn commit_token(&self) -> (Option<i32>, u64) {
         dispatch!(&self.backend, commit_token())
-    }
-
-    /// Commits the current positions and waits, ignoring wake-ups. Used by rebalance listeners.
-    pub(super) fn commit_uninterruptibly(&mut self) -> Result<()> {
-        dispatch!(&mut self.backend, commit_uninterruptibly())
-    }
-
-    /// Returns the error for a commit of partitions that were lost.
-    pub(super) fn partitions_lost_error(&self) -> Error {
-        dispatch!(&self.backend, partitions_lost_error())
     }
 }
 

@@ -112,16 +112,6 @@ impl GroupCounters {
         self.rebalance_started = None;
     }
 
-    /// Records how long the coordinator took to accept a commit.
-    pub(super) fn record_commit(&mut self, took: Duration) {
-        self.metrics.commits.record(took);
-    }
-
-    /// Records how long the application blocked in a synchronous commit.
-    pub(super) fn record_commit_sync(&mut self, took: Duration) {
-        self.metrics.commit_sync_time += took;
-    }
-
     /// Records how long the listener took to handle `event`.
     pub(super) fn record_listener_call(&mut self, event: ListenerEvent, took: Duration) {
         match event {

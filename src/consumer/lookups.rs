@@ -93,7 +93,8 @@ impl Consumer {
             let reason = format!("cannot look up timestamp {time}: it is negative");
             return Err(Error::illegal_argument(reason).in_partition(partition));
         }
-        dispatch!(&self.backend, offsets_for_times(times))
+        let found = dispatch!(&self.backend, offsets_for_times(times))?;
+        Ok(times.iter().map(|(partition, _)| partition.clone()).zip(found).collect())
     }
 
     /// Returns the first readable offset of each partition, in the given order. Positions do not change.
@@ -103,7 +104,7 @@ impl Consumer {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), [`Wakeup`](ErrorKind::Wakeup),
     /// [`Closed`](ErrorKind::Closed), or the error from reading a partition.
     pub fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        dispatch!(&self.backend, beginning_offsets(partitions))
+        Ok(partitions.iter().cloned().zip(dispatch!(&self.backend, beginning_offsets(partitions))?).collect())
     }
 
     /// Returns the readable end (exclusive) of each partition, in the given order. Positions do not change.
@@ -115,7 +116,7 @@ impl Consumer {
     ///
     /// The same as [`beginning_offsets`](Consumer::beginning_offsets).
     pub fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        dispatch!(&self.backend, end_offsets(partitions))
+        Ok(partitions.iter().cloned().zip(dispatch!(&self.backend, end_offsets(partitions))?).collect())
     }
 
     /// Returns the partitions of a topic, sorted by number. The list is empty if the topic does not exist.

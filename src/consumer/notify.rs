@@ -1,6 +1,5 @@
 //! Calls into the application: commit callbacks and rebalance listeners.
 
-use std::error::Error as StdError;
 use std::thread;
 
 use super::commit_ack::AsyncCommit;
@@ -8,10 +7,25 @@ use super::consumer::Consumer;
 use super::interceptors::Interceptors;
 use super::pending_commits::PendingCommits;
 use super::rebalance::{ListenerEvent, Rebalance, RebalanceListener};
+use crate::config::ConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 use crate::wait::Completion;
+
+/// The listener and the interceptors of a consumer.
+pub(super) struct ConsumerCallbacks {
+    pub(super) listener: Option<Box<dyn RebalanceListener>>,
+    /// Whether a listener or commit callback is running, which detects re-entrant calls.
+    pub(super) is_in_callback: bool,
+    pub(super) interceptors: Interceptors,
+}
+
+impl ConsumerCallbacks {
+    pub(super) fn new(config: &ConsumerConfig) -> Self {
+        ConsumerCallbacks { listener: None, is_in_callback: false, interceptors: Interceptors::new(config) }
+    }
+}
 
 /// Calls the application's commit callbacks and rebalance listeners. The local consumer and the cluster consumer both
 /// implement this trait's accessors, and share its provided methods.
@@ -19,18 +33,15 @@ pub(super) trait ApplicationCallbackRunner: Sized {
     /// Wraps this backend in a `Consumer` and lends it to an application callback. A panic in the callback is caught.
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T>;
 
+    fn callbacks(&mut self) -> &mut ConsumerCallbacks;
+
     /// Returns the consumer's asynchronous commits.
     fn pending_commits(&mut self) -> &mut PendingCommits;
-
-    /// Returns the flag that is set while a listener or commit callback is running.
-    fn is_in_callback(&mut self) -> &mut bool;
-
-    fn interceptors(&self) -> &Interceptors;
 
     /// Reports the results of completed asynchronous commits, in order. Commits that a callback makes are reported by
     /// the next call, because otherwise a callback that retries on failure could loop forever.
     fn run_completed_commit_callbacks(&mut self) {
-        if std::mem::replace(self.is_in_callback(), true) {
+        if std::mem::replace(&mut self.callbacks().is_in_callback, true) {
             return; // a callback re-entered the consumer, for example by unsubscribing
         }
         for commit in self.pending_commits().take_completed_awaiting_callback() {
@@ -41,11 +52,11 @@ pub(super) trait ApplicationCallbackRunner: Sized {
         for _ in 0..self.pending_commits().in_flight() {
             let Some((commit, outcome)) = self.pending_commits().pop_completed() else { break };
             if outcome.is_ok() || commit.is_partly_committed() {
-                self.interceptors().on_commit(commit.offsets());
+                self.callbacks().interceptors.on_commit(commit.offsets());
             }
             self.run_commit_callback(commit, &outcome);
         }
-        *self.is_in_callback() = false;
+        self.callbacks().is_in_callback = false;
     }
 
     fn run_commit_callback(&mut self, commit: Arc<AsyncCommit>, outcome: &Result<()>) {
@@ -63,13 +74,9 @@ pub(super) trait ApplicationCallbackRunner: Sized {
     }
 
     /// Calls the listener's method for `event`. The consumer stays consistent even if the listener fails or panics.
-    fn call_listener(
-        &mut self,
-        listener: &mut dyn RebalanceListener,
-        event: ListenerEvent,
-        partitions: &[TopicPartition],
-    ) -> Result<()> {
-        let was_in_callback = std::mem::replace(self.is_in_callback(), true);
+    fn call_listener(&mut self, event: ListenerEvent, partitions: &[TopicPartition]) -> Result<()> {
+        let Some(mut listener) = self.callbacks().listener.take() else { return Ok(()) };
+        let was_in_callback = std::mem::replace(&mut self.callbacks().is_in_callback, true);
         let outcome = self.with_consumer(|consumer| {
             let rebalance = &mut Rebalance::new(consumer, event == ListenerEvent::Lost);
             match event {
@@ -78,7 +85,8 @@ pub(super) trait ApplicationCallbackRunner: Sized {
                 ListenerEvent::Lost => listener.on_partitions_lost(rebalance, partitions),
             }
         });
-        *self.is_in_callback() = was_in_callback;
+        self.callbacks().is_in_callback = was_in_callback;
+        self.callbacks().listener = Some(listener);
         let failed = Error::new(ErrorKind::CallbackFailed { callback: event.method_name() });
         match outcome {
             Ok(Ok(())) => Ok(()),
@@ -87,19 +95,7 @@ pub(super) trait ApplicationCallbackRunner: Sized {
                 Ok(error) => failed.caused_by(*error),
                 Err(source) => failed.caused_by_boxed(source),
             }),
-            Err(_) => Err(failed.caused_by(ListenerPanicked)),
+            Err(_) => Err(failed.caused_by_boxed("it panicked".into())),
         }
     }
 }
-
-/// The error source that stands for a panic in a listener.
-#[derive(Debug)]
-struct ListenerPanicked;
-
-impl std::fmt::Display for ListenerPanicked {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("it panicked")
-    }
-}
-
-impl StdError for ListenerPanicked {}

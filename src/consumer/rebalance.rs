@@ -3,7 +3,8 @@
 use std::error::Error as StdError;
 use std::result;
 
-use super::consumer::Consumer;
+use super::consumer::{Consumer, dispatch};
+use super::group_errors::{CommitFailureCause, commit_failed};
 use crate::client_types::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -141,7 +142,7 @@ impl<'a> Rebalance<'a> {
     /// [`on_partitions_lost`](RebalanceListener::on_partitions_lost).
     pub fn commit_sync(&mut self) -> Result<()> {
         self.check_not_lost()?;
-        self.consumer.commit_uninterruptibly()
+        dispatch!(&mut self.consumer.backend, commit_uninterruptibly())
     }
 
     /// Commits exactly these offsets, and waits until they are durable.
@@ -157,7 +158,8 @@ impl<'a> Rebalance<'a> {
     /// Fails inside `on_partitions_lost`. The lost partitions are already unassigned, so a commit would otherwise
     /// succeed without committing them.
     fn check_not_lost(&self) -> Result<()> {
-        if self.is_lost { Err(self.consumer.partitions_lost_error()) } else { Ok(()) }
+        let group = dispatch!(&self.consumer.backend, group()).unwrap_or_default();
+        if self.is_lost { Err(commit_failed(group.to_owned(), CommitFailureCause::Lost)) } else { Ok(()) }
     }
 }
 

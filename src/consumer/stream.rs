@@ -80,6 +80,7 @@ mod polls {
     use futures_core::Stream;
 
     use super::*;
+    use crate::consumer::consumer::dispatch;
 
     /// Each item is the result of a [poll](Consumer::poll_async) without a timeout: either at least one record, or an error. The
     /// stream continues after an error, and ends when the broker is closed.
@@ -100,11 +101,7 @@ mod polls {
         type Item = Result<ConsumerRecords>;
 
         fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-            match &mut self.get_mut().backend {
-                ConsumerBackend::Local(consumer) => consumer.poll_next(context),
-                #[cfg(feature = "kafka")]
-                ConsumerBackend::Cluster(consumer) => consumer.poll_next(context),
-            }
+            dispatch!(&mut self.get_mut().backend, poll_next(context))
         }
     }
 }

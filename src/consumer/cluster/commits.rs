@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{AssignedPartition, ClusterConsumer, LateOffsets, REBALANCE_COMMIT_WAIT_MAX, now};
 use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit};
-use crate::consumer::group_errors::CommitFailureCause;
 use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
@@ -36,22 +35,15 @@ impl ClusterConsumer {
     pub(in crate::consumer) fn committed(
         &self,
         partitions: &[TopicPartition],
-    ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
+    ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.check_lookup_allowed()?;
         self.group()?;
-        Ok(partitions.iter().cloned().zip(self.transport.committed(partitions)?).collect())
+        self.transport.committed(partitions)
     }
 
     pub(in crate::consumer) fn commit_sync(&mut self) -> Result<()> {
         let consumed = self.consumed_offsets();
-        self.commit_interruptibly(&consumed)
-    }
-
-    pub(in crate::consumer) fn commit_sync_offsets(
-        &mut self,
-        offsets: &[(TopicPartition, OffsetAndMetadata)],
-    ) -> Result<()> {
-        self.commit_interruptibly(offsets)
+        self.commit_sync_offsets(&consumed)
     }
 
     pub(in crate::consumer) fn commit_uninterruptibly(&mut self) -> Result<()> {
@@ -70,17 +62,14 @@ impl ClusterConsumer {
         &mut self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
     ) -> CommitAck {
-        self.start_commit(offsets.to_vec())
+        self.run_completed_commit_callbacks();
+        let sent = self.send_commit(offsets, None);
+        self.track_commit(offsets.to_vec(), sent)
     }
 
-    pub(in crate::consumer) fn partitions_lost_error(&self) -> Error {
-        let group = self.config.get_group_id().unwrap_or_default().to_owned();
-        Error::new(ErrorKind::CommitFailed { group }).caused_by(CommitFailureCause::Lost)
-    }
-
-    fn commit_interruptibly(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
+    pub(crate) fn commit_sync_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
-            drop(self.start_commit(offsets.to_vec())); // `close` waits for this commit
+            drop(self.commit_async_offsets(offsets)); // `close` waits for this commit
             return Err(woken);
         }
         self.commit_and_wait(offsets, self.config.get_default_api_timeout(), true)
@@ -106,15 +95,14 @@ impl ClusterConsumer {
             }
             if deadline.is_some_and(|deadline| deadline <= now()) {
                 let what = format!("the cluster did not confirm a commit within {timeout:?}");
-                break Err(Error::new(ErrorKind::Timeout { what }));
+                break Err(Error::timeout(what));
             }
-            if is_interruptible && !self.is_closing() && !self.is_in_callback && self.waiter.take_interruption() {
-                let commit = AsyncCommit::new(
-                    offsets.to_vec(),
-                    Ok(InFlightCommit::Cluster(Arc::clone(&outcome))),
-                    &self.is_closing,
-                );
-                self.commits.push(&commit);
+            if is_interruptible
+                && !self.is_closing()
+                && !self.callbacks.is_in_callback
+                && self.waiter.take_interruption()
+            {
+                drop(self.track_commit(offsets.to_vec(), Ok(Some(Arc::clone(&outcome)))));
                 break Err(Error::new(ErrorKind::Wakeup));
             }
             self.waiter.wait_until(deadline);
@@ -123,19 +111,13 @@ impl ClusterConsumer {
         self.waiter.wake(); // the wait may have consumed a wake-up for new records
         self.run_completed_commit_callbacks();
         committed?;
-        self.interceptors.on_commit(offsets);
+        self.callbacks.interceptors.on_commit(offsets);
         Ok(())
-    }
-
-    pub(super) fn start_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>) -> CommitAck {
-        self.run_completed_commit_callbacks();
-        let sent = self.send_commit(&offsets, None);
-        self.track_commit(offsets, sent)
     }
 
     fn track_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>, sent: CommitSendResult) -> CommitAck {
         let sent = sent.map(|sent| sent.map_or(InFlightCommit::Nothing, InFlightCommit::Cluster));
-        let commit = AsyncCommit::new(offsets, sent, &self.is_closing);
+        let commit = AsyncCommit::new(offsets, sent, None, &self.is_closing);
         self.commits.push(&commit);
         CommitAck::new(commit)
     }
@@ -146,7 +128,7 @@ impl ClusterConsumer {
         late_offsets: Option<LateOffsets>,
     ) -> CommitSendResult {
         self.transport.check_open()?;
-        self.errors.check_fatal()?;
+        self.fatal_error.clone().map_or(Ok(()), Err)?;
         self.group()?;
         if let Some((partition, offset)) = offsets.iter().find(|(_, offset)| offset.offset() < 0) {
             let reason = format!("cannot commit offset {}: it is negative", offset.offset());

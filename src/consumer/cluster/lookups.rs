@@ -13,42 +13,28 @@ impl ClusterConsumer {
     pub(in crate::consumer) fn offsets_for_times(
         &self,
         times: &[(TopicPartition, Timestamp)],
-    ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
+    ) -> Result<Vec<Option<OffsetAndTimestamp>>> {
         self.check_lookup_allowed()?;
         let found = self.transport.list_offsets(times)?;
         let to_result = |((name, _), offset): (&(TopicPartition, Timestamp), Option<Offset>)| {
-            let found = offset.map(|offset| {
-                let timestamp = self.transport.record_timestamp_at(name, offset)?;
-                Ok(OffsetAndTimestamp::new(offset, timestamp, None))
-            });
-            Ok((name.clone(), found.transpose()?))
+            let Some(offset) = offset else { return Ok(None) };
+            Ok(Some(OffsetAndTimestamp::new(offset, self.transport.record_timestamp_at(name, offset)?, None)))
         };
         times.iter().zip(found).map(to_result).collect()
     }
 
-    pub(in crate::consumer) fn beginning_offsets(
-        &self,
-        partitions: &[TopicPartition],
-    ) -> Result<Vec<(TopicPartition, Offset)>> {
+    pub(in crate::consumer) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
         self.list_offsets(partitions, EARLIEST_TIMESTAMP)
     }
 
-    pub(in crate::consumer) fn end_offsets(
-        &self,
-        partitions: &[TopicPartition],
-    ) -> Result<Vec<(TopicPartition, Offset)>> {
+    pub(in crate::consumer) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
         self.list_offsets(partitions, LATEST_TIMESTAMP)
     }
 
-    fn list_offsets(
-        &self,
-        partitions: &[TopicPartition],
-        target_timestamp: Timestamp,
-    ) -> Result<Vec<(TopicPartition, Offset)>> {
+    fn list_offsets(&self, partitions: &[TopicPartition], target_timestamp: Timestamp) -> Result<Vec<Offset>> {
         self.check_lookup_allowed()?;
         let times: Vec<_> = partitions.iter().map(|name| (name.clone(), target_timestamp)).collect();
-        let found = self.transport.list_offsets(&times)?.into_iter().map(|offset| offset.unwrap_or(0));
-        Ok(partitions.iter().cloned().zip(found).collect())
+        Ok(self.transport.list_offsets(&times)?.into_iter().map(|offset| offset.unwrap_or(0)).collect())
     }
 
     pub(in crate::consumer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {

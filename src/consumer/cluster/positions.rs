@@ -65,7 +65,7 @@ impl ClusterConsumer {
             }
             // A partition whose position cannot be resolved does not block the others.
             if let Err(error) = ignore_retriable(self.on_position_lookup_done(resolved)) {
-                self.errors.defer(error);
+                self.deferred_error.get_or_insert(error);
             }
         } else if self.position_lookup.is_none() {
             self.start_position_lookup();
@@ -285,17 +285,8 @@ impl ClusterConsumer {
         })
     }
 
-    pub(in crate::consumer) fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.request_offset_reset(partitions, AutoOffsetReset::Earliest)
-    }
-
-    pub(in crate::consumer) fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.request_offset_reset(partitions, AutoOffsetReset::Latest)
-    }
-
-    fn request_offset_reset(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
-        let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
-        self.update_partitions(&all, |state| state.move_to(FetchPosition::Reset(to)))
+    pub(crate) fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
+        self.update_partitions(partitions, |state| state.move_to(FetchPosition::Reset(to)))
     }
 
     fn update_partitions(
@@ -412,12 +403,8 @@ fn find_out_of_range(
     let bounds = list_offsets(EARLIEST_TIMESTAMP)?.into_iter().zip(list_offsets(LATEST_TIMESTAMP)?);
     let out_of_range = positions.into_iter().zip(bounds).filter_map(|((partition, offset), (start, end))| {
         let (log_start, log_end) = (start?, end?);
-        (!(log_start..=log_end).contains(&offset)).then_some(OutOfRangePosition {
-            partition,
-            offset,
-            log_start,
-            log_end,
-        })
+        let position = OutOfRangePosition { partition, offset, log_start, log_end };
+        (!(log_start..=log_end).contains(&offset)).then_some(position)
     });
     Ok(out_of_range.collect())
 }

@@ -20,8 +20,8 @@ use crate::wait::Completion;
 
 /// A consumer's automatic commit schedule and its asynchronous commits.
 pub(super) struct CommitState {
-    auto_commit: AutoCommit,
-    sent: PendingCommits,
+    pub(super) auto_commit: AutoCommit,
+    pub(super) sent: PendingCommits,
     /// Whether the consumer is closing or closed. Shared with pending commits, whose errors then must not suggest
     /// polling again.
     is_closing: Arc<AtomicBool>,
@@ -71,29 +71,14 @@ impl CommitState {
     ) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
         let left_out = offsets.check_no_offsets_omitted().err().map(retriable_commit_failed);
-        let commit = AsyncCommit::with_deleted_topic_error(offsets.into_list(), sent, left_out, &self.is_closing);
+        let commit = AsyncCommit::new(offsets.into_list(), sent, left_out, &self.is_closing);
         self.sent.push(&commit);
         CommitAck::new(commit)
-    }
-
-    /// Counts a commit that was sent to the coordinator.
-    pub(super) fn count_sent_commit(&mut self) {
-        self.sent.count_sent_commit();
-    }
-
-    /// Returns the number of commits sent so far.
-    pub(super) fn sent_commit_count(&self) -> u64 {
-        self.sent.total_sent()
     }
 
     /// Returns an acknowledgement for the newest commit in flight.
     pub(super) fn newest_incomplete(&self) -> Option<CommitAck> {
         self.sent.newest_incomplete().map(|commit| CommitAck::new(Arc::clone(commit)))
-    }
-
-    /// Returns the asynchronous commits whose results have not been reported to the application yet.
-    pub(super) fn sent(&mut self) -> &mut PendingCommits {
-        &mut self.sent
     }
 
     /// Marks the consumer as closing: it will not be polled again.
@@ -126,11 +111,6 @@ impl CommitState {
             && (self.auto_commit.has_uncommitted_positions() || context.engine().check_open().is_ok())
     }
 
-    /// Returns when the next automatic commit is due.
-    pub(super) fn next_auto_commit_at(&self) -> Option<Instant> {
-        self.auto_commit.next_commit_deadline()
-    }
-
     /// Returns the current time if an automatic commit is due.
     pub(super) fn now_if_auto_commit_due(&self, context: &ConsumerContext) -> Option<Instant> {
         let (due, now) = (self.auto_commit.next_commit_deadline()?, context.now());
@@ -146,30 +126,5 @@ impl CommitState {
         } else {
             self.auto_commit.restart_interval(now);
         }
-    }
-
-    /// Makes the next automatic commit due immediately.
-    pub(super) fn make_auto_commit_due(&mut self, now: Instant) {
-        self.auto_commit.set_next_commit_at(now);
-    }
-
-    /// Schedules the next automatic commit a full interval after `now`.
-    pub(super) fn restart_auto_commit_interval(&mut self, now: Instant) {
-        self.auto_commit.restart_interval(now);
-    }
-
-    /// Records that a position has changed.
-    pub(super) fn mark_position_changed(&mut self) {
-        self.auto_commit.mark_position_changed();
-    }
-
-    /// Returns whether a position has changed since all positions were last committed.
-    pub(super) fn has_uncommitted_positions(&self) -> bool {
-        self.auto_commit.has_uncommitted_positions()
-    }
-
-    /// Records the result of committing all positions.
-    pub(super) fn on_commit_result(&mut self, has_failed: bool) {
-        self.auto_commit.on_commit_result(has_failed);
     }
 }

@@ -11,7 +11,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 use std::time::Duration;
 
-use super::callbacks::ConsumerCallbacks;
 use super::commits::{CommitRetries, CommitState};
 use super::context::ConsumerContext;
 use super::fetcher::FetchCollector;
@@ -23,10 +22,9 @@ use crate::broker::Engine;
 use crate::client_types::TopicPattern;
 use crate::config::{CloseOptions, ConsumerConfig, GroupMembershipOperation, GroupProtocol};
 use crate::consumer::consumer::{Consumer, ConsumerBackend, compile_pattern};
-use crate::consumer::interceptors::Interceptors;
 use crate::consumer::metrics::{ConsumerCounters, ConsumerMetrics};
-use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
-use crate::consumer::notify::ApplicationCallbackRunner;
+use crate::consumer::mode::SubscriptionMode;
+use crate::consumer::notify::{ApplicationCallbackRunner, ConsumerCallbacks};
 use crate::consumer::pending_commits::PendingCommits;
 use crate::consumer::rebalance::RebalanceListener;
 use crate::error::{Error, Result};
@@ -139,16 +137,14 @@ impl LocalConsumer {
         }
         self.subscription.subscribe(mode, topics, self.context.engine().topics.topic_map_version())?;
         self.poll_wait.clear_wakeups();
-        self.callbacks.set_listener(listener);
+        self.callbacks.listener = Some(listener);
         self.positions.discard_buffered_records();
         Ok(())
     }
 
     pub(crate) fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.context.engine().check_open()?;
-        if self.subscription.is_group_managed() {
-            return Err(mode_conflict_error());
-        }
+        self.subscription.mode().check_can_change_to(&SubscriptionMode::Assigned)?;
         if partitions.is_empty() {
             return self.unsubscribe();
         }
@@ -190,7 +186,7 @@ impl LocalConsumer {
             return Ok(());
         }
         let committed = if options.timeout.is_zero() {
-            self.commits.make_auto_commit_due(self.context.now());
+            self.commits.auto_commit.set_next_commit_at(self.context.now());
             self.auto_commit_if_due();
             self.run_completed_commit_callbacks();
             Ok(())
@@ -229,7 +225,7 @@ impl LocalConsumer {
         let left = self.notify_listener_and_leave_group(membership);
         self.run_completed_commit_callbacks(); // commits that the listener made
         self.commits.close();
-        self.callbacks.close();
+        self.callbacks.interceptors.close();
         left
     }
 
@@ -238,8 +234,8 @@ impl LocalConsumer {
         let notified = self.notify_listener_before_leaving();
         self.leave_group(operation);
         self.fetcher.take_error();
-        self.commits.on_commit_result(false);
-        self.callbacks.take_listener();
+        self.commits.auto_commit.on_commit_result(false);
+        self.callbacks.listener = None;
         self.subscription = Subscription::default();
         if self.commits.is_closing() {
             self.positions = Positions::default(); // no need to remember former positions
@@ -268,7 +264,7 @@ impl Drop for LocalConsumer {
             // to the parent process, and their destructors would act on its behalf.
             self.membership.leak_without_leaving_group();
             std::mem::forget(self.poll_wait.take_wakeups());
-            self.callbacks.leak_without_closing();
+            self.callbacks.interceptors.leak_without_closing();
         } else if thread::panicking() {
             self.commits.begin_closing();
             self.leave_group(GroupMembershipOperation::Default);
@@ -292,16 +288,12 @@ impl ApplicationCallbackRunner for LocalConsumer {
         outcome
     }
 
+    fn callbacks(&mut self) -> &mut ConsumerCallbacks {
+        &mut self.callbacks
+    }
+
     fn pending_commits(&mut self) -> &mut PendingCommits {
-        self.commits.sent()
-    }
-
-    fn is_in_callback(&mut self) -> &mut bool {
-        self.callbacks.is_in_callback()
-    }
-
-    fn interceptors(&self) -> &Interceptors {
-        self.callbacks.interceptors()
+        &mut self.commits.sent
     }
 }
 

@@ -1,6 +1,6 @@
 //! The consumer for a broker in this process.
 //!
-//! Its state is split into components. Each has private fields and does not refer back to the consumer.
+//! Its state is split into components. None of them refers back to the consumer.
 //!
 //! | component | state |
 //! |---|---|
@@ -10,13 +10,12 @@
 //! | `fetcher` | the `fetch.max.wait.ms` timer and the deferred error; it fills and drains the buffers |
 //! | `membership` | the group membership, for either protocol |
 //! | `commits` | the automatic commit schedule and the asynchronous commits |
-//! | `callbacks` | the application's listener and interceptors |
+//! | `callbacks` | the application's listener and interceptors, in `notify.rs` |
 //! | `waiting` | the wake-up sources of a blocked poll |
 //!
 //! `consumer` has [`LocalConsumer`], which calls the components in the right order. Only it calls the application's
 //! listener and commit callbacks. They receive the whole consumer, so no component may be borrowed at that time.
 
-mod callbacks;
 mod commits;
 mod consumer;
 mod context;

@@ -2,13 +2,11 @@
 
 mod start_time;
 
-use std::mem::discriminant;
-
 use self::start_time::SubscriptionStartTimes;
 use super::context::ConsumerContext;
 use crate::client_types::TopicPattern;
-use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
-use crate::error::{Error, Result};
+use crate::consumer::mode::SubscriptionMode;
+use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::{Partition, check_topic_name, is_internal};
 
@@ -39,9 +37,7 @@ impl Subscription {
         topics: Vec<Arc<str>>,
         topic_list_version: u64,
     ) -> Result<()> {
-        if !matches!(self.mode, SubscriptionMode::None) && discriminant(&self.mode) != discriminant(&mode) {
-            return Err(mode_conflict_error());
-        }
+        self.mode.check_can_change_to(&mode)?;
         *self = Subscription {
             start_times: SubscriptionStartTimes::new(&mode, &topics, topic_list_version),
             mode,
@@ -57,14 +53,8 @@ impl Subscription {
         self.mode = SubscriptionMode::Assigned;
     }
 
-    /// Fails if the consumer has neither a subscription nor a manual assignment.
-    pub(super) fn check_subscribed_or_assigned(&self) -> Result<()> {
-        match self.mode {
-            SubscriptionMode::None => {
-                Err(Error::illegal_state("the consumer is neither subscribed to topics nor assigned partitions"))
-            }
-            _ => Ok(()),
-        }
+    pub(super) fn mode(&self) -> &SubscriptionMode {
+        &self.mode
     }
 
     /// Returns the subscribed topics, sorted, including those that do not exist.
@@ -74,7 +64,7 @@ impl Subscription {
 
     /// Returns whether a group assigns the partitions.
     pub(super) fn is_group_managed(&self) -> bool {
-        matches!(self.mode, SubscriptionMode::Topics | SubscriptionMode::Pattern(_) | SubscriptionMode::GroupPattern(_))
+        self.mode.is_group_managed()
     }
 
     /// Returns the pattern that the coordinator matches topics against, if there is one.

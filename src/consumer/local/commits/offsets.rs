@@ -8,6 +8,7 @@ use crate::types::TopicPartition;
 
 /// The offsets to send in one commit. If the offsets are the consumer's current positions, this also holds a handle to
 /// each partition that they were read from.
+#[derive(Default)]
 pub(crate) struct CommitOffsets {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     partitions: Vec<Arc<Partition>>,
@@ -22,12 +23,7 @@ pub(crate) struct CommitOffsets {
 impl CommitOffsets {
     /// Wraps offsets that the application passed explicitly.
     pub(crate) fn explicit(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Self {
-        CommitOffsets {
-            offsets: offsets.to_vec(),
-            partitions: Vec::new(),
-            is_allowed_in_rebalance: false,
-            deleted_topic_error: None,
-        }
+        CommitOffsets { offsets: offsets.to_vec(), ..CommitOffsets::default() }
     }
 
     /// Wraps the consumer's current positions.

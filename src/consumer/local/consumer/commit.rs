@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::LocalConsumer;
 use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
-use crate::consumer::group_errors::{CommitFailureCause, commit_failed};
+use crate::consumer::group_errors::CommitFailureCause;
 use crate::consumer::local::commits::{CommitOffsets, CommitRetries};
 use crate::consumer::notify::ApplicationCallbackRunner;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 use crate::group::GroupError;
 use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
@@ -17,7 +17,7 @@ use crate::types::TopicPartition;
 impl LocalConsumer {
     /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
     pub(crate) fn commit_token(&self) -> (Option<i32>, u64) {
-        (self.membership.generation(), self.commits.sent_commit_count())
+        (self.membership.generation(), self.commits.sent.total_sent())
     }
 
     pub(crate) fn commit_sync(&mut self) -> Result<()> {
@@ -56,7 +56,7 @@ impl LocalConsumer {
         }
         let started = self.context.now();
         let committed = self.commit_and_wait(offsets, self.context.config().get_default_api_timeout());
-        self.counters.group.record_commit_sync(self.context.now().saturating_duration_since(started));
+        self.counters.group.metrics.commit_sync_time += self.context.now().saturating_duration_since(started);
         committed
     }
 
@@ -64,11 +64,6 @@ impl LocalConsumer {
         self.run_completed_commit_callbacks();
         let sent = self.membership.check_not_fenced().and_then(|()| self.send_commit(&mut offsets, false));
         self.commits.track_async_commit(offsets, sent)
-    }
-
-    /// Returns the error for a commit of partitions that were lost.
-    pub(crate) fn partitions_lost_error(&self) -> Error {
-        commit_failed(self.context.group_id_or_empty().to_owned(), CommitFailureCause::Lost)
     }
 }
 
@@ -94,11 +89,11 @@ impl LocalConsumer {
     /// Starts an automatic commit before a manual assignment replaces the partitions. The removed partitions would
     /// otherwise never be committed.
     pub(super) fn commit_before_assign(&mut self) {
-        if !self.commits.has_uncommitted_positions() {
+        if !self.commits.auto_commit.has_uncommitted_positions() {
             return;
         }
         let committed = self.auto_commit_async();
-        self.commits.on_commit_result(committed.is_err()); // matters for the partitions that stay assigned
+        self.commits.auto_commit.on_commit_result(committed.is_err()); // matters for the partitions that stay assigned
         if let Err(error) = committed {
             tracing::warn!("the automatic commit before assigning other partitions failed: {error}");
         }
@@ -157,7 +152,7 @@ impl LocalConsumer {
                 }
                 Err(error) => Err(error),
             };
-            let is_wakeable = !self.commits.is_closing() && !*self.callbacks.is_in_callback();
+            let is_wakeable = !self.commits.is_closing() && !self.callbacks.is_in_callback;
             match committed {
                 Err(error)
                     if retries.wait_before_retry(self.context.engine(), &mut self.poll_wait, is_wakeable, &error) => {}
@@ -166,7 +161,7 @@ impl LocalConsumer {
         };
         self.run_completed_commit_callbacks(); // if this commit succeeded, the earlier ones are durable too
         committed?;
-        self.callbacks.interceptors().on_commit(offsets.list());
+        self.callbacks.interceptors.on_commit(offsets.list());
         offsets.check_no_offsets_omitted()
     }
 
@@ -206,12 +201,12 @@ impl LocalConsumer {
                 break sent;
             }
             if offsets.list().is_empty() {
-                commits.count_sent_commit();
+                commits.sent.count_sent_commit();
                 return Ok(None);
             }
         };
-        commits.count_sent_commit();
-        counters.group.record_commit(context.now().saturating_duration_since(started));
+        commits.sent.count_sent_commit();
+        counters.group.metrics.commits.record(context.now().saturating_duration_since(started));
         let is_final = offsets.is_allowed_in_rebalance() || commits.is_closing();
         sent.map(Some).map_err(|error| membership.on_commit_rejected(context, subscription, &error, is_final))
     }

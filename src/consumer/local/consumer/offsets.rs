@@ -5,10 +5,10 @@ use crate::client_types::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
 use crate::consumer::local::positions::{Position, wait_for_pending_txn_offsets};
 use crate::consumer::lookups::OffsetAndTimestamp;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::log::OffsetSpec;
 use crate::sync::Arc;
-use crate::topic::{Partition, Topic, TopicDescription};
+use crate::topic::{Partition, Topic, TopicDescription, none_if_unknown};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Operations on assigned partitions.
@@ -41,26 +41,15 @@ impl LocalConsumer {
         self.move_positions(std::slice::from_ref(partition), to.into())
     }
 
-    pub(crate) fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset_positions(partitions, AutoOffsetReset::Earliest)
-    }
-
-    pub(crate) fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset_positions(partitions, AutoOffsetReset::Latest)
-    }
-
-    fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
-        match partitions {
-            [] => self.move_positions(&self.assignment(), Position::Reset(to)),
-            some => self.move_positions(some, Position::Reset(to)),
-        }
+    pub(crate) fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
+        self.move_positions(partitions, Position::Reset(to))
     }
 
     fn move_positions(&mut self, partitions: &[TopicPartition], to: Position) -> Result<()> {
         self.context.engine().check_open()?;
         self.positions.set_positions(&self.context.engine().topics, partitions, to)?;
         self.poll_wait.clear_wakeups();
-        self.commits.mark_position_changed();
+        self.commits.auto_commit.mark_position_changed();
         self.fetcher.on_seek(partitions);
         Ok(())
     }
@@ -83,38 +72,33 @@ impl LocalConsumer {
 
 /// Lookups, which work for unassigned partitions too.
 impl LocalConsumer {
-    pub(crate) fn committed(
-        &self,
-        partitions: &[TopicPartition],
-    ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
+    pub(crate) fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.check_lookup_allowed()?;
         wait_for_pending_txn_offsets(&self.context, partitions, || self.check_lookup_allowed())?;
-        let committed = self.context.engine().coordinator.committed(self.group()?, partitions)?;
-        Ok(partitions.iter().cloned().zip(committed).collect())
+        self.context.engine().coordinator.committed(self.group()?, partitions)
     }
 
     pub(crate) fn offsets_for_times(
         &self,
         times: &[(TopicPartition, Timestamp)],
-    ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
+    ) -> Result<Vec<Option<OffsetAndTimestamp>>> {
         self.check_lookup_allowed()?;
         let find = |(name, time): &(TopicPartition, Timestamp)| {
             let partition = self.context.engine().topics.partition(name)?;
             let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
             let end = partition.readable_end_offset(self.context.config().get_isolation_level())?;
-            let found = found.filter(|found| found.offset < end).map(|found| {
+            Ok(found.filter(|found| found.offset < end).map(|found| {
                 OffsetAndTimestamp::new(found.offset, found.timestamp, partition.leader_epoch_at(found.offset))
-            });
-            Ok((name.clone(), found))
+            }))
         };
         times.iter().map(find).collect()
     }
 
-    pub(crate) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
+    pub(crate) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
         self.offset_of_each(partitions, Partition::log_start)
     }
 
-    pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
+    pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
         self.offset_of_each(partitions, |partition| {
             partition.readable_end_offset(self.context.config().get_isolation_level())
         })
@@ -129,11 +113,8 @@ impl LocalConsumer {
 
     pub(crate) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         self.check_lookup_allowed()?;
-        match self.context.engine().topics.get(topic) {
-            Ok(topic) => Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
+        let Some(topic) = none_if_unknown(self.context.engine().topics.get(topic))? else { return Ok(Vec::new()) };
+        Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect())
     }
 
     pub(crate) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
@@ -145,11 +126,9 @@ impl LocalConsumer {
         &self,
         partitions: &[TopicPartition],
         get_offset: impl Fn(&Partition) -> Result<Offset>,
-    ) -> Result<Vec<(TopicPartition, Offset)>> {
+    ) -> Result<Vec<Offset>> {
         self.check_lookup_allowed()?;
-        let lookup =
-            |name: &TopicPartition| Ok((name.clone(), get_offset(&*self.context.engine().topics.partition(name)?)?));
-        partitions.iter().map(lookup).collect()
+        partitions.iter().map(|name| get_offset(&*self.context.engine().topics.partition(name)?)).collect()
     }
 
     /// Fails if the broker is closed or a wake-up is pending. Lookups honour wake-ups because they would block in

@@ -128,12 +128,12 @@ impl LocalConsumer {
     /// returned by the next attempt.
     fn try_poll(&mut self) -> Result<PollStep> {
         self.context.engine().check_open()?;
-        self.subscription.check_subscribed_or_assigned()?;
+        self.subscription.mode().check_subscribed_or_assigned()?;
         self.check_wakeup()?;
         self.membership.check_not_fenced()?;
         self.run_completed_commit_callbacks();
         self.update_membership()?;
-        self.subscription.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
+        self.subscription.mode().check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
         if self.poll_wait.has_deferred_steps() {
             return Ok(PollStep::Retry);
         }
@@ -149,8 +149,8 @@ impl LocalConsumer {
             Ok(records) => {
                 self.fetcher.stop_fetch_wait_timer();
                 if records.has_advanced_any_position() {
-                    self.commits.mark_position_changed();
-                    return Ok(PollStep::Records(self.callbacks.interceptors().on_consume(records)));
+                    self.commits.auto_commit.mark_position_changed();
+                    return Ok(PollStep::Records(self.callbacks.interceptors.on_consume(records)));
                 }
                 PollStep::Retry
             }
@@ -173,10 +173,10 @@ impl LocalConsumer {
             self.positions.resolve_all(&self.context, &self.subscription)
         });
         if resolved.any_position_changed {
-            self.commits.mark_position_changed();
+            self.commits.auto_commit.mark_position_changed();
         }
         if resolved.has_newly_created_partition {
-            self.commits.make_auto_commit_due(self.context.now()); // commit now: a reopened broker would not know that they were new partitions
+            self.commits.auto_commit.set_next_commit_at(self.context.now()); // commit now: a reopened broker would not know that they were new partitions
         }
         if let Some(error) = resolved.failure {
             self.fetcher.defer_error(error);
@@ -204,16 +204,9 @@ impl LocalConsumer {
             self.membership.is_started().then(|| context.now() + context.config().get_max_poll_interval() / 2);
         let recheck_unstable =
             self.positions.needs_committed_offsets().then(|| context.now() + PENDING_TXN_OFFSETS_RECHECK_INTERVAL);
-        let until = [
-            deadline,
-            self.fetcher.fetch_wait_deadline(),
-            self.commits.next_auto_commit_at(),
-            keep_alive,
-            recheck_unstable,
-        ]
-        .into_iter()
-        .flatten()
-        .min();
+        let auto_commit = self.commits.auto_commit.next_commit_deadline();
+        let deadlines = [deadline, self.fetcher.fetch_wait_deadline(), auto_commit, keep_alive, recheck_unstable];
+        let until = deadlines.into_iter().flatten().min();
         PollWakeups::new(context.engine(), self.poll_wait.waiter(), &self.subscription, insufficient, until)
     }
 

@@ -163,7 +163,7 @@ impl LocalConsumer {
     fn set_assignment(&mut self, partitions: Vec<Arc<Partition>>) {
         self.positions.set_partitions(partitions);
         self.subscription.merge_start_times_with_group(&self.context);
-        self.commits.restart_auto_commit_interval(self.context.now());
+        self.commits.auto_commit.restart_interval(self.context.now());
     }
 
     /// Clears the assignment, and notifies the listener that the partitions in `lost` may already belong to other
@@ -175,10 +175,11 @@ impl LocalConsumer {
 
     /// Calls the listener, if there is one. The consumer stays consistent even if the listener fails or panics.
     fn notify_listener(&mut self, event: ListenerEvent, partitions: &[TopicPartition]) -> Result<()> {
-        let Some(mut listener) = self.callbacks.take_listener() else { return Ok(()) };
+        if self.callbacks.listener.is_none() {
+            return Ok(());
+        }
         let started = self.context.now();
-        let notified = self.call_listener(&mut *listener, event, partitions);
-        self.callbacks.set_listener(listener);
+        let notified = self.call_listener(event, partitions);
         self.counters.group.record_listener_call(event, self.context.now().saturating_duration_since(started));
         notified
     }

@@ -213,18 +213,11 @@ impl ClassicMembership {
         if self.topics_at_last_join != rebalance.subscription.topics() {
             self.rejoin_reason.get_or_insert("the subscription has changed");
         }
-        if self
-            .metadata_used_as_group_leader
-            .as_mut()
-            .is_some_and(|leader_metadata| leader_metadata.is_outdated(&rebalance.context.engine().topics))
-        {
+        let topics = &rebalance.context.engine().topics;
+        if self.metadata_used_as_group_leader.as_mut().is_some_and(|metadata| metadata.is_outdated(topics)) {
             self.rejoin_reason.get_or_insert("partitions were added, or topics were created or deleted");
         }
-        if self
-            .missing_assigned_partitions
-            .iter()
-            .any(|partition| rebalance.context.engine().topics.partition(partition).is_ok())
-        {
+        if self.missing_assigned_partitions.iter().any(|partition| topics.partition(partition).is_ok()) {
             self.rejoin_reason.get_or_insert("a deleted topic was recreated"); // the leader may not notice any change
         }
         Ok(self.rejoin_reason.is_some())

@@ -76,13 +76,12 @@ enum MemberPhase {
 
 impl Reconciliation {
     pub(super) fn new(member: InProcessMember) -> Self {
-        let (target, reconciled, sent_subscription) = Default::default();
         Reconciliation {
             member,
             phase: MemberPhase::Joining,
-            target,
-            last_reconciled_assignment: reconciled,
-            sent_subscription,
+            target: BTreeSet::new(),
+            last_reconciled_assignment: None,
+            sent_subscription: None,
             topic_list_version: 0,
         }
     }

@@ -16,26 +16,20 @@ use super::position::Position;
 use crate::collections::HashMap;
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::{Offset, TopicPartition};
+use crate::types::TopicPartition;
 
 /// The last positions of partitions that are no longer assigned.
 #[derive(Debug, Default)]
 pub(super) struct UnassignedPartitionPositions {
-    positions: HashMap<TopicPartition, PositionBeforeUnassignment>,
-}
-
-#[derive(Debug)]
-struct PositionBeforeUnassignment {
-    topic_id: Uuid,
-    offset: Offset,
-    leader_epoch: Option<i32>,
+    /// Each position has the id of the topic that it is valid in.
+    positions: HashMap<TopicPartition, (Uuid, Position)>,
 }
 
 impl UnassignedPartitionPositions {
     /// Remembers the position of a partition that is being unassigned.
     pub(super) fn remember(&mut self, state: &PartitionState) {
         if let Some((offset, leader_epoch)) = state.position_to_save_on_unassign() {
-            let former = PositionBeforeUnassignment { topic_id: state.partition().topic_id(), offset, leader_epoch };
+            let former = (state.partition().topic_id(), Position::Former(offset, leader_epoch));
             self.positions.insert(state.partition().name().clone(), former);
         }
     }
@@ -44,19 +38,15 @@ impl UnassignedPartitionPositions {
     /// the position saved when it was unassigned, which is removed from the map. Otherwise it is `Unknown`.
     pub(super) fn take(&mut self, partition: &Partition) -> Position {
         match self.positions.remove(partition.name()) {
-            Some(former) if former.topic_id == partition.topic_id() => {
-                Position::Former(former.offset, former.leader_epoch)
-            }
+            Some((topic_id, position)) if topic_id == partition.topic_id() => position,
             _ => Position::Unknown,
         }
     }
 
     /// Drops the positions of partitions that were deleted or recreated.
     pub(super) fn remove_deleted(&mut self, find: impl Fn(&TopicPartition) -> Option<Arc<Partition>>) {
-        let exists = |name: &TopicPartition, former: &mut PositionBeforeUnassignment| {
-            find(name).is_some_and(|partition| partition.topic_id() == former.topic_id)
-        };
-        self.positions.retain(exists);
+        self.positions
+            .retain(|name, (topic_id, _)| find(name).is_some_and(|partition| partition.topic_id() == *topic_id));
     }
 }
 

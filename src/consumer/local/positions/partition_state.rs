@@ -158,10 +158,9 @@ impl PartitionState {
         let found = match self.position {
             Position::Unknown => None,
             Position::At(..) | Position::Former(..) => Some(self.position),
-            Position::Reset(requested) => reset_position(&self.partition, self.isolation_level, requested).ok()?,
+            Position::Reset(requested) => self.reset_position(requested).ok()?,
             Position::Unvalidated(offset, leader_epoch) => {
-                validate_position(&self.partition, self.isolation_level, offset, leader_epoch, AutoOffsetReset::None)
-                    .ok()?
+                self.validate_position(offset, leader_epoch, AutoOffsetReset::None).ok()?
             }
         };
         match found? {
@@ -189,19 +188,16 @@ impl PartitionState {
         }
         let found = match self.position {
             Position::At(..) => Some(self.position),
-            Position::Unvalidated(offset, leader_epoch) => {
-                validate_position(&self.partition, self.isolation_level, offset, leader_epoch, policy)?
-            }
-            Position::Reset(requested) => reset_position(&self.partition, self.isolation_level, requested)?,
+            Position::Unvalidated(offset, leader_epoch) => self.validate_position(offset, leader_epoch, policy)?,
+            Position::Reset(requested) => self.reset_position(requested)?,
             Position::Unknown if is_created_after_subscribe && policy != AutoOffsetReset::None => {
-                reset_position(&self.partition, self.isolation_level, AutoOffsetReset::Earliest)?
+                self.reset_position(AutoOffsetReset::Earliest)?
             }
-            Position::Unknown => reset_position(&self.partition, self.isolation_level, policy)?,
-            Position::Former(offset, leader_epoch) => reset_position(&self.partition, self.isolation_level, policy)?
-                .map(|found| match found {
-                    Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
-                    found => found,
-                }),
+            Position::Unknown => self.reset_position(policy)?,
+            Position::Former(offset, leader_epoch) => self.reset_position(policy)?.map(|found| match found {
+                Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
+                found => found,
+            }),
         };
         self.position = found.unwrap_or(self.position);
         self.publish_read_progress(self.position.offset());
@@ -216,7 +212,7 @@ impl PartitionState {
     pub(crate) fn reset_if_out_of_range(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
         self.partition.record_offsets_deleted_unread();
-        let Some(to) = reset_position(&self.partition, self.isolation_level, policy)? else { return Err(error) };
+        let Some(to) = self.reset_position(policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
             // Either the log has lost records that the application had read, or the application sought to an offset
@@ -249,52 +245,50 @@ impl PartitionState {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         Some(u64::try_from(position - start).unwrap_or(0))
     }
-}
 
-/// Returns the position that the reset `policy` currently gives, or `None` for the policy `none`.
-fn reset_position(
-    partition: &Partition,
-    isolation_level: IsolationLevel,
-    policy: AutoOffsetReset,
-) -> Result<Option<Position>> {
-    let offset = match policy {
-        AutoOffsetReset::Earliest => partition.log_start()?,
-        AutoOffsetReset::Latest => partition.readable_end_offset(isolation_level)?,
-        AutoOffsetReset::ByDuration(age) => {
-            let end = partition.readable_end_offset(isolation_level)?; // read first, so that records appended meanwhile are not skipped
-            let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
-            let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
-            partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
-        }
-        AutoOffsetReset::None => return Ok(None),
-    };
-    Ok(Some(Position::At(offset, None)))
-}
-
-/// Validates that the log still has the record before `offset`, which was written in `leader_epoch`. A crash may have
-/// lost the log's tail, and a later epoch may have reused its offsets. The position then moves to the first diverging
-/// offset, or follows `policy` if the epoch is unknown. With the policy `none`, it fails with `LogTruncation` instead.
-///
-/// Follows KIP-320 and Kafka's `SubscriptionState.maybeCompleteValidation`.
-fn validate_position(
-    partition: &Partition,
-    isolation_level: IsolationLevel,
-    offset: Offset,
-    leader_epoch: i32,
-    policy: AutoOffsetReset,
-) -> Result<Option<Position>> {
-    let diverges_at = match partition.log()?.end_offset_for_epoch(leader_epoch).map(|(_, end)| end) {
-        Some(end) if offset <= end => return Ok(Some(Position::At(offset, Some(leader_epoch)))),
-        end => end,
-    };
-    if policy == AutoOffsetReset::None {
-        let kind = ErrorKind::LogTruncation { requested: offset, leader_epoch, diverges_at };
-        return Err(Error::new(kind).in_partition(partition.name()));
+    /// Returns the position that the reset `policy` currently gives, or `None` for the policy `none`.
+    fn reset_position(&self, policy: AutoOffsetReset) -> Result<Option<Position>> {
+        let partition = &self.partition;
+        let offset = match policy {
+            AutoOffsetReset::Earliest => partition.log_start()?,
+            AutoOffsetReset::Latest => partition.readable_end_offset(self.isolation_level)?,
+            AutoOffsetReset::ByDuration(age) => {
+                let end = partition.readable_end_offset(self.isolation_level)?; // read first, so that records appended meanwhile are not skipped
+                let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
+                let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
+                partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
+            }
+            AutoOffsetReset::None => return Ok(None),
+        };
+        Ok(Some(Position::At(offset, None)))
     }
-    let name = partition.name();
-    tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "the log was truncated below the consumer's position; resetting the position");
-    match diverges_at {
-        Some(end) => Ok(Some(Position::At(end, None))),
-        None => reset_position(partition, isolation_level, policy),
+
+    /// Validates that the log still has the record before `offset`, which was written in `leader_epoch`. A crash may
+    /// have lost the log's tail, and a later epoch may have reused its offsets. The position then moves to the first
+    /// diverging offset, or follows `policy` if the epoch is unknown. With the policy `none`, it fails with
+    /// `LogTruncation` instead.
+    ///
+    /// Follows KIP-320 and Kafka's `SubscriptionState.maybeCompleteValidation`.
+    fn validate_position(
+        &self,
+        offset: Offset,
+        leader_epoch: i32,
+        policy: AutoOffsetReset,
+    ) -> Result<Option<Position>> {
+        let partition = &self.partition;
+        let diverges_at = match partition.log()?.end_offset_for_epoch(leader_epoch).map(|(_, end)| end) {
+            Some(end) if offset <= end => return Ok(Some(Position::At(offset, Some(leader_epoch)))),
+            end => end,
+        };
+        if policy == AutoOffsetReset::None {
+            let kind = ErrorKind::LogTruncation { requested: offset, leader_epoch, diverges_at };
+            return Err(Error::new(kind).in_partition(partition.name()));
+        }
+        let name = partition.name();
+        tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "the log was truncated below the consumer's position; resetting the position");
+        match diverges_at {
+            Some(end) => Ok(Some(Position::At(end, None))),
+            None => self.reset_position(policy),
+        }
     }
 }

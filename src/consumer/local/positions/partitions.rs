@@ -92,12 +92,10 @@ impl AssignedPartitions {
     pub(super) fn extend(&mut self, new: impl IntoIterator<Item = PartitionState>) {
         for state in new {
             self.last_issued_key_or_order += 1;
-            self.key_by_partition.insert(state.partition().name().clone(), self.last_issued_key_or_order);
-            self.active.insert(self.last_issued_key_or_order, self.last_issued_key_or_order);
-            self.entries.insert(
-                self.last_issued_key_or_order,
-                PartitionEntry { state, fetch_order: self.last_issued_key_or_order, data_wakeup_registration: None },
-            );
+            let key = self.last_issued_key_or_order;
+            self.key_by_partition.insert(state.partition().name().clone(), key);
+            self.active.insert(key, key);
+            self.entries.insert(key, PartitionEntry { state, fetch_order: key, data_wakeup_registration: None });
         }
     }
 

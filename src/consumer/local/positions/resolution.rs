@@ -123,9 +123,8 @@ pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
         let now = SystemClock.instant();
         if deadline <= now {
             let what =
-                "a transaction with pending offset commits for the group did not end within default.api.timeout.ms"
-                    .to_owned();
-            return Err(Error::new(ErrorKind::Timeout { what }).in_partition(&partition));
+                "a transaction with pending offset commits for the group did not end within default.api.timeout.ms";
+            return Err(Error::timeout(what).in_partition(&partition));
         }
         Waiter::default().wait_until(Some(now + PENDING_TXN_OFFSETS_RECHECK_INTERVAL));
         check()?;
@@ -136,11 +135,8 @@ pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
 /// Returns the partitions whose committed offsets an open transaction may change. Starting at those offsets could
 /// process records twice (KIP-447).
 fn partitions_with_pending_txn_offsets(context: &ConsumerContext) -> HashSet<TopicPartition> {
-    context
-        .config()
-        .get_group_id()
-        .map(|group| context.engine().coordinator.partitions_with_pending_txn_offsets(group))
-        .unwrap_or_default()
+    let Some(group) = context.config().get_group_id() else { return HashSet::default() };
+    context.engine().coordinator.partitions_with_pending_txn_offsets(group)
 }
 
 fn committed_offsets(
