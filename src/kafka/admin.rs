@@ -121,6 +121,11 @@ pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     client
 }
 
+/// Returns the options of a request that changes topics.
+fn change_options() -> AdminOptions {
+    AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT))
+}
+
 pub(super) fn is_group_denied(error: &KafkaError) -> bool {
     error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed)
 }
@@ -295,6 +300,13 @@ impl ClusterAdmin {
                 .is_some_and(|(first, _)| first < offsets.end))
     }
 
+    /// Assigns only `partition` to the consumer, starting at `offset`.
+    pub(super) fn assign_at(&self, partition: &TopicPartition, offset: Offset) -> KafkaResult<()> {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))?;
+        self.consumer.assign(&list)
+    }
+
     /// Returns the offset and the timestamp of the first committed record at or after `offset`.
     fn first_record_from(
         &self,
@@ -302,15 +314,12 @@ impl ClusterAdmin {
         offset: Offset,
     ) -> ClusterResult<Option<(Offset, Timestamp)>> {
         let to_failure = |error: KafkaError| self.classify_error("read a record", &error);
-        let mut list = TopicPartitionList::new();
-        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(to_failure)?;
-        self.consumer.assign(&list).map_err(to_failure)?;
+        self.assign_at(partition, offset).map_err(to_failure)?;
         let found = match self.poll(REQUEST_TIMEOUT) {
             Some(Ok(message)) => Ok(Some((message.offset(), message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)))),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => Err(to_failure(error)),
-            None => Err(ClusterFailure::Transient(cluster_error("timed out while reading a record", true))),
+            None => Err(ClusterFailure::transient("timed out while reading a record")),
         };
         self.unassign()?;
         found
@@ -325,17 +334,10 @@ impl ClusterAdmin {
         record: &Record<'_>,
     ) -> ClusterResult<Option<bool>> {
         let to_failure = |error: KafkaError| self.classify_error("compare a record", &error);
-        let mut assignment = TopicPartitionList::new();
-        assignment
-            .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(to_failure)?;
-        self.consumer.assign(&assignment).map_err(to_failure)?;
+        self.assign_at(partition, offset).map_err(to_failure)?;
         let is_same = match self.poll(REQUEST_TIMEOUT) {
             None => {
-                return Err(ClusterFailure::Transient(cluster_error(
-                    "timed out while reading a record for comparison",
-                    true,
-                )));
+                return Err(ClusterFailure::transient("timed out while reading a record for comparison"));
             }
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
@@ -369,11 +371,8 @@ impl ClusterAdmin {
         let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| is_kept(key) && !value.is_empty());
-        self.create_topic_with(
-            name,
-            partition_count,
-            &Vec::from_iter(settings.map(|(key, value)| (*key, value.as_str()))),
-        )
+        let settings: Vec<_> = settings.map(|(key, value)| (*key, value.as_str())).collect();
+        self.create_topic_with(name, partition_count, &settings)
     }
 
     /// Creates a topic with exactly these settings. Returns `false` if it already exists.
@@ -392,13 +391,9 @@ impl ClusterAdmin {
                 return Err(self.classify_error(&operation, &KafkaError::AdminOp(code)));
             }
             Err(NativeError { code, text }) => {
-                let (error, reason) =
-                    (KafkaError::AdminOp(code), format!("{code}: {}", text.replace(char::is_control, " ")));
-                return Err(classify(
-                    &operation,
-                    &error,
-                    Some(reason).filter(|reason| !reason.contains(&format!("({text})"))),
-                ));
+                let reason = format!("{code}: {}", text.replace(char::is_control, " "));
+                let detail = Some(reason).filter(|reason| !reason.contains(&format!("({text})")));
+                return Err(classify(&operation, &KafkaError::AdminOp(code), detail));
             }
         };
         self.wait_for_topic(name);
@@ -407,11 +402,9 @@ impl ClusterAdmin {
 
     /// Raises the partition count of a topic to `count`.
     pub(super) fn add_partitions(&self, name: &str, count: i32) -> ClusterResult<()> {
-        let options =
-            AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
         let (operation, request) =
             (format!("add partitions to topic {name}"), NewPartitions::new(name, count.unsigned_abs() as usize));
-        let added = crate::wait::block_on(self.admin.create_partitions([&request], &options));
+        let added = crate::wait::block_on(self.admin.create_partitions([&request], &change_options()));
         match added.map_err(|error| self.classify_error(&operation, &error))?.pop() {
             None | Some(Ok(_)) => Ok(()),
             Some(Err((_, code))) => Err(classify(&operation, &KafkaError::AdminOp(code), None)),
@@ -425,9 +418,7 @@ impl ClusterAdmin {
     }
 
     pub(super) fn delete_topic(&self, name: &str) -> ClusterResult<()> {
-        let options =
-            AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
-        let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &options));
+        let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &change_options()));
         match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {
             None | Some(Ok(_)) => Ok(()),
             Some(Err((_, code))) => Err(classify(&format!("delete topic {name}"), &KafkaError::AdminOp(code), None)),
@@ -446,7 +437,7 @@ impl ClusterAdmin {
                 "could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
                  is missing"
             );
-            return Err(ClusterFailure::Transient(cluster_error(text, true)));
+            return Err(ClusterFailure::transient(text));
         }
         Ok(found)
     }

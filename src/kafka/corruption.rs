@@ -4,12 +4,10 @@
 //! report. A reader that gets this error must therefore discard the records that follow. It can identify the partition
 //! by reading each partition separately.
 
-use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::admin::{ClusterAdmin, REQUEST_TIMEOUT};
-use super::failure::{ClusterFailure, ClusterResult, cluster_error};
+use super::failure::{ClusterFailure, ClusterResult};
 use crate::error::{Error, ErrorKind};
 use crate::types::{Offset, TopicPartition};
 
@@ -36,14 +34,9 @@ impl ClusterAdmin {
     /// must have exclusive use of the consumer, with nothing assigned.
     pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Option<Error>> {
         let failed = |error: KafkaError| self.classify_error("check a batch", &error);
-        let mut list = TopicPartitionList::new();
-        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(failed)?;
-        self.consumer.assign(&list).map_err(failed)?;
+        self.assign_at(partition, offset).map_err(failed)?;
         let found = match self.poll(REQUEST_TIMEOUT) {
-            None => {
-                Err(ClusterFailure::Transient(cluster_error("timed out while checking a batch for corruption", true)))
-            }
+            None => Err(ClusterFailure::transient("timed out while checking a batch for corruption")),
             Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => match corruption_reason(&error).map(str::to_owned) {
                 Some(reason) => {

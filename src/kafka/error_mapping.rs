@@ -8,6 +8,15 @@ use crate::producer::TxnOperation;
 use crate::types::TopicPartition;
 
 impl ClusterFailure {
+    /// Returns a failure that a later attempt may not have.
+    pub(super) fn transient(reason: impl Into<String>) -> Self {
+        ClusterFailure::Transient(cluster_error(reason.into(), true))
+    }
+
+    pub(super) fn permanent(reason: impl Into<String>) -> Self {
+        ClusterFailure::Permanent(cluster_error(reason.into(), false))
+    }
+
     pub(super) fn of(error: Error) -> Self {
         if error.is_retriable() { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) }
     }
@@ -91,19 +100,16 @@ pub(super) fn is_fenced(code: RDKafkaErrorCode) -> bool {
 /// Returns whether `error` means that a partition's leader or a group's coordinator is changing or not elected yet.
 /// Kafka's Java client retries these errors.
 pub(super) fn is_leader_change(error: &KafkaError) -> bool {
-    use RDKafkaErrorCode::{
-        CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedLeaderEpoch, LeaderNotAvailable, NotCoordinator,
-        NotLeaderForPartition, OffsetNotAvailable, UnknownLeaderEpoch,
-    };
+    use RDKafkaErrorCode as Code;
     let moving = [
-        CoordinatorLoadInProgress,
-        CoordinatorNotAvailable,
-        FencedLeaderEpoch,
-        LeaderNotAvailable,
-        NotCoordinator,
-        NotLeaderForPartition,
-        OffsetNotAvailable,
-        UnknownLeaderEpoch,
+        Code::CoordinatorLoadInProgress,
+        Code::CoordinatorNotAvailable,
+        Code::FencedLeaderEpoch,
+        Code::LeaderNotAvailable,
+        Code::NotCoordinator,
+        Code::NotLeaderForPartition,
+        Code::OffsetNotAvailable,
+        Code::UnknownLeaderEpoch,
     ];
     error.rdkafka_error_code().is_some_and(|code| moving.contains(&code))
 }

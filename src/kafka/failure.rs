@@ -186,10 +186,7 @@ fn is_limited_to_session(error: &KafkaError) -> bool {
 /// connection error, if any. `operation` is a verb phrase for the message "could not {operation}".
 pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> ClusterFailure {
     if is_unreadable_batch_error(error) {
-        return ClusterFailure::Permanent(cluster_error(
-            format!("could not {operation}: a batch is corrupt or unreadable: {error}"),
-            false,
-        ));
+        return ClusterFailure::permanent(format!("could not {operation}: a batch is corrupt or unreadable: {error}"));
     }
     let is_fatal = matches!(error, KafkaError::Transaction(error) if error.is_fatal());
     let is_rejected = detail.as_deref().is_some_and(is_connection_rejected);

@@ -176,19 +176,14 @@ pub(super) fn create_topic<C: ClientContext>(
         ffi::rd_kafka_CreateTopics(client.native_ptr(), &raw mut topic, 1, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
         ffi::rd_kafka_NewTopic_destroy(topic);
-        let event = ffi::rd_kafka_queue_poll(queue, -1);
-        let result =
-            explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
-                let mut count = 0;
-                let results = ffi::rd_kafka_CreateTopics_result_topics(event, &raw mut count);
-                if count == 0 || (*results).is_null() {
-                    return Err(RDKafkaErrorCode::BadMessage.into());
-                }
-                explain(ffi::rd_kafka_topic_result_error(*results), ffi::rd_kafka_topic_result_error_string(*results))
-            });
-        ffi::rd_kafka_event_destroy(event);
-        ffi::rd_kafka_queue_destroy(queue);
-        result
+        take_response(queue, |event| {
+            let mut count = 0;
+            let results = ffi::rd_kafka_CreateTopics_result_topics(event, &raw mut count);
+            if count == 0 || (*results).is_null() {
+                return Err(RDKafkaErrorCode::BadMessage.into());
+            }
+            explain(ffi::rd_kafka_topic_result_error(*results), ffi::rd_kafka_topic_result_error_string(*results))
+        })
     }
 }
 
@@ -210,22 +205,17 @@ pub(super) fn describe_topic<C: ClientContext>(
         ffi::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
         ffi::rd_kafka_TopicCollection_destroy(topics);
-        let event = ffi::rd_kafka_queue_poll(queue, -1);
-        let result =
-            explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
-                let mut count = 0;
-                let described = ffi::rd_kafka_DescribeTopics_result_topics(event, &raw mut count);
-                if count == 0 || (*described).is_null() {
-                    return Err(RDKafkaErrorCode::BadMessage.into());
-                }
-                check_code(ffi::rd_kafka_error_code(ffi::rd_kafka_TopicDescription_error(*described)))?;
-                ffi::rd_kafka_TopicDescription_partitions(*described, &raw mut count);
-                let id = ffi::rd_kafka_Uuid_least_significant_bits(ffi::rd_kafka_TopicDescription_topic_id(*described));
-                Ok((id.cast_unsigned(), i32::try_from(count).unwrap_or(i32::MAX)))
-            });
-        ffi::rd_kafka_event_destroy(event);
-        ffi::rd_kafka_queue_destroy(queue);
-        result
+        take_response(queue, |event| {
+            let mut count = 0;
+            let described = ffi::rd_kafka_DescribeTopics_result_topics(event, &raw mut count);
+            if count == 0 || (*described).is_null() {
+                return Err(RDKafkaErrorCode::BadMessage.into());
+            }
+            check_code(ffi::rd_kafka_error_code(ffi::rd_kafka_TopicDescription_error(*described)))?;
+            ffi::rd_kafka_TopicDescription_partitions(*described, &raw mut count);
+            let id = ffi::rd_kafka_Uuid_least_significant_bits(ffi::rd_kafka_TopicDescription_topic_id(*described));
+            Ok((id.cast_unsigned(), i32::try_from(count).unwrap_or(i32::MAX)))
+        })
     }
 }
 
@@ -256,30 +246,22 @@ pub(super) fn describe_group_settings<C: ClientContext>(
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
         ffi::rd_kafka_DescribeConfigs(client.native_ptr(), &raw mut resource, 1, ptr::null(), queue);
         ffi::rd_kafka_ConfigResource_destroy(resource);
-        let event = ffi::rd_kafka_queue_poll(queue, -1);
-        let result =
-            explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
-                let mut count = 0;
-                let resources = ffi::rd_kafka_DescribeConfigs_result_resources(event, &raw mut count);
-                if count == 0 || (*resources).is_null() {
-                    return Ok(HashMap::new());
-                }
-                explain(
-                    ffi::rd_kafka_ConfigResource_error(*resources),
-                    ffi::rd_kafka_ConfigResource_error_string(*resources),
-                )?;
-                let entries = ffi::rd_kafka_ConfigResource_configs(*resources, &raw mut count);
-                let copy = |entry| {
-                    (
-                        to_string(ffi::rd_kafka_ConfigEntry_name(entry)),
-                        to_string(ffi::rd_kafka_ConfigEntry_value(entry)),
-                    )
-                };
-                Ok((0..count).map(|at| copy(*entries.add(at))).collect())
-            });
-        ffi::rd_kafka_event_destroy(event);
-        ffi::rd_kafka_queue_destroy(queue);
-        result
+        take_response(queue, |event| {
+            let mut count = 0;
+            let resources = ffi::rd_kafka_DescribeConfigs_result_resources(event, &raw mut count);
+            if count == 0 || (*resources).is_null() {
+                return Ok(HashMap::new());
+            }
+            explain(
+                ffi::rd_kafka_ConfigResource_error(*resources),
+                ffi::rd_kafka_ConfigResource_error_string(*resources),
+            )?;
+            let entries = ffi::rd_kafka_ConfigResource_configs(*resources, &raw mut count);
+            let copy = |entry| {
+                (to_string(ffi::rd_kafka_ConfigEntry_name(entry)), to_string(ffi::rd_kafka_ConfigEntry_value(entry)))
+            };
+            Ok((0..count).map(|at| copy(*entries.add(at))).collect())
+        })
     }
 }
 
@@ -301,6 +283,27 @@ unsafe fn copy_message(message: &ffi::rd_kafka_message_t) -> (ConsumedRecord, Op
         (record.key, record.value) = (copy(message.key, message.key_len), copy(message.payload, message.len));
         record.headers = headers_at(message);
         (record, None)
+    }
+}
+
+/// Waits for the response to an admin request, and passes its event to `read` unless the request failed. Destroys the
+/// event and the queue.
+///
+/// # Safety
+///
+/// `queue` must be a valid queue that the caller owns, and to which exactly one admin request sends its result.
+unsafe fn take_response<T>(
+    queue: *mut ffi::rd_kafka_queue_t,
+    read: impl FnOnce(*mut ffi::rd_kafka_event_t) -> Result<T, NativeError>,
+) -> Result<T, NativeError> {
+    // SAFETY: a poll without a timeout returns the request's event, which lives until `read` has returned.
+    unsafe {
+        let event = ffi::rd_kafka_queue_poll(queue, -1);
+        let status = explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event));
+        let result = status.and_then(|()| read(event));
+        ffi::rd_kafka_event_destroy(event);
+        ffi::rd_kafka_queue_destroy(queue);
+        result
     }
 }
 

@@ -217,7 +217,7 @@ impl Broker {
     /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let mut redrive = DeadLetterRedrive::new(self.engine(), to);
-        self.handle_dead_letters(group, filter, |letters| redrive.send(letters))?;
+        self.handle_dead_letters(group, &filter, &mut |letters| redrive.send(letters))?;
         redrive.finish()
     }
 
@@ -232,7 +232,7 @@ impl Broker {
     /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
-        self.handle_dead_letters(group, filter, |letters| {
+        self.handle_dead_letters(group, &filter, &mut |letters| {
             count += letters.len();
             vec![true; letters.len()]
         })?;
@@ -244,14 +244,14 @@ impl Broker {
     fn handle_dead_letters(
         &self,
         group: &str,
-        filter: impl Fn(&DeadLetter) -> bool,
-        handle: impl FnMut(Vec<DeadLetter>) -> Vec<bool>,
+        filter: &dyn Fn(&DeadLetter) -> bool,
+        handle: &mut dyn FnMut(Vec<DeadLetter>) -> Vec<bool>,
     ) -> Result<()> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(()) };
         let group = self.if_share_group(group);
         let select = |partition: &Partition, record: &Record<'_>| {
-            DeadLetter::of_group(to_consumed_record(partition.name(), record), group).filter(&filter)
+            DeadLetter::of_group(to_consumed_record(partition.name(), record), group).filter(filter)
         };
         self.engine().share_groups.handle_dead_letters(&topic, select, handle)
     }

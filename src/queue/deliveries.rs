@@ -225,7 +225,9 @@ impl Deliveries {
 
     /// Closes pools that have one clock, with one grace period for all.
     pub(super) fn close_all(pools: &[Deliveries], grace: Duration) -> Result<u64> {
-        let (closing, mut released) = (Deliveries::begin_closing_all(pools, grace), Ok(0));
+        // Every pool stops taking jobs before the first wait, so that they share one grace period.
+        let closing: Vec<_> = pools.iter().filter_map(|pool| pool.begin_close(grace)).collect();
+        let mut released = Ok(0);
         for (deliveries, waiter, deadline) in closing {
             let pool = deliveries.pool();
             while pool.gate().has_active_deliveries() && waiter.wait_until(deadline) {}
@@ -246,7 +248,9 @@ impl Deliveries {
     }
 
     pub(super) async fn close_all_async(pools: &[Deliveries], grace: Duration) -> Result<u64> {
-        let (closing, mut released) = (Deliveries::begin_closing_all(pools, grace), Ok(0));
+        // Every pool stops taking jobs before the first wait, so that they share one grace period.
+        let closing: Vec<_> = pools.iter().filter_map(|pool| pool.begin_close(grace)).collect();
+        let mut released = Ok(0);
         for (deliveries, waiter, deadline) in closing {
             let pool = deliveries.pool();
             let _ticket = deadline.map(|deadline| pool.deadlines().add(deadline, &waiter));
@@ -272,18 +276,9 @@ impl Deliveries {
         self.pool().gate().is_used()
     }
 
-    /// Stops new deliveries of all `pools`. Returns them with their waiters and the end of the grace period.
-    fn begin_closing_all(pools: &[Deliveries], grace: Duration) -> Vec<(&Deliveries, Arc<Waiter>, Option<Instant>)> {
-        let begin = |deliveries| {
-            let (pool, waiter) = Deliveries::begin_close(deliveries)?;
-            Some((deliveries, waiter, pool.clock().instant().checked_add(grace)))
-        };
-        pools.iter().filter_map(begin).collect()
-    }
-
-    /// Stops new deliveries. Returns a waiter that is woken when the last delivery has ended, or `None` if the
-    /// workers belong to the parent of this process.
-    fn begin_close(&self) -> Option<(&dyn Pool, Arc<Waiter>)> {
+    /// Stops new deliveries. Returns `self`, a waiter that is woken when the last delivery has ended, and the end of
+    /// the grace period. Returns `None` if the workers belong to the parent of this process.
+    fn begin_close(&self, grace: Duration) -> Option<(&Self, Arc<Waiter>, Option<Instant>)> {
         if matches!(&self.0, Source::Ipc(pool) if pool.client().check_not_forked().is_err()) {
             return None;
         }
@@ -291,7 +286,7 @@ impl Deliveries {
         let waiter = pool.gate().begin_close();
         pool.wake_idle_workers();
         pool.watchers().wake_all();
-        Some((pool, waiter))
+        Some((self, waiter, pool.clock().instant().checked_add(grace)))
     }
 }
 

@@ -48,16 +48,14 @@ impl ReadOnlyBroker {
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
         let (queue, priority) = Priority::split_topic(partition.topic());
         let view = (queue == group).then(|| self.stored_queue(queue)).flatten();
-        let has_ended = |view: &StoredQueueView, id| view.status(id).is_ok_and(|status| status.is_finished());
-        let is_still_due = |scheduled| {
-            !view
-                .as_ref()
-                .is_some_and(|view| has_ended(view, JobId::scheduled(QueueTag::of(view.topic_id()), scheduled)))
+        let has_ended = |id_in_topic: &dyn Fn(uuid::Uuid) -> JobId| {
+            let status = view.as_ref().and_then(|view| view.status(id_in_topic(view.topic_id())).ok());
+            status.is_some_and(|status| status.is_finished())
         };
+        let is_still_due = |scheduled| !has_ended(&|topic_id| JobId::scheduled(QueueTag::of(topic_id), scheduled));
         let convert = |name: &TopicPartition, record: &Record<'_>| {
             let location = JobLocation { priority, partition: name.partition(), offset: record.offset() };
-            let is_over =
-                view.as_ref().is_some_and(|view| has_ended(view, JobId::of_record(view.topic_id(), location, record)));
+            let is_over = has_ended(&|topic_id| JobId::of_record(topic_id, location, record));
             (!is_over).then(|| to_consumed_record(name, record))
         };
         // Read the overdue scheduled records first, and the topic second. In the opposite order, a record that moves
@@ -124,23 +122,18 @@ impl ReadOnlyBroker {
         }
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
         let is_share_group = crate::share::is_stored_share_group(self.layout(), group)?;
-        read_dead_letter_page(
-            partitions,
-            is_share_group.then_some(group),
-            after.map(DeadLetter::position),
-            max,
-            |number| {
-                let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-                let unfinished =
-                    match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {
-                        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
-                            UnfinishedRecords::all_from(partition.log_start()?)
-                        }
-                        unfinished => unfinished?,
-                    };
-                Ok((partition, move |from| unfinished.next_unfinished_offset(from)))
-            },
-        )
+        let after = after.map(DeadLetter::position);
+        read_dead_letter_page(partitions, is_share_group.then_some(group), after, max, |number| {
+            let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
+            let unfinished =
+                match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {
+                    Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
+                        UnfinishedRecords::all_from(partition.log_start()?)
+                    }
+                    unfinished => unfinished?,
+                };
+            Ok((partition, move |from| unfinished.next_unfinished_offset(from)))
+        })
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) enum Backend {
 /// # broker.close()
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct QueueConfig {
     group: ShareConsumerConfig,
     /// The settings of the topic that the application has given.
@@ -97,7 +97,7 @@ impl QueueConfig {
     /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
     /// power loss.
     pub fn new() -> Self {
-        QueueConfig { group: ShareConsumerConfig::new(), topic: TopicConfig::new() }
+        QueueConfig::default()
     }
 
     /// Sets the number of attempts after which a job moves to the dead-letter topic. The range is 1 to 32767, and the
@@ -240,12 +240,6 @@ impl QueueConfig {
     }
 }
 
-impl Default for QueueConfig {
-    fn default() -> Self {
-        QueueConfig::new()
-    }
-}
-
 impl Broker {
     /// Opens a queue with its stored settings, or creates it with the defaults.
     ///
@@ -305,7 +299,7 @@ impl Broker {
         // A retry within the process cannot store a batch twice, and the log would keep each handle's producer id for a day.
         let config = producer_config(topic.get_max_message_bytes()).enable_idempotence(false);
         let producer = self.producer_for_queue(name, config)?;
-        let (name, pool) = (name.into(), WorkerPool::new(Arc::clone(self.engine()), member, None));
+        let (name, pool) = (name.into(), WorkerPool::new(Arc::clone(self.engine()), member, None, false));
         self.engine().queue_pools.add(&name, &pool);
         Ok(Queue {
             name,
@@ -334,21 +328,21 @@ impl Engine {
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
         let member = self.share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
-        let topic =
-            match self.create_topic_discarding_old_dead_letters(name, 1, topic.retention_share_hold(true), was_queue) {
-                Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
-                    let config = self.topics.get(name)?.config().clone();
-                    if config.get_retention_share_hold() {
-                        config
-                    } else {
-                        self.topics
-                            .alter_with(name, &|it| Ok(Some(it.clone().retention_share_hold(true))))?
-                            .config()
-                            .clone()
-                    }
+        let topic = topic.retention_share_hold(true);
+        let topic = match self.create_topic_discarding_old_dead_letters(name, 1, topic, was_queue) {
+            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                let config = self.topics.get(name)?.config().clone();
+                if config.get_retention_share_hold() {
+                    config
+                } else {
+                    self.topics
+                        .alter_with(name, &|it| Ok(Some(it.clone().retention_share_hold(true))))?
+                        .config()
+                        .clone()
                 }
-                created => TopicConfig::clone(created?.config()),
-            };
+            }
+            created => TopicConfig::clone(created?.config()),
+        };
         self.topics.find(name)?.inspect(|topic| self.jobs.stop_deliveries_if_not_loaded(topic));
         member.subscribe(&[name])?;
         Ok((member, topic))
@@ -566,7 +560,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if `workers` is 0, and the errors of [`Deliveries::work`]. Such an error
     /// in one worker stops all workers.
     pub fn work<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
-        self.run_on_threads(workers, || self.deliveries.work(&handler))
+        self.run_on_threads(workers, &|| self.deliveries.work(&handler))
     }
 
     /// Runs jobs like [`work`](Queue::work), until every job is done or has moved to the dead-letter topic.
@@ -592,12 +586,12 @@ impl Queue {
         #[cfg(feature = "kafka")]
         if let Backend::Cluster(cluster) = &self.backend {
             let check = cluster.empty_check();
-            return self.run_on_threads(workers, || {
+            return self.run_on_threads(workers, &|| {
                 self.deliveries.work_until(&handler, EmptyCheck::INTERVAL, || check.is_empty())
             });
         }
         let _ = self.call("work_until_empty", CompleteReplacements { queue: self.shared_name() }); // the timer retries
-        self.run_on_threads(workers, || {
+        self.run_on_threads(workers, &|| {
             self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
         })
     }
@@ -645,7 +639,7 @@ impl Queue {
         self.deliveries.acquire(true)
     }
 
-    fn run_on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
+    fn run_on_threads(&self, workers: usize, work: &(dyn Fn() -> Result<()> + Sync)) -> Result<()> {
         if !(1..=MAX_WORKER_THREADS).contains(&workers) {
             let reason = format!("cannot run a queue with {workers} workers: pass 1 to {MAX_WORKER_THREADS}");
             return Err(Error::illegal_argument(reason));

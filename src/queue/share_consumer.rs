@@ -245,9 +245,9 @@ impl ShareConsumer {
             };
             let Some(acquired) = acquired else { break };
             remaining = remaining.saturating_sub(acquired.records.len());
-            let is_alone = acquired.must_be_delivered_alone;
-            self.last_polled_deliveries.push(PolledDelivery::new(acquired));
-            if is_alone {
+            let AcquiredRecords { share_partition, range, records, delivery_count, .. } = acquired;
+            self.last_polled_deliveries.push(PolledDelivery::new(share_partition, range, records, delivery_count));
+            if acquired.must_be_delivered_alone {
                 break;
             }
         }
@@ -401,7 +401,8 @@ impl ShareConsumer {
     pub fn into_deliveries(mut self) -> Deliveries {
         self.release_records_or_log_error();
         let lock_duration = Some(self.config.get_max_poll_interval());
-        Deliveries(Source::Local(WorkerPool::new(Arc::clone(&self.engine), Arc::clone(&self.member), lock_duration)))
+        let pool = WorkerPool::new(Arc::clone(&self.engine), Arc::clone(&self.member), lock_duration, false);
+        Deliveries(Source::Local(pool))
     }
 
     /// Commits the acknowledgements, releases the other records, and leaves the group.
@@ -469,8 +470,7 @@ fn single_record_range(delivery: DeliveryRange, offset: Offset) -> DeliveryRange
 }
 
 impl PolledDelivery {
-    fn new(acquired: AcquiredRecords) -> Self {
-        let AcquiredRecords { share_partition, records, range, delivery_count, .. } = acquired;
+    fn new(share_partition: Arc<SharePartition>, range: DeliveryRange, records: Records, delivery_count: i16) -> Self {
         let len = records.len();
         PolledDelivery {
             share_partition,
@@ -505,17 +505,7 @@ impl PolledDelivery {
         if 0 < index {
             records.split_to(index);
         }
-        let records = records.split_to(1);
-        let share_partition = Arc::clone(&self.share_partition);
-        PolledDelivery {
-            share_partition,
-            range,
-            records,
-            delivery_count: self.delivery_count,
-            acks: vec![None],
-            ack_submission_number_by_record: vec![0],
-            ack_submission_count: 0,
-        }
+        PolledDelivery::new(Arc::clone(&self.share_partition), range, records.split_to(1), self.delivery_count)
     }
 
     /// Marks the unsubmitted acknowledgements as submitted, and returns them. In `implicit` mode, all records are

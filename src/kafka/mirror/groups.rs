@@ -19,7 +19,7 @@ use crate::client_types::OffsetAndMetadata;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, consumer_config};
-use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
+use crate::kafka::failure::{ClusterFailure, ClusterResult};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 
@@ -29,9 +29,9 @@ const MIN_BACKWARD_SEARCH_OFFSETS: i64 = 10_000;
 /// The result of translating the offsets of all groups.
 #[derive(Default)]
 pub(super) struct GroupOffsetTranslationSummary {
-    pub(super) translated_group_count: u64,
+    pub(super) translated: u64,
     /// Groups that were not changed, because they are already further ahead on the target.
-    pub(super) groups_already_ahead_on_target: Vec<String>,
+    pub(super) already_ahead: Vec<String>,
 }
 
 /// Commits offsets on the cluster that correspond to the local groups' committed offsets.
@@ -41,7 +41,7 @@ pub(super) fn translate_group_offsets_to_cluster(
     session: &mut OutboundSession,
     source: &MirrorSource,
 ) -> ClusterResult<GroupOffsetTranslationSummary> {
-    let mut translated = GroupOffsetTranslationSummary::default();
+    let mut summary = GroupOffsetTranslationSummary::default();
     let groups = engine.coordinator.describe_all().map_err(ClusterFailure::Permanent)?;
     for group in groups.iter().filter(|group| !group.listing.group.starts_with(MIRROR_PREFIX)) {
         let (cluster, name, mut offsets) = (session.cluster(), &group.listing.group, TopicPartitionList::new());
@@ -94,20 +94,20 @@ pub(super) fn translate_group_offsets_to_cluster(
             }
         }
         if is_ahead {
-            translated.groups_already_ahead_on_target.push(name.clone());
+            summary.already_ahead.push(name.clone());
             continue;
         }
         // The offsets are committed twice. The first commit is not transactional, and its purpose is to fail if the
         // group has active members on the cluster. The second commit is transactional, so that the offsets survive a
         // power cut.
         committer.commit(&offsets, CommitMode::Sync).map_err(to_failure)?;
-        let metadata = committer.group_metadata().ok_or_else(|| {
-            ClusterFailure::Transient(cluster_error(format!("could not commit offsets for group {name}"), true))
-        })?;
+        let metadata = committer
+            .group_metadata()
+            .ok_or_else(|| ClusterFailure::transient(format!("could not commit offsets for group {name}")))?;
         session.commit_offsets(&offsets, &metadata)?;
-        translated.translated_group_count += 1;
+        summary.translated += 1;
     }
-    Ok(translated)
+    Ok(summary)
 }
 
 /// Returns whether the cluster has records at or after `from` that did not come from the local partition. Moving a
@@ -129,7 +129,7 @@ fn cluster_has_records_from_other_sources(
 
 fn active_members_error(group: &str) -> ClusterFailure {
     let text = format!("group {group} has members on the cluster: stop them, then try again");
-    ClusterFailure::Permanent(cluster_error(text, false))
+    ClusterFailure::permanent(text)
 }
 
 fn records_differ_error(group: &str, partition: &TopicPartition) -> ClusterFailure {
@@ -138,7 +138,7 @@ fn records_differ_error(group: &str, partition: &TopicPartition) -> ClusterFailu
          local log and the cluster, because another producer wrote to the target, or records were dead-lettered \
          or deleted. Let the group consume to the end first, or reset its offsets manually"
     );
-    ClusterFailure::Permanent(cluster_error(text, false))
+    ClusterFailure::permanent(text)
 }
 
 /// Returns the checksum by which records are compared. It excludes the timestamp, which the cluster may overwrite.
@@ -169,7 +169,7 @@ pub(super) fn translate_group_offsets_from_cluster(
     let cluster = &inbound.cluster;
     let groups = cluster.consumer.fetch_group_list(None, REQUEST_TIMEOUT);
     let groups = groups.map_err(|error| cluster.classify_error("list groups", &error))?;
-    let mut translated = GroupOffsetTranslationSummary::default();
+    let mut summary = GroupOffsetTranslationSummary::default();
     for group in groups.groups().iter().filter(|group| ["", "consumer"].contains(&group.protocol_type())) {
         let failed =
             |error: KafkaError| cluster.classify_error(&format!("read the offsets of group {}", group.name()), &error);
@@ -214,7 +214,7 @@ pub(super) fn translate_group_offsets_from_cluster(
             local.is_some_and(|local| position.offset() < local.offset())
         };
         if offsets.iter().any(is_ahead) {
-            translated.groups_already_ahead_on_target.push(group.name().to_owned());
+            summary.already_ahead.push(group.name().to_owned());
             continue;
         }
         if !group.members().is_empty() {
@@ -225,9 +225,9 @@ pub(super) fn translate_group_offsets_from_cluster(
         // translated, so they must survive a power cut.
         let offsets = engine.coordinator.offsets_partition(group.name()).map_err(ClusterFailure::Permanent)?;
         offsets.sync_to(Offset::MAX).map_err(ClusterFailure::Permanent)?;
-        translated.translated_group_count += 1;
+        summary.translated += 1;
     }
-    Ok(translated)
+    Ok(summary)
 }
 
 /// Returns the digests of the committed local records in `from..to`.
@@ -281,11 +281,7 @@ fn cluster_digests(
     from: Offset,
 ) -> ClusterResult<Vec<(Offset, u32)>> {
     let failed = |error: KafkaError| cluster.classify_error("read a partition", &error);
-    let mut selected = TopicPartitionList::new();
-    selected
-        .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(from))
-        .map_err(failed)?;
-    cluster.consumer.assign(&selected).map_err(failed)?;
+    cluster.assign_at(partition, from).map_err(failed)?;
     let mut found = Vec::new();
     loop {
         match cluster.poll(REQUEST_TIMEOUT) {
@@ -294,7 +290,7 @@ fn cluster_digests(
                 let message = message.map_err(failed)?;
                 found.push((message.offset(), digest(message.key(), message.payload())));
             }
-            None => return Err(ClusterFailure::Transient(cluster_error("timed out while reading a partition", true))),
+            None => return Err(ClusterFailure::transient("timed out while reading a partition")),
         }
     }
     cluster.unassign()?;

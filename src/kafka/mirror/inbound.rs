@@ -22,7 +22,7 @@ use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, STALE_METADATA_TIMEOUT};
 use crate::kafka::corruption::is_unreadable_batch_error;
-use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
+use crate::kafka::failure::{ClusterFailure, ClusterResult};
 use crate::kafka::headers::headers_of;
 use crate::kafka::threads::retry_until;
 use crate::log::Records;
@@ -108,10 +108,7 @@ impl<'a> InboundSession<'a> {
         // recreated, the new session compares its records with the local copy.
         let is_gone = |name: &&TopicPartition| found.get(name.topic()).is_none_or(|count| *count <= name.partition());
         if let Some(gone) = self.copies.keys().find(is_gone) {
-            return Err(ClusterFailure::Transient(cluster_error(
-                format!("{gone} no longer exists on the cluster"),
-                true,
-            )));
+            return Err(ClusterFailure::transient(format!("{gone} no longer exists on the cluster")));
         }
         self.queues.clear();
         let mut has_new = false;
@@ -313,7 +310,7 @@ impl<'a> InboundSession<'a> {
             while !open_partitions.is_empty() {
                 let (end, count) = match self.poll_record(REQUEST_TIMEOUT)? {
                     InboundPollOutcome::Nothing => {
-                        return Err(ClusterFailure::Transient(cluster_error("timed out while reading a topic", true)));
+                        return Err(ClusterFailure::transient("timed out while reading a topic"));
                     }
                     InboundPollOutcome::End(partition) => (Some(partition), 0),
                     InboundPollOutcome::Record(end, stored) => (end, stored),
@@ -369,11 +366,7 @@ impl<'a> InboundSession<'a> {
             copy.blocking_error = self.cluster.check_readable(name, copy.next_cluster_offset)?;
             is_found |= copy.blocking_error.is_some();
         }
-        if is_found {
-            Ok(stored)
-        } else {
-            Err(ClusterFailure::Transient(cluster_error("a batch was corrupted in transit", true)))
-        }
+        if is_found { Ok(stored) } else { Err(ClusterFailure::transient("a batch was corrupted in transit")) }
     }
 
     /// Resumes copying the blocked partitions whose next batch is readable. Returns whether

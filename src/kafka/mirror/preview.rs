@@ -89,14 +89,14 @@ fn notices_for(config: &MirrorConfig, queues: &[&dyn QueueView], topics: Vec<Str
         return Err(Error::illegal_argument(format!("no topic matches {}", config.topics)));
     }
     for queue in queues {
-        notices.extend(ClusterQueueSettings::new(&config.target_topic(queue.queue()), None).err().map(|error| {
-            MigrationNotice {
+        if let Err(error) = ClusterQueueSettings::new(&config.target_topic(queue.queue()), None) {
+            notices.push(MigrationNotice {
                 queue: queue.queue().to_owned(),
                 kind: "name",
                 problem: format!("the migration will fail: {error}"),
                 advice: "give the queue another name on the cluster, or exclude it",
-            }
-        }));
+            });
+        }
         notices.extend(notices_of_queue(*queue)?);
     }
     let (names, mut moved) = (BTreeSet::from_iter(queues.iter().map(|queue| queue.queue())), BTreeSet::new());
@@ -112,13 +112,8 @@ fn notices_for(config: &MirrorConfig, queues: &[&dyn QueueView], topics: Vec<Str
             })?;
         }
         if 0 < foreign {
-            add(
-                topic,
-                format!(
-                    "{} to no migrated queue, and will stay in the directory",
-                    counted(foreign, "dead letter belongs", "dead letters belong")
-                ),
-            );
+            let letters = counted(foreign, "dead letter belongs", "dead letters belong");
+            add(topic, format!("{letters} to no migrated queue, and will stay in the directory"));
         }
     }
     let is_asked_for =
@@ -163,11 +158,9 @@ fn notices_of_queue(queue: &dyn QueueView) -> Result<Vec<MigrationNotice>> {
         );
     }
     let JobOptions { priorities, keys, own_attempts, uses_priorities } = count_job_options(queue)?;
+    let jobs_get = |count| counted(count, "unfinished job gets", "unfinished jobs get");
     if uses_priorities {
-        let problem = format!(
-            "the queue has priorities, and {} the normal one",
-            counted(priorities, "unfinished job gets", "unfinished jobs get")
-        );
+        let problem = format!("the queue has priorities, and {} the normal one", jobs_get(priorities));
         add("priorities", problem, "use a queue for each priority");
     }
     let windows = queue.key_window_count();
@@ -180,10 +173,7 @@ fn notices_of_queue(queue: &dyn QueueView) -> Result<Vec<MigrationNotice>> {
         add("unique-keys", problem, "push without keys, and make the handler idempotent");
     }
     if 0 < own_attempts {
-        let problem = format!(
-            "{} the queue's limit of attempts instead of its own",
-            counted(own_attempts, "unfinished job gets", "unfinished jobs get")
-        );
+        let problem = format!("{} the queue's limit of attempts instead of its own", jobs_get(own_attempts));
         add("job-attempts", problem, "let it finish first, or raise max_attempts");
     }
     #[cfg(feature = "cron")]

@@ -293,10 +293,8 @@ impl JobMover<'_> {
                 from = last.offset + 1;
                 for (dead, last) in letters {
                     let (job, is_whole) = job_of_letter(engine, self.target, &dead)?;
-                    let (death, moved) = (
-                        Death { reason: &dead.message, at: dead.letter.timestamp, is_whole },
-                        dead_key(self.target, &job),
-                    );
+                    let death = Death { reason: &dead.message, at: dead.letter.timestamp, is_whole };
+                    let moved = dead_key(self.target, &job);
                     if !self.stored.contains_key(&moved) && !self.pending.contains_key(&moved) {
                         self.send(&job, Some(death), key.clone(), format_checkpoint(last.offset + 1, Some(last)))?;
                     }

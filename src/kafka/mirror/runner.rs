@@ -471,10 +471,7 @@ impl Mirror {
                 OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
             let groups =
                 groups::translate_group_offsets_to_cluster(&self.engine, &self.config, &mut fresh_session, &source)?;
-            self.update_stats(|stats| {
-                (stats.groups, stats.groups_ahead) =
-                    (groups.translated_group_count, groups.groups_already_ahead_on_target)
-            });
+            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.translated, groups.already_ahead));
         }
         Ok(())
     }
@@ -630,10 +627,7 @@ impl Mirror {
             .map_err(ClusterFailure::of)?;
             self.update_stats(|stats| stats.topics += inbound.queues.len() as u64);
             let groups = groups::translate_group_offsets_from_cluster(&self.engine, &self.config, &inbound)?;
-            self.update_stats(|stats| {
-                (stats.groups, stats.groups_ahead) =
-                    (groups.translated_group_count, groups.groups_already_ahead_on_target)
-            });
+            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.translated, groups.already_ahead));
         }
         Ok(())
     }
@@ -665,19 +659,17 @@ impl Mirror {
                 fetched.retain(|records| 0 < transaction.remaining_record_allowance(rejections, records.partition()));
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
-            session.commit(
-                &source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?,
-                |connection_error| {
-                    if next_maintenance <= self.now() {
-                        self.measure_backlog();
-                        next_maintenance = self.now() + MAINTENANCE_INTERVAL;
-                    }
-                    if let Some(connection_error) = connection_error {
-                        self.update_stats(|stats| stats.failure = Some(cluster_error(connection_error, true)));
-                    }
-                    self.should_continue() && !self.has_retry_timed_out(mode)
-                },
-            )
+            let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
+            session.commit(&checkpoints, |connection_error| {
+                if next_maintenance <= self.now() {
+                    self.measure_backlog();
+                    next_maintenance = self.now() + MAINTENANCE_INTERVAL;
+                }
+                if let Some(connection_error) = connection_error {
+                    self.update_stats(|stats| stats.failure = Some(cluster_error(connection_error, true)));
+                }
+                self.should_continue() && !self.has_retry_timed_out(mode)
+            })
         })();
         if let Err(ClusterFailure::Rejected(records)) = &outcome {
             source.rewind_to_replicated_offsets();

@@ -19,7 +19,7 @@ use crate::config::{CleanupPolicy, TopicConfig};
 use crate::kafka::admin::{ClusterAdmin, ErrorCollector, REQUEST_TIMEOUT};
 use crate::kafka::failure::{
     ClusterFailure, ClusterResult, FENCED_MESSAGE, NO_RESPONSE, RejectedRecord, RejectionCause, classify,
-    cluster_error, config_failure,
+    config_failure,
 };
 use crate::kafka::flush::flush;
 use crate::kafka::threads::retry_until;
@@ -86,7 +86,7 @@ impl OutboundSession {
         {
             let text =
                 format!("topic {name} must have cleanup.policy=compact, because it stores the mirror's checkpoints");
-            return Err(ClusterFailure::Permanent(cluster_error(text, false)));
+            return Err(ClusterFailure::permanent(text));
         }
         let mut client = ClientConfig::new();
         client.set("message.max.bytes", MAX_MESSAGE_BYTES).set("compression.type", "lz4").set("linger.ms", "20");
@@ -109,14 +109,8 @@ impl OutboundSession {
             let operation =
                 "initialize transactions (the cluster needs at least transaction.state.log.replication.factor \
                  brokers)";
-            session.classify_error(
-                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) {
-                    operation
-                } else {
-                    "initialize transactions"
-                },
-                &error,
-            )
+            let is_timeout = error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut);
+            session.classify_error(if is_timeout { operation } else { "initialize transactions" }, &error)
         })?;
         let checkpoints = session.read_checkpoints(should_continue)?;
         Ok((session, checkpoints))
@@ -141,10 +135,10 @@ impl OutboundSession {
             .is_some_and(|began| self.transaction_timeout <= SystemClock.uptime().saturating_sub(began))
         {
             let text = format!("could not {operation} within transaction.timeout.ms: {error}");
-            return ClusterFailure::Transient(cluster_error(text, true));
+            return ClusterFailure::transient(text);
         }
         if self.is_fenced() {
-            return ClusterFailure::Permanent(cluster_error(FENCED_MESSAGE, false)); // a retry would fence the other mirror
+            return ClusterFailure::permanent(FENCED_MESSAGE); // a retry would fence the other mirror
         }
         classify(operation, error, self.connection_error())
     }
@@ -174,7 +168,7 @@ impl OutboundSession {
             match self.cluster.poll(REQUEST_TIMEOUT) {
                 None => {
                     let text = "timed out while reading the mirror's checkpoints";
-                    return Err(ClusterFailure::Transient(cluster_error(text, true)));
+                    return Err(ClusterFailure::transient(text));
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => {}
                 Some(message) => {
@@ -234,11 +228,7 @@ impl OutboundSession {
             });
             out.headers = Some(all);
         }
-        self.enqueue_and_count(out)
-    }
-
-    fn enqueue_and_count(&mut self, record: BaseRecord<'_, [u8], [u8], usize>) -> ClusterResult<()> {
-        self.enqueue(record)?;
+        self.enqueue(out)?;
         self.records_sent_in_transaction += 1;
         if self.records_sent_in_transaction.is_multiple_of(RECORDS_BETWEEN_DELIVERY_POLLS) {
             self.producer.poll(Duration::ZERO); // otherwise all delivery reports pile up until the commit
@@ -349,7 +339,7 @@ impl OutboundSession {
             if !should_continue(connection_error.clone()) {
                 let text = connection_error
                     .map_or(NO_RESPONSE.to_owned(), |connection_error| format!("could not send: {connection_error}"));
-                return Err(ClusterFailure::Transient(cluster_error(text, true)));
+                return Err(ClusterFailure::transient(text));
             }
         }
         self.check_delivery_reports()?;

@@ -11,7 +11,7 @@ use crate::broker::Engine;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::ClusterAdmin;
-use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
+use crate::kafka::failure::{ClusterFailure, ClusterResult};
 use crate::log::Fetched;
 use crate::record::RecordFingerprint;
 use crate::sync::Arc;
@@ -170,7 +170,7 @@ impl MirrorSource {
                      add partitions on the cluster",
                     if there == 1 { "" } else { "s" }
                 );
-                return Err(ClusterFailure::Permanent(cluster_error(text, false)));
+                return Err(ClusterFailure::permanent(text));
             }
             for partition in topic.partitions() {
                 if !self.partitions.contains_key(partition.name()) {
@@ -195,7 +195,7 @@ impl MirrorSource {
                              or the topic was deleted. {}",
                             backlog.new_mirror_id_advice()
                         );
-                        return Err(ClusterFailure::Permanent(cluster_error(text, false)));
+                        return Err(ClusterFailure::permanent(text));
                     }
                 }
             }
@@ -231,23 +231,19 @@ impl MirrorSource {
         let stop_offset = partition.last_stable_offset()?;
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
-        let partition = Arc::clone(partition);
-        let name = partition.name().clone();
-        self.partitions.insert(
-            name,
-            SourcePartition {
-                partition,
-                target_topic: target,
-                constraints,
-                checkpoint_key: key,
-                replicated_end_offset: checkpoint,
-                sent_end_offset: checkpoint,
-                last_sent_record: last,
-                last_replicated_record: last,
-                stop_offset,
-                blocking_error: None,
-            },
-        );
+        let source = SourcePartition {
+            partition: Arc::clone(partition),
+            target_topic: target,
+            constraints,
+            checkpoint_key: key,
+            replicated_end_offset: checkpoint,
+            sent_end_offset: checkpoint,
+            last_sent_record: last,
+            last_replicated_record: last,
+            stop_offset,
+            blocking_error: None,
+        };
+        self.partitions.insert(partition.name().clone(), source);
         Ok(())
     }
 
@@ -392,13 +388,9 @@ pub(super) fn format_checkpoint(next: Offset, last: Option<RecordFingerprint>) -
 pub(super) fn parse_checkpoint(text: &str) -> (Offset, Option<RecordFingerprint>) {
     let mut words = text.split(' ');
     let checkpoint = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
-    let mark = || {
-        Some(RecordFingerprint {
-            offset: words.next()?.parse().ok()?,
-            crc: u32::from_str_radix(words.next()?, 16).ok()?,
-        })
-    };
-    (checkpoint, { mark }())
+    let offset = words.next().and_then(|word| word.parse().ok());
+    let crc = words.next().and_then(|word| u32::from_str_radix(word, 16).ok());
+    (checkpoint, offset.zip(crc).map(|(offset, crc)| RecordFingerprint { offset, crc }))
 }
 
 /// Returns the fingerprint of the record at `offset`, if that record still exists.

@@ -79,6 +79,9 @@ impl ReadOnlyBroker {
     }
 }
 
+/// Answers a call from the files of a queue, when no broker runs.
+type Offline<'a, T> = dyn Fn(&dyn QueueView) -> Result<T> + 'a;
+
 fn unknown_queue_error(queue: &str) -> Error {
     Error::new(ErrorKind::GroupIdNotFound { group: queue.to_owned() })
 }
@@ -89,12 +92,7 @@ impl JobBrowser {
     }
 
     /// Runs `call` in the process that has the directory open, or `read` on the stored state of `queue`.
-    fn ask<C: Run<Engine>>(
-        &self,
-        queue: &str,
-        call: C,
-        read: impl FnOnce(&dyn QueueView) -> Result<C::Response>,
-    ) -> Result<C::Response> {
+    fn ask<C: Run<Engine>>(&self, queue: &str, call: C, read: &Offline<'_, C::Response>) -> Result<C::Response> {
         match &self.0 {
             Origin::Local(engine) => call.run(engine),
             Origin::Ipc(client) => client.call(&call),
@@ -124,11 +122,11 @@ impl JobBrowser {
         &self,
         queue: &str,
         call: C,
-        read: impl FnOnce(&dyn QueueView) -> Result<C::Response>,
+        read: &Offline<'_, C::Response>,
     ) -> Result<C::Response> {
         // No position has a negative partition, so this only checks that the queue exists.
         let position = JobPosition { source: -1, offset: 0, timestamp: 0 };
-        match self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, |_| Ok(None)) {
+        match self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, &|_| Ok(None)) {
             Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Err(error),
             _ => self.ask(queue, call, read),
         }
@@ -140,7 +138,7 @@ impl JobBrowser {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
     pub fn status(&self, queue: &str, id: JobId) -> Result<JobStatus> {
-        self.ask_as_queue(queue, GetJobStatus { queue: queue.into(), id }, |view| view.status(id))
+        self.ask_as_queue(queue, GetJobStatus { queue: queue.into(), id }, &|view| view.status(id))
     }
 
     /// Returns why a job is not running, or without an `id` the queue's next one, like [`Queue::why_waiting`](super::Queue::why_waiting).
@@ -150,7 +148,7 @@ impl JobBrowser {
     ///
     /// The same as [`status`](Self::status).
     pub fn why_waiting(&self, queue: &str, id: Option<JobId>) -> Result<Option<Wait>> {
-        self.ask_as_queue(queue, WhyWaiting { queue: queue.into(), id }, |view| {
+        self.ask_as_queue(queue, WhyWaiting { queue: queue.into(), id }, &|view| {
             let idle = if view.is_paused() { WaitReason::Paused } else { WaitReason::NoWorker };
             let reason = match id.map(|id| view.status(id)).transpose()? {
                 Some(JobStatus::Scheduled { due_at }) => Some(WaitReason::Scheduled { until: due_at }),
@@ -172,7 +170,7 @@ impl JobBrowser {
     ///
     /// See [`JobBrowser`].
     pub fn is_paused(&self, queue: &str) -> Result<bool> {
-        self.ask_as_queue(queue, GetPaused { queue: queue.into() }, |view| Ok(view.is_paused()))
+        self.ask_as_queue(queue, GetPaused { queue: queue.into() }, &|view| Ok(view.is_paused()))
     }
 
     /// Returns the first `max` unfinished jobs with their whole records, like [`Queue::unfinished_jobs`](super::Queue::unfinished_jobs).
@@ -181,7 +179,7 @@ impl JobBrowser {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if a running broker finds more than 64 MiB. See also [`JobBrowser`].
     pub fn unfinished_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
-        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: false, max }, |view| {
+        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: false, max }, &|view| {
             list_unfinished(view, max, copy_job)
         })
     }
@@ -192,7 +190,7 @@ impl JobBrowser {
     ///
     /// The same as [`unfinished_jobs`](Self::unfinished_jobs).
     pub fn scheduled_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
-        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: true, max }, |view| {
+        self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: true, max }, &|view| {
             list_scheduled(view, max, copy_job)
         })
     }
@@ -224,7 +222,7 @@ impl JobBrowser {
     ///
     /// See [`JobBrowser`].
     pub fn queue(&self, queue: &str) -> Result<QueueSummary> {
-        self.ask(queue, SummarizeQueue { queue: queue.into() }, |view| {
+        self.ask(queue, SummarizeQueue { queue: queue.into() }, &|view| {
             Ok(QueueSummary { scheduled: view.scheduled_count()?, ..paging::summarize(view, &self.chosen_topics())? })
         })
     }
@@ -240,7 +238,7 @@ impl JobBrowser {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if `max` is out of range. See also [`JobBrowser`].
     pub fn page(&self, queue: &str, state: JobState, after: Option<JobPosition>, max: usize) -> Result<JobPage> {
-        self.ask(queue, BrowsePage { queue: queue.into(), state, after, max }, |view| {
+        self.ask(queue, BrowsePage { queue: queue.into(), state, after, max }, &|view| {
             paging::page(view, state, after, max)
         })
     }
@@ -251,7 +249,7 @@ impl JobBrowser {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
     pub fn job(&self, queue: &str, id: JobId) -> Result<BrowsedJob> {
-        self.ask(queue, BrowseJob { queue: queue.into(), id }, |view| paging::job(view, id))
+        self.ask(queue, BrowseJob { queue: queue.into(), id }, &|view| paging::job(view, id))
     }
 
     /// Returns the dead job at a position from a [page](JobBrowser::page), or `None` if it was redriven or discarded.
@@ -260,7 +258,7 @@ impl JobBrowser {
     ///
     /// See [`JobBrowser`].
     pub fn dead_letter(&self, queue: &str, position: JobPosition) -> Result<Option<BrowsedJob>> {
-        self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, |view| paging::dead_letter(view, position))
+        self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, &|view| paging::dead_letter(view, position))
     }
 
     /// Returns the recurring jobs of a queue, like [`Queue::recurring_jobs`](super::Queue::recurring_jobs).
@@ -270,6 +268,6 @@ impl JobBrowser {
     /// See [`JobBrowser`].
     #[cfg(feature = "cron")]
     pub fn recurring_jobs(&self, queue: &str) -> Result<Vec<RecurringJob>> {
-        self.ask(queue, ListRecurring { queue: queue.into() }, |view| Ok(view.recurring_jobs()))
+        self.ask(queue, ListRecurring { queue: queue.into() }, &|view| Ok(view.recurring_jobs()))
     }
 }

@@ -11,7 +11,7 @@ use super::settings::ClusterQueueSettings;
 use super::watcher::{Awaited, JobWatcher};
 use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::{JobCompletion, JobId, JobStatus, Pushed};
 use crate::producer::Producer;
 use crate::share::Priority;
@@ -113,9 +113,7 @@ impl ClusterBackend {
 }
 
 fn unconfirmed_pushes() -> Error {
-    Error::new(ErrorKind::Timeout {
-        what: "the cluster did not confirm the last pushes, so their jobs may not be stored".to_owned(),
-    })
+    Error::timeout("the cluster did not confirm the last pushes, so their jobs may not be stored")
 }
 
 impl Drop for ClusterBackend {

@@ -307,8 +307,7 @@ impl ClusterPool {
 }
 
 fn unconfirmed_close() -> Error {
-    let what = "the cluster did not confirm the close, so the last jobs may run again".to_owned();
-    Error::new(ErrorKind::Timeout { what })
+    Error::timeout("the cluster did not confirm the close, so the last jobs may run again")
 }
 
 impl PoolCore {

@@ -93,7 +93,7 @@ impl Pushes {
                 let what = format!(
                     "the job was not pushed, because the cluster has not taken the earlier ones within {PUSH_TIMEOUT:?}"
                 );
-                return Err(Error::new(ErrorKind::Timeout { what }));
+                return Err(Error::timeout(what));
             };
             self.on_removed.wait_for(&mut deferred, left);
         }

@@ -97,7 +97,7 @@ impl LentJobs {
         check_topic_name(&spec.queue)?;
         let member = self.engine.share_groups.join_queue(&spec.queue, None)?;
         member.subscribe(&[&spec.queue])?;
-        let pool = WorkerPool::for_other_process(Arc::clone(&self.engine), member, self.reclaims());
+        let pool = WorkerPool::new(Arc::clone(&self.engine), member, None, self.reclaims());
         self.pools.borrow_mut().insert(spec.number, Arc::clone(&pool));
         Ok(pool)
     }
@@ -130,15 +130,7 @@ impl LentJobs {
             let (pool, is_acceptable) = (self.pool(&request.pool)?, is_acceptable(&self.deliveries.borrow()));
             // A job whose record cannot be read is released by the end of the grace period.
             match is_acceptable.then(|| pool.reclaim(claim).ok().flatten()).flatten() {
-                Some(delivery) => {
-                    let lent = Lent {
-                        delivery,
-                        pool: request.pool.number,
-                        reported: DeliveryStanding::Acquired,
-                        follows_crash: false,
-                    };
-                    self.deliveries.borrow_mut().insert(claim.delivery, lent);
-                }
+                Some(delivery) => self.insert(claim.delivery, delivery, request.pool.number, false),
                 None => gone.push(claim.delivery),
             }
         }
@@ -158,10 +150,13 @@ impl LentJobs {
             max_result_bytes: self.engine.share_groups.job_limits(delivery.pool().group_name()).max_result_bytes,
         };
         let record = delivery.record().to_stored();
-        self.deliveries
-            .borrow_mut()
-            .insert(terms.delivery, Lent { delivery, pool, reported: DeliveryStanding::Acquired, follows_crash });
+        self.insert(terms.delivery, delivery, pool, follows_crash);
         LentJob { record, terms }
+    }
+
+    fn insert(&self, number: DeliveryNumber, delivery: LocalDelivery, pool: u64, follows_crash: bool) {
+        let lent = Lent { delivery, pool, reported: DeliveryStanding::Acquired, follows_crash };
+        self.deliveries.borrow_mut().insert(number, lent);
     }
 
     fn time_left(&self, delivery: &LocalDelivery) -> Duration {

@@ -42,18 +42,10 @@ impl WorkerPool {
         engine: Arc<Engine>,
         share_member: Arc<ShareMember>,
         lock_duration: Option<Duration>,
-    ) -> Arc<Self> {
-        let (idle_workers, exchanger, gate) = Default::default();
-        Arc::new(WorkerPool { engine, share_member, lock_duration, lends_jobs: false, idle_workers, exchanger, gate })
-    }
-
-    pub(in crate::queue) fn for_other_process(
-        engine: Arc<Engine>,
-        share_member: Arc<ShareMember>,
         lends_jobs: bool,
     ) -> Arc<Self> {
         let (idle_workers, exchanger, gate) = Default::default();
-        Arc::new(WorkerPool { engine, share_member, lock_duration: None, lends_jobs, idle_workers, exchanger, gate })
+        Arc::new(WorkerPool { engine, share_member, lock_duration, lends_jobs, idle_workers, exchanger, gate })
     }
 
     /// Returns a delivery for a job that a worker in another process has been running since before it connected.
