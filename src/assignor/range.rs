@@ -40,10 +40,8 @@ impl PartitionAssignor for RangeAssignor {
         let pool = IndexedAssignmentInput::new(partition_counts, members, static_members_first);
         let mut owners = Vec::with_capacity(pool.partition_count());
         for topic in pool.topics() {
-            let (len, longer) = (
-                topic.partition_count / topic.subscriber_indexes.len(),
-                topic.partition_count % topic.subscriber_indexes.len(),
-            );
+            let len = topic.partition_count / topic.subscriber_indexes.len();
+            let longer = topic.partition_count % topic.subscriber_indexes.len();
             for (index, member) in topic.subscriber_indexes.iter().enumerate() {
                 let len = len + usize::from(index < longer);
                 owners.extend(std::iter::repeat_n(Some(*member), len));

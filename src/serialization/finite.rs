@@ -57,6 +57,7 @@ impl ser::Error for FiniteCheckError {
 }
 
 type CheckResult = Result<(), FiniteCheckError>;
+type CompoundResult = Result<CompoundChecker, FiniteCheckError>;
 
 struct FiniteChecker;
 
@@ -93,8 +94,8 @@ fn field(name: &str) -> String {
 
 /// Implements the serializer methods for types that cannot contain a float.
 macro_rules! fine {
-    ($($method:ident: $type:ty,)*) => {
-        $(fn $method(self, _: $type) -> CheckResult {
+    ($($method:ident($($type:ty),*),)*) => {
+        $(fn $method(self $(, _: $type)*) -> CheckResult {
             Ok(())
         })*
     };
@@ -112,10 +113,11 @@ impl Serializer for FiniteChecker {
     type SerializeStructVariant = CompoundChecker;
 
     fine! {
-        serialize_bool: bool, serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
-        serialize_i128: i128, serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64,
-        serialize_u128: u128, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
-        serialize_unit_struct: &'static str,
+        serialize_bool(bool), serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64),
+        serialize_i128(i128), serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64),
+        serialize_u128(u128), serialize_char(char), serialize_str(&str), serialize_bytes(&[u8]),
+        serialize_none(), serialize_unit(), serialize_unit_struct(&'static str),
+        serialize_unit_variant(&'static str, u32, &'static str),
     }
 
     fn serialize_f32(self, number: f32) -> CheckResult {
@@ -126,20 +128,8 @@ impl Serializer for FiniteChecker {
         if number.is_finite() { Ok(()) } else { Err(FiniteCheckError::NonFinite { number, path: Vec::new() }) }
     }
 
-    fn serialize_none(self) -> CheckResult {
-        Ok(())
-    }
-
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> CheckResult {
         value.serialize(self)
-    }
-
-    fn serialize_unit(self) -> CheckResult {
-        Ok(())
-    }
-
-    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> CheckResult {
-        Ok(())
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> CheckResult {
@@ -156,43 +146,31 @@ impl Serializer for FiniteChecker {
         value.serialize(self).map_err(|error| error.with_path_segment(|| field(variant)))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_seq(self, _: Option<usize>) -> CompoundResult {
         CompoundChecker::new("")
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_tuple(self, _: usize) -> CompoundResult {
         CompoundChecker::new("")
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> CompoundResult {
         CompoundChecker::new("")
     }
 
-    fn serialize_tuple_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-        _: usize,
-    ) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_tuple_variant(self, _: &'static str, _: u32, variant: &'static str, _: usize) -> CompoundResult {
         CompoundChecker::new(variant)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_map(self, _: Option<usize>) -> CompoundResult {
         CompoundChecker::new("")
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> CompoundResult {
         CompoundChecker::new("")
     }
 
-    fn serialize_struct_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-        _: usize,
-    ) -> Result<CompoundChecker, FiniteCheckError> {
+    fn serialize_struct_variant(self, _: &'static str, _: u32, variant: &'static str, _: usize) -> CompoundResult {
         CompoundChecker::new(variant)
     }
 }

@@ -42,12 +42,14 @@ impl<T, S: Serializer<T>> Serializer<[T]> for ListSerializer<S> {
         let count = encode_i32(list.len())?;
         if Serializer::<T>::fixed_len(&self.0).is_some() {
             out.push(CONSTANT_SIZE_STRATEGY_FLAG);
-            self.put_null_indexes(list, out)?;
+            let nulls = || list.iter().enumerate().filter(|(_, value)| self.0.is_null(value));
+            out.extend_from_slice(&encode_i32(nulls().count())?);
+            for (index, _) in nulls() {
+                out.extend_from_slice(&encode_i32(index)?);
+            }
             out.extend_from_slice(&count);
-            return list
-                .iter()
-                .filter(|value| !self.0.is_null(value))
-                .try_for_each(|value| self.0.serialize(topic, headers, value, out));
+            let mut values = list.iter().filter(|value| !self.0.is_null(value));
+            return values.try_for_each(|value| self.0.serialize(topic, headers, value, out));
         }
         out.push(VARIABLE_SIZE_STRATEGY_FLAG);
         out.extend_from_slice(&count);
@@ -76,18 +78,6 @@ impl<T, S: Serializer<T>> Serializer<Vec<T>> for ListSerializer<S> {
 }
 
 impl<S> ListSerializer<S> {
-    fn put_null_indexes<T>(&self, list: &[T], out: &mut Vec<u8>) -> Result<(), SerializerError>
-    where
-        S: Serializer<T>,
-    {
-        let nulls = || list.iter().enumerate().filter(|(_, value)| self.0.is_null(value));
-        out.extend_from_slice(&encode_i32(nulls().count())?);
-        nulls().try_for_each(|(index, _)| {
-            out.extend_from_slice(&encode_i32(index)?);
-            Ok(())
-        })
-    }
-
     /// Writes an element with a length prefix. The prefix is filled in afterwards, once the length is known.
     fn put_with_len<T>(
         &self,
@@ -201,9 +191,7 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
-    let (taken, remainder) = rest.split_at_checked(len).ok_or("the list is truncated")?;
-    *rest = remainder;
-    Ok(taken)
+    Ok(rest.split_off(..len).ok_or("the list is truncated")?)
 }
 
 /// Reads a big-endian `i32` that must not be negative.

@@ -47,7 +47,7 @@ impl TransactionCoordinator {
             (Ongoing, true) => {
                 let partitions = operation.lock().metadata.partitions.clone();
                 let end = |partition: &Arc<Partition>| Ok(partition.availability().loaded()?.log_end());
-                self.sync_partitions(&operation, partitions, end).1?;
+                self.sync_partitions(&operation, partitions, &end).1?;
                 self.prepare(&operation, |metadata| metadata.state = PrepareCommit)?;
             }
             (Ongoing, false) => self.prepare(&operation, |metadata| metadata.state = PrepareAbort)?,
@@ -127,7 +127,7 @@ impl TransactionCoordinator {
         operation.sync()?;
         let (producer, is_commit) = (metadata.producer, metadata.state == PrepareCommit);
         let groups = self.groups.get().filter(|_| has_offsets(&metadata.partitions));
-        let (unmarked, marked) = self.sync_partitions(operation, metadata.partitions, |partition| {
+        let (unmarked, marked) = self.sync_partitions(operation, metadata.partitions, &|partition| {
             // After a crash, the open transaction in a partition can be an earlier one whose commit marker was lost.
             let is_commit = is_commit || metadata.committed_ends.lacks_marker_in(partition, producer.id);
             append_marker(partition, producer, is_commit)
@@ -154,7 +154,7 @@ impl TransactionCoordinator {
         &self,
         operation: &ExclusiveOperation<'_>,
         names: BTreeSet<TopicPartition>,
-        prepare: impl Fn(&Arc<Partition>) -> Result<Offset>,
+        prepare: &dyn Fn(&Arc<Partition>) -> Result<Offset>,
     ) -> (BTreeSet<TopicPartition>, Result<()>) {
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
         for name in names {

@@ -238,7 +238,7 @@ impl TransactionCoordinator {
         self.entries.lock().values().cloned().collect()
     }
 
-    fn create_entry(&self, id: &str, new_producer_id: impl Fn() -> Result<i64>) -> Result<Arc<TransactionEntry>> {
+    fn create_entry(&self, id: &str, new_producer_id: &dyn Fn() -> Result<i64>) -> Result<Arc<TransactionEntry>> {
         if id.is_empty() || STRING_LEN_MAX < id.len() {
             let reason =
                 format!("transactional.id must be 1 to {STRING_LEN_MAX} bytes long, but has {} bytes", id.len());

@@ -144,18 +144,8 @@ impl TransactionMetadata {
         }
         let (update_time, start_time) = (reader.i64()?, reader.i64()?);
         let state = TransactionState::ALL.into_iter().find(|state| *state as i8 == code);
-        Ok(state.map(|state| TransactionMetadata {
-            producer,
-            previous_producer: None,
-            acknowledged_ranges: None,
-            staged_ends: RecordEnds::default(),
-            committed_ends: RecordEnds::default(),
-            timeout_ms,
-            state,
-            partitions,
-            update_time,
-            start_time,
-        }))
+        let empty = TransactionMetadata::empty(producer, timeout_ms, update_time);
+        Ok(state.map(|state| TransactionMetadata { state, partitions, start_time, ..empty }))
     }
 }
 

@@ -144,7 +144,7 @@ impl TransactionCoordinator {
         let unmarked: BTreeSet<_> = unmarked.map(|partition| partition.name().clone()).collect();
         drop(guard);
         // A partition that fails here keeps its open transaction, so `complete` tries its marker again.
-        let _ = self.sync_partitions(operation, unmarked, |partition| append_marker(partition, producer, true));
+        let _ = self.sync_partitions(operation, unmarked, &|partition| append_marker(partition, producer, true));
 
         let is_committed = is_committed?;
         let mut guard = operation.lock();

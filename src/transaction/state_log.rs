@@ -129,28 +129,19 @@ impl Replay for ReplayedTransactions {
             return Ok(());
         };
         let metadata = TransactionMetadata::decode(value).map_err(|why| why.to_string())?;
-        let metadata = metadata.ok_or(
+        let mut metadata = metadata.ok_or(
             "the transaction state record has an unknown version or state; a newer version may have written it",
         )?;
         let header = |name| record.headers().get(name)?.value();
-        let former = header(PREVIOUS_PRODUCER_HEADER).and_then(decode_previous_producer);
-        let acknowledged = header(ACKNOWLEDGED_RANGES_HEADER)
+        metadata.previous_producer = header(PREVIOUS_PRODUCER_HEADER).and_then(decode_previous_producer);
+        metadata.acknowledged_ranges = header(ACKNOWLEDGED_RANGES_HEADER)
             .and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
         #[cfg(test)]
         let header = |name| header(name).filter(|_| name != super::staged_commit_tests::IGNORED_HEADER.get());
         let ends = |name| header(name).map(RecordEnds::decode).transpose().map_err(|why| why.to_string());
-        let staged_ends = ends(STAGED_HEADER)?.unwrap_or_default();
-        let committed_ends = ends(COMMITTED_HEADER)?.unwrap_or_default();
-        self.0.insert(
-            id.to_owned(),
-            TransactionMetadata {
-                previous_producer: former,
-                acknowledged_ranges: acknowledged,
-                staged_ends,
-                committed_ends,
-                ..metadata
-            },
-        );
+        metadata.staged_ends = ends(STAGED_HEADER)?.unwrap_or_default();
+        metadata.committed_ends = ends(COMMITTED_HEADER)?.unwrap_or_default();
+        self.0.insert(id.to_owned(), metadata);
         Ok(())
     }
 }

@@ -166,33 +166,17 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     ) -> Result<R> {
         // The buffer is taken out of the thread-local while in use, because a serializer may itself send a record.
         let mut scratch = SCRATCH.take();
-        let outcome = self.serialize_into_scratch(&record, &mut scratch).and_then(|non_null| {
+        let ScratchBuffers { key, value, headers: added } = &mut scratch;
+        let key = serialize_key_or_value("key", &*self.key, record.topic, added, record.key, key);
+        let outcome = key.and_then(|key| {
+            let value = serialize_key_or_value("value", &*self.value, record.topic, added, record.value, value)?;
             let mut headers = record.headers;
-            headers.extend(scratch.headers.iter());
-            send(ProducerRecord {
-                topic: record.topic,
-                partition: record.partition,
-                timestamp: record.timestamp,
-                key: non_null.key.then_some(scratch.key.as_slice()),
-                value: non_null.value.then_some(scratch.value.as_slice()),
-                headers,
-                durability: record.durability,
-            })
+            headers.extend(added.iter());
+            let Record { topic, partition, timestamp, durability, .. } = record;
+            send(ProducerRecord { topic, partition, timestamp, key, value, headers, durability })
         });
         scratch.recycle();
         outcome
-    }
-
-    fn serialize_into_scratch(
-        &self,
-        record: &Record<'_, K, V>,
-        scratch: &mut ScratchBuffers,
-    ) -> Result<KeyValuePresence> {
-        let ScratchBuffers { key, value, headers } = scratch;
-        Ok(KeyValuePresence {
-            key: serialize_key_or_value("key", &*self.key, record.topic, headers, record.key, key)?,
-            value: serialize_key_or_value("value", &*self.value, record.topic, headers, record.value, value)?,
-        })
     }
 }
 
@@ -242,24 +226,18 @@ impl<K: ?Sized, V: ?Sized> Deref for Producer<K, V> {
     }
 }
 
-/// Whether a record's key and value are non-null.
-struct KeyValuePresence {
-    key: bool,
-    value: bool,
-}
-
-/// Serializes a key or a value into `out`. Returns false if it is null.
-fn serialize_key_or_value<T: ?Sized>(
+/// Serializes a key or a value into `out`. Returns its bytes, or `None` if it is null.
+fn serialize_key_or_value<'o, T: ?Sized>(
     origin: &'static str,
     serializer: &dyn Serializer<T>,
     topic: &str,
     headers: &mut AddedHeaders,
     part: Option<&T>,
-    out: &mut Vec<u8>,
-) -> Result<bool> {
-    let Some(part) = part.filter(|part| !serializer.is_null(part)) else { return Ok(false) };
+    out: &'o mut Vec<u8>,
+) -> Result<Option<&'o [u8]>> {
+    let Some(part) = part.filter(|part| !serializer.is_null(part)) else { return Ok(None) };
     match serializer.serialize(topic, headers, part, out) {
-        Ok(()) => Ok(true),
+        Ok(()) => Ok(Some(out)),
         Err(source) => Err(serialization_error(origin, topic, source)),
     }
 }

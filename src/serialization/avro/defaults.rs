@@ -1,9 +1,10 @@
 //! Binary encoding of the default values of fields.
 
 use apache_avro::Schema;
-use apache_avro::schema::{InnerDecimalSchema, NamesRef, UuidSchema};
+use apache_avro::schema::NamesRef;
 use serde_json::Value;
 
+use super::resolution::{BaseType, base_type};
 use super::translation::put_varint;
 
 /// The maximum nesting depth of a default value. Without a limit, a record whose default contains itself would recurse
@@ -31,64 +32,42 @@ fn encode_default(
     if NESTING_DEPTH_MAX < depth {
         return Err("the default value contains itself".to_owned());
     }
-    match schema {
-        Schema::Ref { name } => {
-            encode_default(
-                names.get(name).ok_or_else(|| format!("{name} is not defined"))?,
-                names,
-                default,
-                out,
-                depth + 1,
-            )?;
+    if let Schema::Ref { name } = schema {
+        let named = names.get(name).ok_or_else(|| format!("{name} is not defined"))?;
+        return encode_default(named, names, default, out, depth + 1);
+    }
+    match base_type(schema) {
+        BaseType::Null => default.as_null().ok_or_else(mismatch)?,
+        BaseType::Boolean => out.push(default.as_bool().ok_or_else(mismatch)?.into()),
+        BaseType::Int | BaseType::Long => put_varint(default.as_i64().ok_or_else(mismatch)?, out),
+        BaseType::Float => out.extend((default.as_f64().ok_or_else(mismatch)? as f32).to_le_bytes()),
+        BaseType::Double => out.extend(default.as_f64().ok_or_else(mismatch)?.to_le_bytes()),
+        BaseType::String => put_length_prefixed(default.as_str().ok_or_else(mismatch)?.as_bytes(), out),
+        BaseType::Bytes => put_length_prefixed(&json_to_bytes(default).ok_or_else(mismatch)?, out),
+        BaseType::Fixed(fixed) => {
+            let fits = |bytes: &Vec<u8>| bytes.len() == fixed.size || matches!(schema, Schema::Decimal(_));
+            out.extend(json_to_bytes(default).filter(fits).ok_or_else(mismatch)?);
         }
-        Schema::Null => default.as_null().ok_or_else(mismatch)?,
-        Schema::Boolean => out.push(default.as_bool().ok_or_else(mismatch)?.into()),
-        Schema::Int
-        | Schema::Date
-        | Schema::TimeMillis
-        | Schema::Long
-        | Schema::TimeMicros
-        | Schema::TimestampMillis
-        | Schema::TimestampMicros
-        | Schema::TimestampNanos
-        | Schema::LocalTimestampMillis
-        | Schema::LocalTimestampMicros
-        | Schema::LocalTimestampNanos => put_varint(default.as_i64().ok_or_else(mismatch)?, out),
-        Schema::Float => out.extend((default.as_f64().ok_or_else(mismatch)? as f32).to_le_bytes()),
-        Schema::Double => out.extend(default.as_f64().ok_or_else(mismatch)?.to_le_bytes()),
-        Schema::String | Schema::Uuid(UuidSchema::String) => {
-            put_length_prefixed(default.as_str().ok_or_else(mismatch)?.as_bytes(), out)
-        }
-        Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => {
-            put_length_prefixed(&json_to_bytes(default).ok_or_else(mismatch)?, out);
-        }
-        Schema::Decimal(decimal) => match &decimal.inner {
-            InnerDecimalSchema::Bytes => put_length_prefixed(&json_to_bytes(default).ok_or_else(mismatch)?, out),
-            InnerDecimalSchema::Fixed(_) => out.extend(json_to_bytes(default).ok_or_else(mismatch)?),
-        },
-        Schema::Fixed(fixed) | Schema::Duration(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) => {
-            out.extend(json_to_bytes(default).filter(|bytes| bytes.len() == fixed.size).ok_or_else(mismatch)?);
-        }
-        Schema::Enum(symbols) => {
+        BaseType::Enum(symbols) => {
             let number = symbols.symbols.iter().position(|symbol| Some(symbol.as_str()) == default.as_str());
             put_count(number.ok_or_else(mismatch)?, out);
         }
-        Schema::Array(array) => {
+        BaseType::Array(items) => {
             let elements = default.as_array().ok_or_else(mismatch)?;
             put_count(elements.len(), out);
-            elements.iter().try_for_each(|element| encode_default(&array.items, names, element, out, depth + 1))?;
+            elements.iter().try_for_each(|element| encode_default(items, names, element, out, depth + 1))?;
             put_array_or_map_terminator(elements.len(), out);
         }
-        Schema::Map(map) => {
+        BaseType::Map(values) => {
             let entries = default.as_object().ok_or_else(mismatch)?;
             put_count(entries.len(), out);
             for (key, value) in entries {
                 put_length_prefixed(key.as_bytes(), out);
-                encode_default(&map.types, names, value, out, depth + 1)?;
+                encode_default(values, names, value, out, depth + 1)?;
             }
             put_array_or_map_terminator(entries.len(), out);
         }
-        Schema::Union(union) => {
+        BaseType::Union(union) => {
             let start = out.len();
             let mut fits = |(number, variant): (usize, &Schema)| {
                 out.truncate(start);
@@ -97,7 +76,7 @@ fn encode_default(
             };
             union.variants().iter().enumerate().find(|branch| fits(*branch)).ok_or_else(mismatch)?;
         }
-        Schema::Record(record) => {
+        BaseType::Record(record) => {
             let values = default.as_object().ok_or_else(mismatch)?;
             for field in &record.fields {
                 let value = values.get(&field.name).or(field.default.as_ref()).ok_or_else(mismatch)?;

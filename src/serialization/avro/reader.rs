@@ -8,13 +8,12 @@
 use std::fmt::Display;
 
 use apache_avro::Schema;
-use apache_avro::schema::{
-    EnumSchema, InnerDecimalSchema, NamesRef, RecordSchema, SchemaKind, UnionSchema, UuidSchema,
-};
+use apache_avro::schema::{EnumSchema, NamesRef, RecordSchema, SchemaKind, UnionSchema, UuidSchema};
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, VariantAccess, Visitor};
 
 use super::parts::{CompoundAccess, CompoundKind};
+use super::resolution::{BaseType, base_type};
 use super::translation::{take, take_varint};
 
 /// The schema attribute that marks a record as a mere wrapper. Such a record is read as the value of its only field.
@@ -111,16 +110,9 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
 
     /// Reads an integer that the schema must declare as a `long` if `is_long` is set, and as an `int` otherwise.
     fn number<T: TryFrom<i64, Error: Display>>(mut self, is_long: bool, expected: &str) -> ReadResult<T> {
-        let fits = match self.schema {
-            Schema::Int | Schema::Date | Schema::TimeMillis => !is_long,
-            Schema::Long
-            | Schema::TimeMicros
-            | Schema::TimestampMillis
-            | Schema::TimestampMicros
-            | Schema::TimestampNanos
-            | Schema::LocalTimestampMillis
-            | Schema::LocalTimestampMicros
-            | Schema::LocalTimestampNanos => is_long,
+        let fits = match base_type(self.schema) {
+            BaseType::Int => !is_long,
+            BaseType::Long => is_long,
             _ => false,
         };
         if fits { T::try_from(self.read_long()?).map_err(Error::custom) } else { Err(self.type_mismatch(expected)) }
@@ -232,36 +224,24 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let mut this = self.select_branch()?;
-        match this.schema {
-            Schema::Null => this.deserialize_unit(visitor),
-            Schema::Boolean => this.deserialize_bool(visitor),
-            Schema::Int | Schema::Date | Schema::TimeMillis => this.deserialize_i32(visitor),
-            Schema::Long
-            | Schema::TimeMicros
-            | Schema::TimestampMillis
-            | Schema::TimestampMicros
-            | Schema::TimestampNanos
-            | Schema::LocalTimestampMillis
-            | Schema::LocalTimestampMicros
-            | Schema::LocalTimestampNanos => this.deserialize_i64(visitor),
-            Schema::Float => this.deserialize_f32(visitor),
-            Schema::Double => this.deserialize_f64(visitor),
-            Schema::String | Schema::Uuid(UuidSchema::String) => this.deserialize_string(visitor),
-            Schema::Bytes
-            | Schema::Fixed(_)
-            | Schema::Decimal(_)
-            | Schema::BigDecimal
-            | Schema::Uuid(_)
-            | Schema::Duration(_) => this.deserialize_byte_buf(visitor),
-            Schema::Array(_) => this.deserialize_seq(visitor),
-            Schema::Record(record) if has_attribute(record, TUPLE) => {
+        match base_type(this.schema) {
+            BaseType::Null => this.deserialize_unit(visitor),
+            BaseType::Boolean => this.deserialize_bool(visitor),
+            BaseType::Int => this.deserialize_i32(visitor),
+            BaseType::Long => this.deserialize_i64(visitor),
+            BaseType::Float => this.deserialize_f32(visitor),
+            BaseType::Double => this.deserialize_f64(visitor),
+            BaseType::String => this.deserialize_string(visitor),
+            BaseType::Bytes | BaseType::Fixed(_) => this.deserialize_byte_buf(visitor),
+            BaseType::Array(_) => this.deserialize_seq(visitor),
+            BaseType::Record(record) if has_attribute(record, TUPLE) => {
                 this.deserialize_tuple(record.fields.len(), visitor)
             }
-            Schema::Map(_) | Schema::Record(_) => this.deserialize_map(visitor),
+            BaseType::Map(_) | BaseType::Record(_) => this.deserialize_map(visitor),
             // Visit the symbol as a string, as in JSON. Callers of `deserialize_any`, such as flattened structs, cannot
             // accept an enum.
-            Schema::Enum(symbols) => visitor.visit_str(this.read_enum_symbol(symbols)?),
-            Schema::Union(_) | Schema::Ref { .. } => Err(this.type_mismatch("a type")), // a union cannot contain a union
+            BaseType::Enum(symbols) => visitor.visit_str(this.read_enum_symbol(symbols)?),
+            BaseType::Union(_) => Err(this.type_mismatch("a type")), // a union cannot contain a union
         }
     }
 
@@ -313,16 +293,11 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let mut this = self.select_branch()?;
-        let fixed = match this.schema {
-            Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => None,
-            Schema::Decimal(decimal) => match &decimal.inner {
-                InnerDecimalSchema::Bytes => None,
-                InnerDecimalSchema::Fixed(fixed) => Some(fixed.size),
-            },
-            Schema::Fixed(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) | Schema::Duration(fixed) => Some(fixed.size),
-            _ => return Err(this.type_mismatch("bytes")),
+        let bytes = match base_type(this.schema) {
+            BaseType::Bytes => this.read_length_prefixed(),
+            BaseType::Fixed(fixed) => this.take(fixed.size),
+            _ => Err(this.type_mismatch("bytes")),
         };
-        let bytes = if let Some(len) = fixed { this.take(len) } else { this.read_length_prefixed() };
         visitor.visit_byte_buf(bytes?.to_vec())
     }
 

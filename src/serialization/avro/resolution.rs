@@ -89,17 +89,10 @@ impl Resolution {
         let undefined = |error: apache_avro::Error| error.to_string();
         let (written, read) =
             (writer.all_named_types().map_err(undefined)?, reader.all_named_types().map_err(undefined)?);
-        let mut comparison = SchemaResolver {
-            writer_names: written.get_names(),
-            reader_names: read.get_names(),
-            records: Vec::new(),
-            record_indexes: HashMap::new(),
-            incompatibility_of_some_values: None,
-        };
-        let root = comparison.resolve_schema_pair(
-            WriterOrReader::Writer.with(writer.schema()),
-            WriterOrReader::Reader.with(reader.schema()),
-        )?;
+        let mut comparison = SchemaResolver::default();
+        let writer = Scoped { schema: writer.schema(), names: written.get_names() };
+        let reader = Scoped { schema: reader.schema(), names: read.get_names() };
+        let root = comparison.resolve_schema_pair(writer, reader)?;
         Ok(Resolution {
             root,
             records: comparison.records,
@@ -113,39 +106,32 @@ impl Resolution {
     }
 }
 
-/// Says whether named-type references are looked up in the writer schema or in the reader schema. To skip a field that
-/// the reader lacks, the field's schema is resolved against itself, so both sides then use the writer schema.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum WriterOrReader {
-    Writer,
-    Reader,
+/// A part of the writer's or the reader's schema, with the named types of that schema. To skip a field that the reader
+/// lacks, the field's schema is resolved against itself, so both sides then have the writer's names.
+#[derive(Clone, Copy)]
+struct Scoped<'s, T = &'s Schema> {
+    schema: T,
+    names: &'s NamesRef<'s>,
 }
 
-/// A schema or record type, tagged with whether its named-type references are looked up in the writer schema or in the
-/// reader schema.
-struct SchemaWithSide<'s, T = Schema> {
-    schema: &'s T,
-    side: WriterOrReader,
-}
-
-// Implemented by hand, because the derives would require `T: Copy`.
-impl<T> Clone for SchemaWithSide<'_, T> {
-    fn clone(&self) -> Self {
-        *self
+impl<'s, T> Scoped<'s, T> {
+    /// Returns another part of the same schema.
+    fn with<U>(self, schema: U) -> Scoped<'s, U> {
+        Scoped { schema, names: self.names }
     }
 }
 
-impl<T> Copy for SchemaWithSide<'_, T> {}
-
-impl WriterOrReader {
-    fn with<T>(self, schema: &T) -> SchemaWithSide<'_, T> {
-        SchemaWithSide { schema, side: self }
+impl<'s> Scoped<'s> {
+    fn follow_named_reference(self) -> Result<&'s Schema, String> {
+        match self.schema {
+            Schema::Ref { name } => self.names.get(name).copied().ok_or_else(|| format!("{name} is not defined")),
+            schema => Ok(schema),
+        }
     }
 }
 
-struct SchemaResolver<'s> {
-    writer_names: &'s NamesRef<'s>,
-    reader_names: &'s NamesRef<'s>,
+#[derive(Default)]
+struct SchemaResolver {
     records: Vec<RecordResolution>,
     /// The index in `records` of each pair of records that was or is being compared, keyed by their addresses.
     record_indexes: HashMap<[*const RecordSchema; 2], usize>,
@@ -154,7 +140,7 @@ struct SchemaResolver<'s> {
 
 /// The underlying type of a schema, without its logical type and with references resolved.
 #[derive(Clone, Copy)]
-enum BaseType<'s> {
+pub(super) enum BaseType<'s> {
     Null,
     Boolean,
     Int,
@@ -171,32 +157,17 @@ enum BaseType<'s> {
     Record(&'s RecordSchema),
 }
 
-impl<'s> SchemaResolver<'s> {
-    fn follow_named_reference(
-        &self,
-        SchemaWithSide { schema, side }: SchemaWithSide<'s>,
-    ) -> Result<&'s Schema, String> {
-        let names = if side == WriterOrReader::Writer { self.writer_names } else { self.reader_names };
-        match schema {
-            Schema::Ref { name } => names.get(name).copied().ok_or_else(|| format!("{name} is not defined")),
-            schema => Ok(schema),
-        }
-    }
-
-    fn resolve_schema_pair(
-        &mut self,
-        writer: SchemaWithSide<'s>,
-        reader: SchemaWithSide<'s>,
-    ) -> Result<ResolutionStep, String> {
-        let (writer_names, reader_names) = (self.follow_named_reference(writer)?, self.follow_named_reference(reader)?);
-        let (from, to) = (base_type(writer_names), base_type(reader_names));
+impl SchemaResolver {
+    fn resolve_schema_pair(&mut self, writer: Scoped<'_>, reader: Scoped<'_>) -> Result<ResolutionStep, String> {
+        let (written, read) = (writer.follow_named_reference()?, reader.follow_named_reference()?);
+        let (from, to) = (base_type(written), base_type(read));
         if let BaseType::Union(union) = from {
-            return self.resolve_writer_union(union, writer.side, reader);
+            return self.resolve_writer_union(writer.with(union), reader);
         }
         if let BaseType::Union(union) = to {
-            return self.choose_reader_union_branch(writer, union, reader.side);
+            return self.choose_reader_union_branch(writer, reader.with(union));
         }
-        if let Some(difference) = logical_type_conflict(writer_names, reader_names) {
+        if let Some(difference) = logical_type_conflict(written, read) {
             return Err(difference);
         }
         Ok(match (from, to) {
@@ -212,44 +183,43 @@ impl<'s> SchemaResolver<'s> {
             (BaseType::Double, BaseType::Double) => ResolutionStep::CopyBytes(size_of::<f64>()),
             (BaseType::Bytes | BaseType::String, BaseType::Bytes | BaseType::String) => ResolutionStep::LengthPrefixed,
             (BaseType::Fixed(from), BaseType::Fixed(to)) => {
-                check_names(writer_names, reader_names)?;
+                check_names(written, read)?;
                 if from.size != to.size {
                     return Err(format!("{} has {} bytes, and {} are expected", from.name, from.size, to.size));
                 }
                 ResolutionStep::CopyBytes(from.size)
             }
             (BaseType::Enum(from), BaseType::Enum(to)) => {
-                check_names(writer_names, reader_names)?;
+                check_names(written, read)?;
                 self.resolve_enum_symbols(from, to)
             }
             (BaseType::Array(from), BaseType::Array(to)) => ResolutionStep::Array(
-                self.resolve_schema_pair(writer.side.with(from), reader.side.with(to))
+                self.resolve_schema_pair(writer.with(from), reader.with(to))
                     .map_err(prefix_error("an element"))?
                     .into(),
             ),
             (BaseType::Map(from), BaseType::Map(to)) => ResolutionStep::Map(
-                self.resolve_schema_pair(writer.side.with(from), reader.side.with(to))
+                self.resolve_schema_pair(writer.with(from), reader.with(to))
                     .map_err(prefix_error("a value of a map"))?
                     .into(),
             ),
             (BaseType::Record(from), BaseType::Record(to)) => {
-                check_names(writer_names, reader_names)?;
-                self.resolve_record(writer.side.with(from), reader.side.with(to))?
+                check_names(written, read)?;
+                self.resolve_record(writer.with(from), reader.with(to))?
             }
-            _ => return Err(format!("{writer_names} was written, and {reader_names} is expected")),
+            _ => return Err(format!("{written} was written, and {read} is expected")),
         })
     }
 
     /// Resolves each branch of the writer's union. It fails only if no branch can be read.
     fn resolve_writer_union(
         &mut self,
-        union: &'s UnionSchema,
-        side: WriterOrReader,
-        reader: SchemaWithSide<'s>,
+        union: Scoped<'_, &UnionSchema>,
+        reader: Scoped<'_>,
     ) -> Result<ResolutionStep, String> {
         let (mut steps, mut first_error) = (Vec::new(), None);
-        for variant in union.variants() {
-            steps.push(self.resolve_schema_pair(side.with(variant), reader).unwrap_or_else(|reason| {
+        for variant in union.schema.variants() {
+            steps.push(self.resolve_schema_pair(union.with(variant), reader).unwrap_or_else(|reason| {
                 first_error.get_or_insert_with(|| reason.clone());
                 ResolutionStep::Incompatible(reason)
             }));
@@ -267,23 +237,22 @@ impl<'s> SchemaResolver<'s> {
     /// that matches.
     fn choose_reader_union_branch(
         &mut self,
-        writer: SchemaWithSide<'s>,
-        union: &'s UnionSchema,
-        side: WriterOrReader,
+        writer: Scoped<'_>,
+        union: Scoped<'_, &UnionSchema>,
     ) -> Result<ResolutionStep, String> {
-        let writer_names = self.follow_named_reference(writer)?;
+        let written = writer.follow_named_reference()?;
         let mut order = Vec::new();
-        for (index, variant) in union.variants().iter().enumerate() {
-            let reader_names = self.follow_named_reference(side.with(variant))?;
-            let same_type = discriminant(&base_type(writer_names)) == discriminant(&base_type(reader_names));
-            let same_name = writer_names.name() == reader_names.name();
+        for (index, variant) in union.schema.variants().iter().enumerate() {
+            let read = union.with(variant).follow_named_reference()?;
+            let same_type = discriminant(&base_type(written)) == discriminant(&base_type(read));
+            let same_name = written.name() == read.name();
             order.push((!(same_type && same_name), !same_type, index, variant));
         }
         order.sort_by_key(|(other_name, other_type, index, _)| (*other_name, *other_type, *index));
         let mut reasons = Vec::new();
         for (.., index, variant) in order {
             let partial_incompatibility = self.incompatibility_of_some_values.clone();
-            match self.resolve_schema_pair(writer, side.with(variant)) {
+            match self.resolve_schema_pair(writer, union.with(variant)) {
                 Ok(step) => return Ok(ResolutionStep::Branch(i64::try_from(index).unwrap_or_default(), step.into())),
                 Err(reason) => reasons.push(reason),
             }
@@ -309,8 +278,8 @@ impl<'s> SchemaResolver<'s> {
 
     fn resolve_record(
         &mut self,
-        writer: SchemaWithSide<'s, RecordSchema>,
-        reader: SchemaWithSide<'s, RecordSchema>,
+        writer: Scoped<'_, &RecordSchema>,
+        reader: Scoped<'_, &RecordSchema>,
     ) -> Result<ResolutionStep, String> {
         let (from, to) = (writer.schema, reader.schema);
         let pair = [from_ref(from), from_ref(to)];
@@ -337,11 +306,10 @@ impl<'s> SchemaResolver<'s> {
 
     fn resolve_record_fields(
         &mut self,
-        writer: SchemaWithSide<'s, RecordSchema>,
-        reader: SchemaWithSide<'s, RecordSchema>,
+        writer: Scoped<'_, &RecordSchema>,
+        reader: Scoped<'_, &RecordSchema>,
     ) -> Result<RecordResolution, String> {
-        let SchemaWithSide { schema: from, side: writer_names } = writer;
-        let SchemaWithSide { schema: to, side: reader_names } = reader;
+        let (from, to) = (writer.schema, reader.schema);
         // Find the writer's field by name or alias. Names and aliases are unique within a schema.
         let named = |name: &String| from.fields.iter().position(|field| field.name == *name);
         let source = |field: &RecordField| named(&field.name).or_else(|| field.aliases.iter().find_map(named));
@@ -351,11 +319,8 @@ impl<'s> SchemaResolver<'s> {
             field_sources.push(match (source, &field.default) {
                 (Some(source), _) => FieldSource::Written(*source),
                 (None, Some(default)) => {
-                    let names =
-                        if reader_names == WriterOrReader::Writer { self.writer_names } else { self.reader_names };
-                    FieldSource::Default(
-                        default_bytes(&field.schema, names, default).map_err(prefix_error(&field.name))?,
-                    )
+                    let bytes = default_bytes(&field.schema, reader.names, default);
+                    FieldSource::Default(bytes.map_err(prefix_error(&field.name))?)
                 }
                 (None, None) => {
                     return Err(format!(
@@ -368,8 +333,8 @@ impl<'s> SchemaResolver<'s> {
         let mut steps = Vec::new();
         for (number, field) in from.fields.iter().enumerate() {
             let target = sources.iter().position(|source| *source == Some(number));
-            let reader = target.and_then(|target| to.fields.get(target)).map(|field| reader_names.with(&field.schema));
-            let writer = writer_names.with(&field.schema);
+            let reader = target.and_then(|target| to.fields.get(target)).map(|field| reader.with(&field.schema));
+            let writer = writer.with(&field.schema);
             steps.push(self.resolve_schema_pair(writer, reader.unwrap_or(writer)).map_err(prefix_error(&field.name))?);
         }
         let in_order = sources.len() == from.fields.len()
@@ -378,7 +343,7 @@ impl<'s> SchemaResolver<'s> {
     }
 }
 
-fn base_type(schema: &Schema) -> BaseType<'_> {
+pub(super) fn base_type(schema: &Schema) -> BaseType<'_> {
     match schema {
         Schema::Null | Schema::Ref { .. } => BaseType::Null, // references are already resolved
         Schema::Boolean => BaseType::Boolean,
@@ -430,22 +395,9 @@ fn logical_type_conflict(written: &Schema, read: &Schema) -> Option<String> {
 }
 
 fn is_logical(schema: &Schema) -> bool {
-    matches!(
-        schema,
-        Schema::Decimal(_)
-            | Schema::BigDecimal
-            | Schema::Uuid(_)
-            | Schema::Date
-            | Schema::TimeMillis
-            | Schema::TimeMicros
-            | Schema::TimestampMillis
-            | Schema::TimestampMicros
-            | Schema::TimestampNanos
-            | Schema::LocalTimestampMillis
-            | Schema::LocalTimestampMicros
-            | Schema::LocalTimestampNanos
-            | Schema::Duration(_)
-    )
+    let is_time =
+        matches!(base_type(schema), BaseType::Int | BaseType::Long) && !matches!(schema, Schema::Int | Schema::Long);
+    is_time || matches!(schema, Schema::Decimal(_) | Schema::BigDecimal | Schema::Uuid(_) | Schema::Duration(_))
 }
 
 /// Checks that two named types match. They do if their names are equal, ignoring namespaces, or if the reader has the
