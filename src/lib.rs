@@ -101,6 +101,7 @@ mod clock;
 mod collections;
 pub mod config;
 pub mod consumer;
+mod entries;
 mod error;
 pub mod fetch;
 #[cfg(feature = "_fuzzing")]

@@ -29,6 +29,7 @@ mod possible_losses;
 mod read_only;
 mod schemas;
 
+pub(crate) use crate::topic::store_settings;
 pub use admin::compaction::Compacted;
 pub use admin::groups::OffsetReset;
 pub(crate) use append_watch::WatchPartitions;
@@ -38,8 +39,7 @@ pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
 pub(crate) use directory::backup_export::{BackupExport, ExportGuard};
 pub(crate) use directory::backup_target::{BackupTarget, resolve_symlinks};
 pub(crate) use directory::data_directory::LOCK_RETRY_INTERVAL;
-pub(crate) use directory::image::{finish_restore, has_data, is_image_file, with_image};
-pub(crate) use directory::settings_file::store_settings;
+pub(crate) use directory::image::{finish_restore, has_data, with_image};
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;

@@ -5,14 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::clock::{Clock, SystemClock};
+use crate::entries::{CLEAN_SHUTDOWN, identifies_data_directory};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::OnMissingFiles;
 use crate::sync::Arc;
 use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker};
-use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, JournalReplay, identifies_data_directory, reject_incomplete_backup,
-    replay_journals,
-};
+use crate::topic::{DataDirectoryLock, JournalReplay, reject_incomplete_backup, replay_journals};
 
 /// A data directory that no broker has open. A repair locks it, and an application that starts waits for that. A preview lets the
 /// application start, and [fails](LockedDirectory::check_still_closed) instead.

@@ -19,12 +19,12 @@
 use std::io;
 
 use super::flush::checkpoint::Checkpoint;
-use super::journal::CLEAN_SHUTDOWN;
 use super::log::{DamagedRange, Log, LogContext, RecoveredState};
 use super::recovery::missing_segments::MissingSegment;
 use super::recovery::recover::corruption_error;
 use super::recovery::swap_files::{SwapRecoveryPlan, find_discarded_segments};
 use super::view::SegmentList;
+use crate::entries::{CLEAN_SHUTDOWN, PARTITION_METADATA_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
     ExpectedOffsets, SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
@@ -468,9 +468,6 @@ fn describe_short_log(durable: Offset) -> String {
          {durable}"
     )
 }
-
-/// Name of Kafka's file with the topic id, which never changes during the life of a partition.
-pub(crate) const PARTITION_METADATA_FILE: &str = "partition.metadata";
 
 fn read_partition_metadata(context: &LogContext) -> Result<Vec<u8>> {
     let read = || -> io::Result<Vec<u8>> {

@@ -8,11 +8,9 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::entries::LEADER_EPOCH_FILE;
 use crate::sys::{Disk, OpenMode, SyncPoint, write_atomically};
 use crate::types::Offset;
-
-/// Name of the leader epoch file in a partition's directory.
-pub(crate) const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 
 /// Maximum number of bytes that are read from the leader epoch file. It is enough for hundreds of thousands of epochs.
 const FILE_BYTES_MAX: usize = 1 << 24;

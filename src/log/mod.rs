@@ -1,15 +1,6 @@
 //! The log of one partition: a sequence of segments, of which the last one is appended to.
 //!
-//! # Files in the partition's directory
-//!
-//! | file | content |
-//! |---|---|
-//! | `<base>.log`, `.index`, `.timeindex` | the segments, see [`crate::segment`] |
-//! | `<offset>.snapshot` | the state of idempotent producers, see [`producer::manager`] |
-//! | `<base>.txnindex` | aborted transactions, see [`producer::txn_index`] |
-//! | `leader-epoch-checkpoint` | the leader epochs, see [`leader_epochs`] |
-//! | `thalweg-checkpoint` and its `.copy` | how far the log is known to be durable, see [`flush::checkpoint`] |
-//! | `<base>.log.<position>.corrupt`, `<base>.log.corrupt` | bytes that recovery removed and could not explain |
+//! [`crate::entries`] lists the files in the partition's directory.
 //!
 //! # Components
 //!
@@ -75,8 +66,8 @@ mod writer;
 
 pub(crate) use backup::{copy_backup_file, write_backup_file};
 pub(crate) use clean::{
-    COMPACTION_PROGRESS_FILE, CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats,
-    CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
+    CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle,
+    SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 pub(crate) use counts::LogCounts;
 pub(crate) use cut::{CutInstant, DeletedSegments, LogCut};
@@ -91,27 +82,26 @@ pub(crate) use fetch::file_region::FileRegion;
 pub use fetch::list_offsets::{OffsetSpec, TimestampOffset};
 pub use fetch::read::Fetched;
 pub(crate) use fetch::read::{FetchBudget, FetchStopReason};
-pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint};
+pub(crate) use flush::checkpoint::Checkpoint;
 pub(crate) use flush::group_commit::SyncLeader;
-pub(crate) use follow::PARTITION_METADATA_FILE;
 pub(crate) use image::{CutSegment, LogMetadata, SegmentId, create_segment_copy};
 pub(crate) use journal::{
-    CLEAN_SHUTDOWN, JournalContent, JournalContext, JournalDirectory, JournalScope, JournaledLog, LogId, LogOwner,
-    OnMissingFiles, SharedJournal,
+    JournalContent, JournalContext, JournalDirectory, JournalScope, JournaledLog, LogId, LogOwner, OnMissingFiles,
+    SharedJournal,
 };
-pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
+pub(crate) use leader_epochs::LeaderEpochs;
 pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;
-pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
+pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot};
 pub(crate) use producer::state::ProducerBatch;
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind, DamageLocation};
 pub use recovery::losses::PossibleLoss;
-pub(crate) use recovery::losses::{EMPTIED_LOG_MESSAGE, LOSSES_FILE, LossRecorder, append_loss_line};
+pub(crate) use recovery::losses::{EMPTIED_LOG_MESSAGE, LossRecorder, append_loss_line};
 pub(crate) use recovery::missing_segments::MissingSegment;
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
-pub(crate) use recovery::swap_files::SwapRecoveryPlan;
+pub(crate) use recovery::swap_files::{SwapRecoveryPlan, is_segment_swap_temp_file};
 pub(crate) use recovery::torn_write::{
     SECTOR_BYTES, declared_batch_size, is_blank, is_explained_by_power_cut, is_noise,
 };

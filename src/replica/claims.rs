@@ -9,10 +9,10 @@ use super::format::{Claim, Epoch, Kind, ManifestHead, ObjectId, encode_object};
 use super::store::Objects;
 use super::threads::join;
 use super::{ReplicaFailure, replica_error, separate_damage};
+use crate::entries::{REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 use crate::error::{Error, Result};
 use crate::random::{random_u64, random_uuid};
 use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
-use crate::topic::{REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 
 /// A manifest, and the last of the points that build on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

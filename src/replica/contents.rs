@@ -12,10 +12,10 @@ use super::format::{
 use super::separate_damage;
 use super::store::Objects;
 use super::threads::map_in_parallel;
-use crate::broker::is_image_file;
+use crate::entries::{check_topic_name, is_image_file};
 use crate::error::{Error, Result};
 use crate::log::LogMetadata;
-use crate::topic::{MAX_PARTITIONS, SmallFiles, check_topic_name};
+use crate::topic::{MAX_PARTITIONS, SmallFiles};
 use crate::types::{Offset, TopicPartition};
 
 #[derive(Clone, Debug, Default)]

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use crate::entries::REPLICA_WRITER_TEMP;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, read_start, write_via_temporary};
-use crate::topic::REPLICA_WRITER_TEMP;
 
 /// The last byte is the version. A file of another version has no records.
 const MAGIC: &[u8] = b"thalwegN\x01";

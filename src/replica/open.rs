@@ -11,10 +11,10 @@ use super::{ReplicaFailure, replica_error};
 use crate::broker::{BackgroundMode, Broker, has_data, resolve_symlinks};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{BrokerConfig, ReplicaLocation};
+use crate::entries::{REPLICA_WRITER_FILE, RESTORES_FILE};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, RealDisk};
-use crate::topic::{REPLICA_WRITER_FILE, RESTORES_FILE};
 
 /// The disks and the clock of a machine, which a simulation replaces.
 #[derive(Clone)]

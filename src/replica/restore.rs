@@ -16,13 +16,14 @@ use super::{ReplicaFailure, failure_of, replica_error};
 use crate::broker::{BackgroundMode, BackupTarget, Broker, LOCK_RETRY_INTERVAL, finish_restore};
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
+use crate::entries::{META_PROPERTIES, REPLICA_STATE_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::encode;
 use crate::log::create_segment_copy;
 use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
 use crate::sync::{Arc, thread};
 use crate::sys::{Disk, OpenMode, SyncPoint};
-use crate::topic::{ImageTopics, META_PROPERTIES, REPLICA_STATE_FILE, create_partition_copy, is_internal};
+use crate::topic::{ImageTopics, create_partition_copy, is_internal};
 use crate::types::Timestamp;
 
 /// The number of packs in memory at a time.

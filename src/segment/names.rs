@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::entries::{OFFSET_DIGITS, leading_offset};
 use crate::types::Offset;
 
 /// The files of a segment, identified by their extension.
@@ -27,10 +28,7 @@ impl SegmentFile {
     /// Returns the base offset if `name` is exactly the name of a segment file of this kind.
     pub(crate) fn parse_base_offset(self, name: &str) -> Option<Offset> {
         let stem = name.strip_suffix(self.extension())?.strip_suffix('.')?;
-        if stem.len() != 20 || !stem.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        stem.parse().ok()
+        leading_offset(stem).filter(|_| stem.len() == OFFSET_DIGITS)
     }
 }
 

@@ -64,19 +64,17 @@ pub(crate) use file::pacer::IoPacer;
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::removal::remove_file_paced;
 pub(crate) use file::replace::{
-    SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, copy as copy_file_content,
-    create_temporary, describe_unparsable_file, read_start, replace_via_temporary, replace_with_copy, rewrite_in_place,
-    write_atomically, write_redundant_copy, write_via_temporary,
+    copy as copy_file_content, create_temporary, describe_unparsable_file, read_start, replace_via_temporary,
+    replace_with_copy, rewrite_in_place, write_atomically, write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::ParallelParts;
 pub(crate) use prefetch::{prefetch, prefetch_lines};
-pub(crate) use running_mark::{RUNNING_MARKER_FILE, RunningMarker};
+pub(crate) use running_mark::RunningMarker;
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
 pub(crate) use socket_access::{FileId, PeerRights};
 pub(crate) use space::reserve::{DiskSpaceReserve, is_disk_full_error};
-pub(crate) use space::spare_files::is_disk_reserve_file;
 pub use sync::sync_many::SyncMethod;
 #[cfg(not(feature = "simulation"))]
 pub(crate) use sync::sync_point::SyncPoint;

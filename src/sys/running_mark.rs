@@ -15,10 +15,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, OpenMode};
+use crate::entries::RUNNING_MARKER_FILE;
 use crate::sync::{Arc, Mutex};
-
-/// Name of the file that exists in the data directory while a broker has the directory open for writing.
-pub(crate) const RUNNING_MARKER_FILE: &str = "thalweg.running";
 
 /// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]

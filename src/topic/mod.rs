@@ -1,15 +1,6 @@
 //! Topics and their partitions: names, settings, files, waiting fetches and background work.
 //!
-//! # Files in the data directory
-//!
-//! | name | content |
-//! |---|---|
-//! | `<topic>.topic` | the topic's id, partition count and settings, see [`directory::topic_file`] |
-//! | `<topic>-<partition>/` | the partition's log, see [`crate::log`] |
-//! | `<topic>-0/thalweg-topic.copy` | a redundant copy of the topic file, used if the original is corrupt |
-//! | `<topic>-<partition>/partition.metadata` | Kafka's file with the topic id |
-//! | `<topic>-<partition>/leader-epoch-checkpoint` | Kafka's file with the leader epochs; initially only epoch 0 |
-//! | `<topic>-<partition>.<32 hex>-delete/` | a partition of a deleted topic that has yet to be removed |
+//! [`crate::entries`] lists the files, and [`directory::topic_file`] has the format of `<topic>.topic`.
 //!
 //! The topic file decides whether a topic exists. [`administration`] describes the steps of each topic change, and what
 //! a crash between them leaves. Log directories without a topic file were added from outside, and are imported as a
@@ -46,15 +37,6 @@ pub(crate) use create_if_missing::describe_or_create;
 pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
 pub(crate) use directory::backup::{create_partition_copy, reject_incomplete_backup};
 pub(crate) use directory::expected_topics::ExpectedTopic;
-pub(crate) use directory::file_names::{
-    BACKUP_EXPORT_PREFIX, BACKUP_MARKER, CLEAN_SHUTDOWN, DROPPED_JOBS_FILE, INCOMPLETE_BACKUP_MARKER,
-    INCOMPLETE_BACKUP_SUFFIX, KAFKA_CLEANER_CHECKPOINT, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS,
-    METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, REPLICA_STATE_FILE,
-    REPLICA_SWEEP_FILE, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP, SETTINGS,
-    SETTINGS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE,
-    WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties, topic_name_from_file_name,
-};
-pub(crate) use directory::file_names::{RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 pub(crate) use directory::image::{ChangeMark, DirectoryImage, ImageTopics, SmallFiles};
 pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};
 pub(crate) use directory::journaled_ends::JournaledEnds;
@@ -64,8 +46,11 @@ pub use directory::report::{BackupReport, RecoveryReport};
 pub(crate) use directory::restores::{
     CORRUPT_RESTORES_MESSAGE, GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid,
 };
+pub(crate) use directory::settings_file::{load_settings, store_settings};
 pub(crate) use directory::small_file::read_text;
-pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
+pub(crate) use directory::topic_file::{
+    TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, is_meta_properties,
+};
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 pub(crate) use fetch::append_watch::AppendWatch;
 pub(crate) use fetch::buffer::FetchBuffer;
@@ -85,8 +70,9 @@ pub(crate) use topic::{Topic, unknown_partition_error};
 pub(crate) use topic_map::TopicTotals;
 pub(crate) use topic_name::{
     GROUP_CONFIGS_TOPIC, JOBS_TOPIC, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
-    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, check_topic_name, imported_topic_config, is_internal,
-    is_kafka_internal_topic, parse_partition_dir,
+    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config, is_internal, is_kafka_internal_topic,
 };
 pub use topics::MAX_PARTITIONS;
 pub(crate) use topics::Topics;
+
+pub(crate) use crate::entries::{CLEAN_SHUTDOWN, DROPPED_JOBS_FILE, SOCKET, check_topic_name, parse_partition_dir};

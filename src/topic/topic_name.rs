@@ -1,13 +1,11 @@
-//! Validation of topic names, the names of internal topics, and the names of partition directories.
+//! The names of internal topics and of deleted partitions, and the rules for portable topic names.
 
 use uuid::Uuid;
 
 use crate::config::{CleanupPolicy, TopicConfig};
+use crate::entries::{DELETED_PARTITION, name_matches, parse_partition_dir};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::TopicPartition;
-
-/// Maximum length of a topic name in bytes (Kafka's `Topic.MAX_NAME_LENGTH`).
-const NAME_LEN_MAX: usize = 249;
 
 /// Maximum length of a directory name in bytes.
 const DIR_NAME_LEN_MAX: usize = 255;
@@ -66,24 +64,6 @@ pub(crate) fn imported_topic_config(topic: &str) -> TopicConfig {
     TopicConfig::new().cleanup_policy(policy).retention(None)
 }
 
-/// Fails for topic names that Kafka rejects.
-///
-/// The rules are those of Kafka's `Topic.validate`.
-pub(crate) fn check_topic_name(name: &str) -> Result<()> {
-    let reason = if name.is_empty() {
-        "it is empty"
-    } else if name == "." || name == ".." {
-        "\".\" and \"..\" are not allowed, because they refer to directories"
-    } else if name.len() > NAME_LEN_MAX {
-        "the name has more than 249 characters"
-    } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
-        "only the letters a to z and A to Z, digits, \".\", \"_\" and \"-\" are allowed"
-    } else {
-        return Ok(());
-    };
-    Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
-}
-
 /// Fails if the topic name cannot be used as a file name on every operating system. That includes a name that differs
 /// only in case from one of the `existing` topic names. `existing` must not contain `name` itself.
 ///
@@ -118,41 +98,20 @@ pub(super) fn deleted_dir_name(partition: &TopicPartition, unique: Uuid) -> Stri
     topic + &suffix
 }
 
-/// Returns whether this is the name of a deleted partition's directory, from thalweg or Kafka.
-pub(super) fn is_deleted_dir(name: &str) -> bool {
-    is_partition_dir_with_uuid_and_suffix(name, "-delete")
-}
-
 /// Returns the topic name, which may be truncated, and the partition number in the name of a deleted partition's directory.
 pub(super) fn parse_deleted_partition_dir(name: &str) -> Option<(&str, i32)> {
-    parse_partition_dir(name.rsplit_once('.').filter(|_| is_deleted_dir(name))?.0)
-}
-
-/// Returns whether this is the name of one of Kafka's `-future` or `-stray` directories, which thalweg ignores.
-pub(super) fn is_kafka_future_or_stray_dir(name: &str) -> bool {
-    is_partition_dir_with_uuid_and_suffix(name, "-future") || is_partition_dir_with_uuid_and_suffix(name, "-stray")
-}
-
-/// Returns whether `name` has the form `<topic>-<partition>.<32 hex><suffix>`.
-fn is_partition_dir_with_uuid_and_suffix(name: &str, suffix: &str) -> bool {
-    name.strip_suffix(suffix).and_then(|name| name.rsplit_once('.')).is_some_and(|(partition, unique)| {
-        let is_unique = unique.len() == 32 && unique.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_unique && parse_partition_dir(partition).is_some()
-    })
-}
-
-/// Parses the topic and the partition number from a directory name. The number follows the last `-`, as in Kafka's
-/// `LocalLog.parseTopicPartitionName`.
-pub(crate) fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
-    let (topic, partition) = name.rsplit_once('-')?;
-    check_topic_name(topic).ok()?;
-    let number: i32 = partition.parse().ok().filter(|number| 0 <= *number)?;
-    (partition == number.to_string()).then_some((topic, number))
+    parse_partition_dir(name.rsplit_once('.').filter(|_| name_matches(DELETED_PARTITION, name))?.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::{DATA_DIRECTORY, EntryKind, Use, check_topic_name};
+
+    fn is_kafka_future_or_stray_dir(name: &str) -> bool {
+        EntryKind::find(DATA_DIRECTORY, name)
+            .is_some_and(|kind| kind.usage == Use::Retired && kind.name != DELETED_PARTITION)
+    }
 
     #[test]
     fn topic_names_unusable_on_windows_or_macos_are_rejected() {
@@ -201,7 +160,7 @@ mod tests {
         let long = deleted_dir_name(&TopicPartition::new("x".repeat(249), 9999), unique);
         assert_eq!(long.len(), 255);
         for name in [&name, &long] {
-            assert!(is_deleted_dir(name) && !is_kafka_future_or_stray_dir(name), "{name}");
+            assert!(name_matches(DELETED_PARTITION, name) && !is_kafka_future_or_stray_dir(name), "{name}");
         }
         for suffix in ["-future", "-stray"] {
             assert!(is_kafka_future_or_stray_dir(&name.replace("-delete", suffix)), "{suffix}");
@@ -209,7 +168,7 @@ mod tests {
         for name in
             ["t-0-delete", "t-0.0f-delete", "t.00112233445566778899aabbccddeeff-delete", "t-0.x-delete", "-delete"]
         {
-            assert!(!is_deleted_dir(name), "{name}");
+            assert!(!name_matches(DELETED_PARTITION, name), "{name}");
         }
     }
 

@@ -8,34 +8,19 @@ use super::data_directory::{DataDirectory, write_clean_shutdown_marker_in};
 use crate::broker::Engine;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
+use crate::entries::{BACKUP_MARKER, META_PROPERTIES, RESTORES_FILE, copied_files, parse_partition_dir};
 use crate::error::{Error, Result};
 use crate::log::{
     DeletedSegments, JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file,
 };
 use crate::sync::{Arc, AtomicU64};
-use crate::sys::{Disk, OpenFiles, RUNNING_MARKER_FILE, SyncPoint, is_disk_reserve_file};
+use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
-    BACKUP_MARKER, BackupReport, CLEAN_SHUTDOWN, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout, ExpectedTopic,
-    FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, LOCK, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
-    RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_STATE_FILE, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE,
-    RESTORES_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
-    parse_partition_dir, topic_name_from_file_name,
+    BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, Flusher, JournalReplay,
+    TRANSACTION_STATE_TOPIC, Topics,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
-
-/// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
-/// records, a broker that opens the backup could expire data too early. Without Kafka's file, `verify` would take the gaps
-/// of Kafka's compaction for missing segments.
-pub(super) const COPIED_FILES: [&str; 7] = [
-    KAFKA_CLEANER_CHECKPOINT,
-    META_PROPERTIES,
-    RECOVERED_ENDS,
-    WALL_CLOCK_FILE,
-    RECOVERED_ENDS_COPY,
-    DROPPED_JOBS_FILE,
-    crate::log::LOSSES_FILE,
-];
 
 /// The limit on open files while the transactions of a backup are ended.
 const OPEN_FILES_MAX: usize = 8;
@@ -52,7 +37,7 @@ pub(in crate::broker) fn write_backup(
         let internal_topics = InternalTopics::of(|name| cut.has_topic(name));
         Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
-    for name in COPIED_FILES {
+    for name in copied_files() {
         let (from, to) = (directory.path.join(name), target.join(name));
         let exists = copy_backup_file(disk, &from, &to).map_err(|error| Error::io("copy", &to, error))?;
         if !exists && name == META_PROPERTIES {
@@ -96,31 +81,6 @@ pub(super) fn finish_copy(
     }
     write(RESTORES_FILE, restores)?; // only now, or ending the transactions would count as the first open
     write_clean_shutdown_marker_in(&**disk, target) // also syncs the directory
-}
-
-/// Returns whether writing a backup or a restore can create an entry with this name in its directory.
-pub(super) fn is_backup_entry(name: &str) -> bool {
-    COPIED_FILES.contains(&name)
-        || [
-            BACKUP_MARKER,
-            RESTORES_FILE,
-            CLEAN_SHUTDOWN,
-            TEMP_FILE_NAME,
-            ON_DEMAND_TOPIC_TEMP,
-            WALL_CLOCK_TEMP,
-            RESTORES_TEMP,
-            REPLICA_STATE_FILE,
-            REPLICA_WRITER_FILE,
-            REPLICA_WRITER_TEMP,
-            LOCK,
-            RUNNING_MARKER_FILE,
-        ]
-        .contains(&name)
-        || is_disk_reserve_file(name)
-        || parse_partition_dir(name).is_some()
-        || topic_name_from_file_name(name).is_some()
-        || is_backup_export(name)
-        || ExpectedTopic::ALL.iter().any(|topic| topic.marker == name)
 }
 
 /// Runs the recovery of transactions on the backup in `target`. A cut can fall between the markers of a commit, and only a broker

@@ -10,11 +10,12 @@ use super::backup::{verify_logs, write_backup};
 use super::backup_target::staging_name;
 use super::data_directory::DataDirectory;
 use crate::broker::Engine;
+use crate::entries::{BACKUP_EXPORT, BACKUP_EXPORT_PREFIX, name_matches};
 use crate::error::{Error, Result};
 use crate::ipc::wire_struct;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint, copy_file_content, is_readable_by_owner_of};
-use crate::topic::{BACKUP_EXPORT_PREFIX, BackupReport, is_backup_export};
+use crate::topic::BackupReport;
 
 /// Removes an exported backup when it is dropped.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ impl BackupExport {
     pub(crate) fn copy_to(&self, disk: &dyn Disk, data_directory: &Path, target: &Path) -> Result<BackupReport> {
         let source = data_directory.join(&self.name);
         let entries = list_two_levels(disk, &source).map_err(|error| Error::io("list", &source, error))?;
-        if entries.len() != self.entries || !is_backup_export(&self.name) {
+        if entries.len() != self.entries || !name_matches(BACKUP_EXPORT, &self.name) {
             let reason = "the application has removed the backup before it was copied; try again";
             return Err(Error::illegal_state(reason).at_file(&source));
         }

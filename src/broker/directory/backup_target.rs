@@ -8,17 +8,17 @@ use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::backup::is_backup_entry;
 use super::data_directory::{ENTRIES_ALLOWED_IN_NEW_DIRECTORY, sync_parents};
 use super::image::has_data;
+use crate::entries::{
+    BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, LOCK, LOST_AND_FOUND, META_PROPERTIES,
+    SOCKET, is_backup_entry,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, RealDisk, SyncPoint, give_to_owner_of, restrict_to_readers_of};
-use crate::topic::{
-    BACKUP_EXPORT_PREFIX, DataDirectoryLock, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, LOCK, META_PROPERTIES,
-    SOCKET,
-};
+use crate::topic::DataDirectoryLock;
 
 /// A path that was found to be fit for a backup.
 #[derive(Debug)]
@@ -234,7 +234,7 @@ impl<'a> BackupTarget<'a> {
     /// Lists `dir` without the entries that do not keep it from being empty.
     fn entries(&self, dir: &Path) -> io::Result<Vec<String>> {
         let ignored =
-            if self.data_directory.is_some() { &["lost+found"][..] } else { &ENTRIES_ALLOWED_IN_NEW_DIRECTORY };
+            if self.data_directory.is_some() { &[LOST_AND_FOUND][..] } else { &ENTRIES_ALLOWED_IN_NEW_DIRECTORY };
         Ok(self.disk.names(dir)?.into_iter().filter(|name| !ignored.contains(&name.as_str())).collect())
     }
 

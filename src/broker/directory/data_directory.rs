@@ -7,25 +7,23 @@ use std::time::Duration;
 use super::permissions::{check_writable, permission_error};
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
+use crate::entries::{
+    BACKUP_EXPORT, CLEAN_SHUTDOWN, INCOMPLETE_BACKUP_MARKER, LOCK, LOST_AND_FOUND, META_PROPERTIES, METRICS,
+    REPLICA_WRITER_FILE, RUNNING_MARKER_FILE, SOCKET, TEMP_FILE_NAME, identifies_data_directory, name_matches,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{WantDirectory, notify_owner};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{
-    BorrowMark, Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically,
-};
-use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, INCOMPLETE_BACKUP_MARKER, LOCK, META_PROPERTIES, METRICS, REPLICA_WRITER_FILE,
-    SOCKET, TEMP_FILE_NAME, encode_topic_id, identifies_data_directory, is_backup_export, is_meta_properties,
-    read_text, reject_incomplete_backup,
-};
+use crate::sys::{BorrowMark, Disk, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
+use crate::topic::{DataDirectoryLock, encode_topic_id, is_meta_properties, read_text, reject_incomplete_backup};
 use crate::wait::Waiter;
 
 /// Entries that an uninitialized data directory may contain: files from an interrupted first open, the id from the takeover of
 /// a replica without points, and `lost+found`.
 pub(super) const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 4] =
-    [LOCK, TEMP_FILE_NAME, REPLICA_WRITER_FILE, "lost+found"];
+    [LOCK, TEMP_FILE_NAME, REPLICA_WRITER_FILE, LOST_AND_FOUND];
 
 /// An open data directory. It stays locked against other brokers until this value is dropped.
 #[derive(Debug)]
@@ -95,7 +93,7 @@ impl DataDirectory {
         for left_by_killed_process in names.iter().filter(|name| [METRICS, SOCKET].contains(&name.as_str())) {
             let _ = disk.remove_file(&path.join(left_by_killed_process));
         }
-        for export in names.iter().filter(|name| is_backup_export(name)) {
+        for export in names.iter().filter(|name| name_matches(BACKUP_EXPORT, name)) {
             let _ = disk.remove_dir(&path.join(export));
         }
         let created = !names.iter().any(|name| identifies_data_directory(name));

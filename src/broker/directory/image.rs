@@ -3,23 +3,21 @@
 use std::io;
 use std::path::Path;
 
-use super::backup::{COPIED_FILES, InternalTopics, finish_copy, verify_logs};
+use super::backup::{InternalTopics, finish_copy, verify_logs};
 use crate::clock::Clock;
+use crate::entries::{INCOMPLETE_BACKUP_MARKER, META_PROPERTIES, copied_files, identifies_data_directory};
 use crate::error::{Error, Result};
 use crate::log::write_backup_file;
 use crate::sync::Arc;
 use crate::sys::{Disk, read_start};
-use crate::topic::{
-    DirectoryImage, INCOMPLETE_BACKUP_MARKER, ImageTopics, META_PROPERTIES, RESTORES_FILE, SmallFiles, Topics,
-    identifies_data_directory, topic_name_from_file_name,
-};
+use crate::topic::{DirectoryImage, ImageTopics, SmallFiles, Topics};
 use crate::types::{Offset, TopicPartition};
 
 /// Takes a consistent cut, makes it durable, and passes it to `read` with the files that a backup has.
 pub(crate) fn with_image<T>(topics: &Topics, mut read: impl FnMut(&DirectoryImage) -> Result<T>) -> Result<T> {
     let layout = topics.layout();
     topics.with_image_of_topics(|mut image| {
-        for name in COPIED_FILES {
+        for name in copied_files() {
             let path = layout.dir.join(name);
             match read_start(&*layout.disk, &path, u32::MAX.into()) {
                 Ok(content) => _ = image.files.insert(name.to_owned(), content),
@@ -31,11 +29,6 @@ pub(crate) fn with_image<T>(topics: &Topics, mut read: impl FnMut(&DirectoryImag
     })
 }
 
-/// Returns whether an image can have a file with this name. No such name leads outside its directory.
-pub(crate) fn is_image_file(name: &str) -> bool {
-    COPIED_FILES.contains(&name) || name == RESTORES_FILE || topic_name_from_file_name(name).is_some()
-}
-
 /// Completes `target`, which has the durable logs of an image, to a cleanly closed data directory. It verifies every batch.
 pub(crate) fn finish_restore<'a>(
     disk: &Arc<dyn Disk>,
@@ -45,7 +38,7 @@ pub(crate) fn finish_restore<'a>(
     ends: impl Iterator<Item = (&'a TopicPartition, Offset)>,
 ) -> Result<()> {
     let restores = topics.write_to(&**disk, target, files, ends)?;
-    for (path, content) in COPIED_FILES.into_iter().filter_map(|name| Some((target.join(name), files.get(name)?))) {
+    for (path, content) in copied_files().filter_map(|name| Some((target.join(name), files.get(name)?))) {
         write_backup_file(&**disk, &path, content).map_err(|error| Error::io("write", &path, error))?;
     }
     verify_logs(&**disk, target, target)?;

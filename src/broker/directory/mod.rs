@@ -20,4 +20,3 @@ pub(super) mod image;
 mod inode_exhaustion_tests;
 mod permissions;
 pub(super) mod producer_ids;
-pub(super) mod settings_file;

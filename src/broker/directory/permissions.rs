@@ -6,10 +6,12 @@
 use std::io;
 use std::path::Path;
 
+use crate::entries::{
+    METRICS_TEMP, PRODUCER_IDS_TEMP, RESTORES_TEMP, TEMP_FILE_NAME, parse_partition_dir, topic_name_from_file_name,
+};
 use crate::error::{Error, Result};
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, FileOwner, TEMP_FILE_NAME, access, owner};
-use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, RESTORES_TEMP, parse_partition_dir, topic_name_from_file_name};
+use crate::sys::{Disk, FileOwner, access, owner};
 
 /// Fails unless the current user can write to the data directory, each partition directory, each active segment, and
 /// any leftover temporary files. `names` holds the names of the data directory's entries. Other files need no check:

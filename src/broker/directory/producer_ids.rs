@@ -22,12 +22,13 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::entries::{PRODUCER_IDS, PRODUCER_IDS_TEMP};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, write_via_temporary};
-use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_TEMP, read_text};
+use crate::topic::read_text;
 
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
 const IDS_PER_BLOCK: i64 = 1000;

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use super::metrics::{Metric, collect, to_text};
 use crate::broker::{Broker, Engine};
+use crate::entries::{METRICS, METRICS_TEMP};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode};
-use crate::topic::{METRICS, METRICS_TEMP, RecoveryReport};
+use crate::topic::RecoveryReport;
 
 /// Collects and exports the broker's metrics on each call to `publish`.
 pub(in crate::broker) struct Publisher {

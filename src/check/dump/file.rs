@@ -6,12 +6,10 @@ use std::path::Path;
 
 use super::auxiliary::{dump_offset_index, dump_snapshot, dump_text, dump_time_index, dump_txn_index};
 use super::segment::dump_log;
-use crate::check::inspect::classify::{FileKind, classify};
 use crate::check::locked_directory::read_file;
+use crate::entries::{DATA_DIRECTORY, EntryKind, Format, PARTITION, leading_offset};
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::SegmentFile;
 use crate::sys::{Disk, OpenMode, RealDisk};
-use crate::topic::{CLEAN_SHUTDOWN, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, topic_name_from_file_name};
 
 /// Options for [`dump`].
 #[derive(Clone, Debug, Default)]
@@ -88,12 +86,9 @@ fn dump_with_disk(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut
 
 fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let kind = classify(&name);
-    let is_text =
-        matches!(kind, FileKind::Checkpoint | FileKind::Metadata | FileKind::LeaderEpochs | FileKind::TopicCopy)
-            || topic_name_from_file_name(&name).is_some()
-            || [META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN].contains(&&*name);
-    if matches!(kind, FileKind::Leftover | FileKind::Unknown) && !is_text {
+    let kind = EntryKind::find(PARTITION, &name).or_else(|| EntryKind::find(DATA_DIRECTORY, &name));
+    let format = kind.map_or(Format::Opaque, |kind| kind.format);
+    if matches!(format, Format::Directory | Format::Empty | Format::Opaque) {
         return Err(Error::illegal_argument(
             "cannot dump this file: its name is not that of a supported log or metadata file",
         )
@@ -102,21 +97,19 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     let open_error = |error| Error::io("open", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(open_error)?;
     let read_contents = || read_file(disk, path).map_err(|error| Error::io("read", path, error));
-    let mut print = || -> Result<io::Result<()>> {
-        if let Err(error) = writeln!(out, "Dumping {}", name.escape_default()) {
-            return Ok(Err(error));
-        }
-        Ok(match kind {
-            _ if is_text => dump_text(&read_contents()?, out),
-            FileKind::Segment(SegmentFile::Log, base) => dump_log(&*file, base, 0, options, out),
-            FileKind::Quarantined(base, file_pos) => dump_log(&*file, base, file_pos, options, out),
-            FileKind::Segment(SegmentFile::OffsetIndex, base) => dump_offset_index(&read_contents()?, base, out),
-            FileKind::Segment(SegmentFile::TimeIndex, base) => dump_time_index(&read_contents()?, base, out),
-            FileKind::AbortedTransactions(base) => dump_txn_index(&read_contents()?, base, out),
-            _ => dump_snapshot(&read_contents()?, out),
-        })
+    let write_error = |error| Error::io("write the dump of", path, error);
+    writeln!(out, "Dumping {}", name.escape_default()).map_err(write_error)?;
+    let base = leading_offset(&name).unwrap_or(0);
+    let quarantined_from = name.split('.').nth(2).and_then(|file_pos| file_pos.parse().ok());
+    let printed = match format {
+        Format::Batches => dump_log(&*file, base, quarantined_from.unwrap_or(0), options, out),
+        Format::OffsetIndex => dump_offset_index(&read_contents()?, base, out),
+        Format::TimeIndex => dump_time_index(&read_contents()?, base, out),
+        Format::TxnIndex => dump_txn_index(&read_contents()?, base, out),
+        Format::Snapshot => dump_snapshot(&read_contents()?, out),
+        _ => dump_text(&read_contents()?, out),
     };
-    print()?.map_err(|error| Error::io("write the dump of", path, error))
+    printed.map_err(write_error)
 }
 
 /// Formats optional bytes on one line: as `null`, as quoted and escaped text, or in hexadecimal.

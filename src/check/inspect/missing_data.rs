@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::path::Path;
 
+use crate::entries::{KAFKA_CLEANER_CHECKPOINT, topic_file_name};
 use crate::log::{Checkpoint, MissingSegment};
 use crate::sys::Disk;
-use crate::topic::{KAFKA_CLEANER_CHECKPOINT, TOPIC_FILE_EXTENSION, TopicFile, read_text};
+use crate::topic::{TopicFile, read_text};
 use crate::types::Offset;
 
 /// Returns whether records are missing in `gap`, the offsets between two segments in the compacted part of the log in `dir`.
@@ -23,7 +24,7 @@ pub(in crate::check) fn is_compacted_segment_missing(
     let found = disk.names(dir).and_then(|names| MissingSegment::find_all(disk, dir, &names, Some(checkpoint), true));
     let is_found_by_open = found.map_or(true, |found| found.iter().any(|segment| gap.contains(&segment.base)));
     let is_queue = || {
-        let text = read_text(disk, &dir.with_file_name(format!("{topic}{TOPIC_FILE_EXTENSION}")));
+        let text = read_text(disk, &dir.with_file_name(topic_file_name(topic)));
         text.is_ok_and(|text| TopicFile::from_text(&text).is_ok_and(|file| file.config.get_retention_share_hold()))
     };
     let was_compacted_here = checkpoint.cleaner_offset > 0 || topic == crate::topic::SCHEDULE_TOPIC || is_queue();

@@ -6,6 +6,7 @@ use super::*;
 use crate::broker::Broker;
 use crate::client_types::ProducerRecord;
 use crate::config::{ProducerConfig, TopicConfig};
+use crate::entries::CLEAN_SHUTDOWN;
 use crate::search_size::search_size;
 use crate::sys::{Cut, Fault, SimulatedDisk, Survival};
 use crate::topic::FetchOptions;
@@ -104,7 +105,7 @@ fn full_disk_during_repair_leaves_a_repairable_log() {
         let disk = SimulatedDisk::new();
         disk.fail(Fault::of(crate::sys::OperationKind::Write).after(operations).errno(ENOSPC).for_ever());
         let repaired = repair_with_disk(dir.path(), Arc::new(disk), &RepairOptions::new().drop_damaged(true));
-        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_COPY_TEMP_FILE_NAME).exists());
+        assert!(!dir.path().join("t-0").join(crate::entries::SEGMENT_COPY_TEMP_FILE_NAME).exists());
         assert_eq!(finish_and_check(dir.path()), None, "{operations}");
         if repaired.is_ok() {
             assert!(operations > 5);

@@ -9,15 +9,15 @@ use super::partition::PartitionRepair;
 use super::topic_file::{give_up_missing_topic, rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::clock::{Clock, SystemClock};
+use crate::entries::{
+    CLEAN_SHUTDOWN, RESTORES_FILE, RUNNING_MARKER_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
-use crate::topic::{
-    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, ExpectedTopic, RESTORES_FILE, TOPIC_FILE_EXTENSION, TopicFile,
-    is_restores_file_valid, parse_partition_dir, read_text, topic_name_from_file_name,
-};
+use crate::sys::{Disk, RealDisk, SyncPoint};
+use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid, read_text};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -293,7 +293,7 @@ impl RepairContext<'_> {
     }
 
     pub(super) fn read_topic_file(&self, topic: &str) -> Option<TopicFile> {
-        let path = self.directory.path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"));
+        let path = self.directory.path.join(topic_file_name(topic));
         TopicFile::from_text(&read_text(&*self.directory.disk, &path).ok()?).ok()
     }
 

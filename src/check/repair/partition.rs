@@ -13,14 +13,14 @@ use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_a
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, verify_partition};
+use crate::entries::{CHECKPOINT_FILE, topic_file_name};
 use crate::error::{Error, Result};
 use crate::log::{
-    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan,
-    is_explained_by_power_cut,
+    Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan, is_explained_by_power_cut,
 };
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
-use crate::topic::{TOPIC_FILE_EXTENSION, TopicState, is_partially_created_partition_dir};
+use crate::topic::{TopicState, is_partially_created_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The state of the repair of one partition.
@@ -186,7 +186,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Returns whether the directory has no records and was never part of its topic. Its files may then be incomplete.
     fn is_left_by_interrupted_creation(&self) -> bool {
-        let has_topic_file = self.context.directory.contains(&format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
+        let has_topic_file = self.context.directory.contains(&topic_file_name(self.name.topic()));
         is_partially_created_partition_dir(self.disk(), &self.dir, None).unwrap_or(false)
             && (!has_topic_file
                 || self.context.read_topic_file(self.name.topic()).is_some() && !self.is_listed_in_topic_file())

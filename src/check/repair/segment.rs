@@ -15,10 +15,11 @@ use std::ops::Range;
 use super::log_dir::LogDir;
 use super::lost_markers::{AbortedTransactionIndex, RestoredMarker};
 use super::salvage::SegmentSalvage;
+use crate::entries::SEGMENT_COPY_TEMP_FILE_NAME;
 use crate::log::{DamageClassifier, LeaderEpochs, is_explained_by_power_cut, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
-use crate::sys::{DiskFile, OpenMode, SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint};
+use crate::sys::{DiskFile, OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset};
 
 /// Number of bytes copied per write.

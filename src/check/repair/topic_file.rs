@@ -6,12 +6,13 @@ use uuid::Uuid;
 
 use super::directory::RepairContext;
 use crate::check::locked_directory::{LockedDirectory, read_file};
+use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
-    ExpectedTopic, MAX_PARTITIONS, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION, TopicFile, TopicState,
-    id_in_partition_metadata, imported_topic_config, infer_partition_count, read_text, read_topic_file_copy,
+    ExpectedTopic, MAX_PARTITIONS, TopicFile, TopicState, id_in_partition_metadata, imported_topic_config,
+    infer_partition_count, read_text, read_topic_file_copy,
 };
 use crate::types::TopicPartition;
 
@@ -27,7 +28,7 @@ pub(super) fn rebuild_topic_file(
     partitions: &[TopicPartition],
 ) -> Result<()> {
     let LockedDirectory { path, disk, .. } = context.directory;
-    let path = path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"));
+    let path = path.join(topic_file_name(topic));
     let content = read_file(&**disk, &path).map_err(|error| Error::io("read the topic file", &path, error))?;
     let text = String::from_utf8_lossy(&content);
     let Err(damage) = TopicFile::from_text(&text) else { return Ok(()) };
@@ -92,7 +93,7 @@ pub(super) fn report_missing_partitions(
 ) {
     let LockedDirectory { path, disk, .. } = context.directory;
     // `rebuild_topic_file` has reported a topic file that cannot be used.
-    let text = read_text(&**disk, &path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"))).unwrap_or_default();
+    let text = read_text(&**disk, &path.join(topic_file_name(topic))).unwrap_or_default();
     let file = TopicFile::from_text(&text).ok().or_else(|| read_topic_file_copy(&**disk, path, topic));
     let Some(file) = file.filter(|file| file.state == TopicState::Live) else { return };
     for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
@@ -135,7 +136,7 @@ fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) ->
 /// Saves the corrupt topic file with the suffix `.corrupt`, so that the user can recover its settings. Does nothing if
 /// that name would be too long.
 fn save_corrupt_file(directory: &LockedDirectory, topic: &str, content: &[u8]) -> Result<()> {
-    let name = format!("{topic}{TOPIC_FILE_EXTENSION}.corrupt");
+    let name = topic_file_name(topic) + ".corrupt";
     if name.len() > NAME_LEN_MAX {
         return Ok(());
     }

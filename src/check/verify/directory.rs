@@ -7,30 +7,21 @@ use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_unsynced_writes};
+use crate::entries::{
+    BACKUP_EXPORT, CLEAN_SHUTDOWN, DATA_DIRECTORY, DROPPED_JOBS_FILE, EntryKind, Format, LOSSES_FILE, META_PROPERTIES,
+    PARTITION_DIRECTORY, PRODUCER_IDS, QUARANTINED_JOURNAL, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE,
+    SETTINGS, Use, WALL_CLOCK_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
+};
 use crate::error::Result;
-use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
+use crate::log::{JournalDirectory, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
+use crate::sys::{Disk, DiskEntry, RealDisk};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, ExpectedTopic,
-    KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, REPLICA_STATE_FILE, REPLICA_SWEEP_FILE,
-    REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP, RESTORES_FILE, RESTORES_TEMP, RecoveredEnds, SETTINGS, SETTINGS_TEMP,
-    SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
-    is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
-    is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
+    CORRUPT_RESTORES_MESSAGE, ExpectedTopic, LOST_JOURNAL_MESSAGE, RecoveredEnds, TopicFile, TopicState, is_internal,
+    is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid,
+    load_settings, read_text, read_topic_file_copy,
 };
 use crate::types::TopicPartition;
-
-/// Entries that a Kafka broker or the file system creates in a data directory. They are not reported.
-const IGNORED_ENTRIES: [&str; 6] = [
-    "recovery-point-offset-checkpoint",
-    "log-start-offset-checkpoint",
-    "replication-offset-checkpoint",
-    KAFKA_CLEANER_CHECKPOINT,
-    "bootstrap.checkpoint",
-    "lost+found",
-];
 
 /// Checks all files of a closed data directory. It verifies the checksum and records of every batch and the order of
 /// offsets, and compares indexes, checkpoints and metadata files with the log.
@@ -129,89 +120,61 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 18] = [
-            REPLICA_STATE_FILE,
-            REPLICA_SWEEP_FILE,
-            REPLICA_WRITER_FILE,
-            REPLICA_WRITER_TEMP,
-            LOCK,
-            METRICS,
-            SETTINGS,
-            SETTINGS_TEMP,
-            META_PROPERTIES,
-            PRODUCER_IDS,
-            WALL_CLOCK_FILE,
-            CLEAN_SHUTDOWN,
-            RUNNING_MARKER_FILE,
-            SOCKET,
-            LOSSES_FILE,
-            DROPPED_JOBS_FILE,
-            RECOVERED_ENDS,
-            RECOVERED_ENDS_COPY,
-        ];
-        for DiskEntry { name, is_dir, .. } in self.entries {
-            if *is_dir
-                && name != CLEAN_SHUTDOWN // the guard of a journal
-                && (KNOWN_FILE_NAMES.contains(&name.as_str())
-                    || is_disk_reserve_file(name)
-                    || topic_name_from_file_name(name).is_some())
-            {
-                self.report(Severity::Error, name, "expected a file, but found a directory");
+        for entry @ DiskEntry { name, is_dir, .. } in self.entries {
+            let kind = EntryKind::find(DATA_DIRECTORY, name).filter(|kind| *is_dir || kind.name != PARTITION_DIRECTORY);
+            let Some(kind) = kind else {
+                self.report(Severity::Note, name, "this file or directory has a name that thalweg does not recognize");
                 continue;
-            }
-            if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_name_from_file_name(name).is_some() {
-                continue;
-            }
-            if [PRODUCER_IDS, WALL_CLOCK_FILE].contains(&name.as_str()) {
-                self.read_text(name); // a broker can do without their content, but must be able to read them
-            }
-            let (ends, is_valid) = ([RECOVERED_ENDS, RECOVERED_ENDS_COPY], |name: &str| {
-                RecoveredEnds::is_file_valid(&**self.disk, &self.path.join(name))
-            });
-            if ends.contains(&name.as_str()) && !is_valid(name) {
-                if ends.into_iter().any(is_valid) {
+            };
+            // A directory in the place of the clean-shutdown marker is the guard of a journal.
+            let must_be_file = !matches!(kind.format, Format::Directory | Format::Empty) && name != CLEAN_SHUTDOWN;
+            let (severity, what) = match kind.usage {
+                Use::Regular | Use::Temporary if *is_dir && must_be_file => {
+                    (Severity::Error, "expected a file, but found a directory")
+                }
+                Use::Regular | Use::Foreign => {
+                    self.check_content(entry);
+                    continue;
+                }
+                _ if kind.name == BACKUP_EXPORT => {
+                    (Severity::Note, "a backup for another process; the next open removes it")
+                }
+                _ if kind.name == QUARANTINED_JOURNAL => (
+                    Severity::Warning,
+                    "this journal could not be replayed completely, so acknowledged records may have been lost; \
+                     delete it once you have dealt with that",
+                ),
+                Use::Temporary | Use::Replacement => (Severity::Note, "a temporary file left by an interrupted write"),
+                Use::Retired => (Severity::Note, "this partition directory is no longer in use"),
+                Use::Quarantined => (Severity::Note, "this corrupt file was quarantined and is no longer used"),
+            };
+            self.report(severity, name, what);
+        }
+    }
+
+    /// Checks a small file that no later step reads.
+    fn check_content(&mut self, DiskEntry { name, len, .. }: &DiskEntry) {
+        let (disk, dir) = (&**self.disk, self.path);
+        let has_valid_ends = |name: &str| RecoveredEnds::is_file_valid(disk, &dir.join(name));
+        match name.as_str() {
+            // A broker can do without their content, but must be able to read them.
+            PRODUCER_IDS | WALL_CLOCK_FILE => _ = self.read_text(name),
+            RECOVERED_ENDS | RECOVERED_ENDS_COPY if !has_valid_ends(name) => {
+                if has_valid_ends(RECOVERED_ENDS) || has_valid_ends(RECOVERED_ENDS_COPY) {
                     self.report(Severity::Warning, name, "the file is damaged; the next open uses its other copy");
                 } else {
                     self.report(Severity::Error, name, RecoveredEnds::DAMAGE_MESSAGE);
                 }
             }
-            if JournalDirectory::is_quarantined_name(name) {
-                let what = "this journal could not be replayed completely, so acknowledged records may have been lost; \
-                     delete it once you have dealt with that";
-                self.report(Severity::Warning, name, what);
-                continue;
+            RESTORES_FILE if !is_restores_file_valid(disk, &dir.join(name)).unwrap_or(false) => {
+                self.report(Severity::Error, name, CORRUPT_RESTORES_MESSAGE)
             }
-            let what = match name.as_str() {
-                RESTORES_FILE => {
-                    self.check_restores_file();
-                    continue;
+            SETTINGS if 0 < *len => {
+                if let Err(error) = load_settings(disk, &dir.join(name)) {
+                    self.report(Severity::Warning, name, error.to_string());
                 }
-                BACKUP_MARKER => continue,
-                marker if ExpectedTopic::ALL.iter().any(|topic| topic.marker == marker) => continue,
-                export if is_backup_export(export) => "a backup for another process; the next open removes it",
-                TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP
-                | RESTORES_TEMP => "a temporary file left by an interrupted write",
-                known
-                    if KNOWN_FILE_NAMES.contains(&known)
-                        || JournalDirectory::is_journal_name(known)
-                        || IGNORED_ENTRIES.contains(&known)
-                        || is_disk_reserve_file(known) =>
-                {
-                    continue;
-                }
-                _ if ["-delete", "-future", "-stray"].iter().any(|ending| name.ends_with(ending)) => {
-                    "this partition directory is no longer in use"
-                }
-                _ if name.contains(".corrupt") => "this corrupt file was quarantined and is no longer used",
-                _ => "this file or directory has a name that thalweg does not recognize",
-            };
-            self.report(Severity::Note, name, what);
-        }
-    }
-
-    fn check_restores_file(&mut self) {
-        if !is_restores_file_valid(&**self.disk, &self.path.join(RESTORES_FILE)).unwrap_or(false) {
-            self.report(Severity::Error, RESTORES_FILE, CORRUPT_RESTORES_MESSAGE);
+            }
+            _ => {}
         }
     }
 
@@ -270,11 +233,7 @@ impl<'a> DirectoryCheck<'a> {
 
     fn check_topics(&mut self) {
         for missing in ExpectedTopic::missing_from(self.entries) {
-            self.report(
-                Severity::Error,
-                &format!("{}{TOPIC_FILE_EXTENSION}", missing.name),
-                missing.describe_absence(),
-            );
+            self.report(Severity::Error, &topic_file_name(missing.name), missing.describe_absence());
         }
         let mut partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| entry.is_dir) {
@@ -329,7 +288,7 @@ impl<'a> DirectoryCheck<'a> {
         if let Some(copy) = read_topic_file_copy(&**self.disk, self.path, topic) {
             let what = "the topic file with the topic's settings is missing; restore it from the file thalweg-topic.copy \
                  in the topic's first partition directory";
-            self.report(Severity::Error, &format!("{topic}{TOPIC_FILE_EXTENSION}"), what);
+            self.report(Severity::Error, &topic_file_name(topic), what);
             self.check_partition_numbers(topic, &copy, &mut existing);
             return self.check_topic(topic, None, &existing);
         }

@@ -11,10 +11,11 @@ use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::list_data_directory;
+use crate::entries::topic_file_name;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RealDisk};
-use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
+use crate::topic::{TopicFile, TopicState, read_text};
 use crate::types::Offset;
 
 /// Maximum number of attempts to check a directory whose files keep changing.
@@ -119,7 +120,7 @@ fn location(finding: &Finding) -> (PathBuf, Option<u64>, Option<Offset>) {
 
 /// Returns whether two listings agree on the partition's directory and on its topic file.
 fn is_listed_alike(context: &PartitionCheckContext, listings: [&[DiskEntry]; 2]) -> bool {
-    [context.name.to_string(), format!("{}{TOPIC_FILE_EXTENSION}", context.name.topic())].iter().all(|name| {
+    [context.name.to_string(), topic_file_name(context.name.topic())].iter().all(|name| {
         let [first, second] = listings.map(|entries| {
             entries.binary_search_by(|entry| entry.name.cmp(name)).ok().and_then(|at| Some(entries.get(at)?.inode))
         });
@@ -130,7 +131,7 @@ fn is_listed_alike(context: &PartitionCheckContext, listings: [&[DiskEntry]; 2])
 /// Returns whether the partition's topic was deleted after its topic file had been checked.
 fn is_topic_deleted(context: &PartitionCheckContext) -> bool {
     let Some(id) = context.topic_id else { return false };
-    let path = context.dir.with_file_name(format!("{}{TOPIC_FILE_EXTENSION}", context.name.topic()));
+    let path = context.dir.with_file_name(topic_file_name(context.name.topic()));
     match read_text(&*context.disk, &path) {
         Ok(text) => TopicFile::from_text(&text).is_ok_and(|file| file.id != id || file.state != TopicState::Live),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,

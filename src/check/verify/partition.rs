@@ -9,17 +9,19 @@ use uuid::Uuid;
 
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::inspect::classify::{
-    FileKind, classify, is_segment_swap_or_delete_file, segments_and_empty_log_files,
-};
+use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::collections::HashMap;
+use crate::entries::{
+    CHECKPOINT_FILE, EntryKind, Format, LEADER_EPOCH_FILE, PARTITION, PARTITION_METADATA_FILE, SEGMENT_FILE, Use,
+    leading_offset,
+};
 use crate::log::{
-    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, DamageLocation, EMPTIED_LOG_MESSAGE, LeaderEpochs,
-    SwapRecoveryPlan, declared_batch_size, is_explained_by_power_cut, parse_snapshot,
+    Checkpoint, DamageClassifier, DamageKind, DamageLocation, EMPTIED_LOG_MESSAGE, LeaderEpochs, SwapRecoveryPlan,
+    declared_batch_size, is_explained_by_power_cut, is_segment_swap_temp_file, parse_snapshot,
 };
 use crate::segment::{
     Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,
@@ -27,7 +29,7 @@ use crate::segment::{
 };
 use crate::sync::Arc;
 use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskFile, OpenMode};
-use crate::topic::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, id_in_partition_metadata, read_text};
+use crate::topic::{id_in_partition_metadata, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The partition to verify, and the facts about its topic and data directory that the checks need.
@@ -250,48 +252,47 @@ impl PartitionCheck<'_> {
     /// Checks a directory entry that has no check of its own, such as a snapshot, a transaction index or a leftover
     /// file.
     fn check_auxiliary_file(&mut self, entry: &DiskEntry, segments: &[(Offset, u64)]) {
-        let path = self.path(&entry.name);
+        let (path, base) = (self.path(&entry.name), leading_offset(&entry.name).unwrap_or(0));
+        let kind = EntryKind::find(PARTITION, &entry.name);
         if entry.is_dir {
-            let (severity, what) = match classify(&entry.name) {
-                FileKind::Unknown | FileKind::Leftover => (Severity::Note, "an unrecognized directory"),
-                FileKind::Segment(SegmentFile::Log, _) => {
+            let (severity, what) = match kind {
+                None | Some(EntryKind { format: Format::Opaque, .. }) => (Severity::Note, "an unrecognized directory"),
+                Some(EntryKind { name: SEGMENT_FILE, .. }) => {
                     (Severity::Error, "expected a segment file, but found a directory")
                 }
                 _ => (Severity::Warning, "expected a file, but found a directory"),
             };
             return self.report(Finding::new(severity, path, what));
         }
-        let finding = match classify(&entry.name) {
-            FileKind::Segment(SegmentFile::Log, _) | FileKind::Metadata | FileKind::LeaderEpochs => None,
-            FileKind::Checkpoint if entry.name == CHECKPOINT_FILE => None,
-            // Every open rewrites a redundant copy that differs from its original.
-            FileKind::Checkpoint | FileKind::TopicCopy => self.read(&path, read_text).and(None),
+        let note = |what: &str| Some(Finding::new(Severity::Note, &path, what));
+        let warning = |what: String| Finding::new(Severity::Warning, &path, what);
+        let finding = match kind.map(|kind| (kind.usage, kind.format)) {
+            // These must only be readable. Every open rewrites a redundant copy that differs from its original.
+            Some((_, Format::Checksummed)) if entry.name != CHECKPOINT_FILE => self.read(&path, read_text).and(None),
             _ if self.context.is_live => None,
-            FileKind::Segment(_, base) | FileKind::AbortedTransactions(base)
+            Some((_, Format::OffsetIndex | Format::TimeIndex | Format::TxnIndex))
                 if !segments.iter().any(|(segment, _)| *segment == base) =>
             {
-                Some((Severity::Note, None, "the index has no matching segment".to_owned()))
+                note("the index has no matching segment")
             }
-            FileKind::Segment(..) => None, // checked together with its segment
-            FileKind::AbortedTransactions(base) => self.read(&path, read_file).and_then(|bytes| {
-                parse_txn_index(&bytes, base).1.map(|(at, what)| (Severity::Warning, Some(at), what))
-            }),
-            FileKind::ProducerSnapshot => self
-                .read(&path, read_file)
-                .and_then(|bytes| parse_snapshot(&bytes).err().map(|what| (Severity::Warning, None, what))),
-            FileKind::Quarantined(..) => Some((
-                Severity::Note,
-                None,
-                format!("this file holds {} bytes that recovery or repair removed from the log", entry.len),
-            )),
-            FileKind::Leftover if is_segment_swap_or_delete_file(&entry.name) => None, // see `complete_segment_swaps`
-            FileKind::Leftover => {
-                Some((Severity::Note, None, "a temporary file left by an interrupted write or deletion".to_owned()))
+            Some((_, Format::TxnIndex)) => {
+                let damage = self.read(&path, read_file).and_then(|bytes| parse_txn_index(&bytes, base).1);
+                damage.map(|(at, what)| warning(what).with_location(Some(at), None))
             }
-            FileKind::Unknown => Some((Severity::Note, None, "an unrecognized file".to_owned())),
+            Some((_, Format::Snapshot)) => {
+                self.read(&path, read_file).and_then(|bytes| parse_snapshot(&bytes).err()).map(warning)
+            }
+            Some((Use::Quarantined, _)) => {
+                note(&format!("this file holds {} bytes that recovery or repair removed from the log", entry.len))
+            }
+            Some((Use::Regular | Use::Replacement, _)) => None, // see `check_segments` and `complete_segment_swaps`
+            None if !entry.name.ends_with(".tmp") && !is_segment_swap_temp_file(&entry.name) => {
+                note("an unrecognized file")
+            }
+            _ => note("a temporary file left by an interrupted write or deletion"),
         };
-        if let Some((severity, file_pos, what)) = finding {
-            self.report(Finding::new(severity, path, what).with_location(file_pos, None));
+        if let Some(finding) = finding {
+            self.report(finding);
         }
     }
 

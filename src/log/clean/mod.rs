@@ -57,6 +57,5 @@ pub(super) use cleaner::Cleaner;
 pub(crate) use cleaner::{CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
 pub(super) use finished_jobs::remove_finished_jobs;
 pub(crate) use finished_jobs::{SpaceReclaimUrgency, UnfinishedJobOffsets};
-pub(crate) use progress::COMPACTION_PROGRESS_FILE;
 pub(super) use state::CleanerState;
 pub(super) use swap::complete_segment_swaps;

@@ -14,12 +14,10 @@
 //! The cleaner offset changes with each completed run, also of a release that does not know the file, and the leader epoch with each
 //! truncation. The entries `cleaned-below` and `scanned-below` exist only while a run is unfinished.
 
+use crate::entries::COMPACTION_PROGRESS_FILE;
 use crate::log::log::Log;
 use crate::sys::{read_start, write_redundant_copy};
 use crate::types::{Offset, Timestamp};
-
-/// Name of the file in a partition's directory.
-pub(crate) const COMPACTION_PROGRESS_FILE: &str = "thalweg-compaction";
 
 const FILE_BYTES_MAX: u64 = 1024;
 

@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::CleanerOptions;
 use super::tests::{DAY, MEMORY, append, append_hundred_values, clean, config, open, put, read};
-use super::{COMPACTION_PROGRESS_FILE, CleanerOptions};
 use crate::config::CleanupPolicy;
+use crate::entries::COMPACTION_PROGRESS_FILE;
 use crate::log::Log;
 use crate::record::{BatchBuilder, Compression};
 use crate::types::Timestamp;

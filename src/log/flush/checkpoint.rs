@@ -47,24 +47,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint_owner::{OwningPartition, contradicts_segments, first_segment_base_offset};
+use crate::entries::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, REPLACED_CHECKPOINT_FILE, TEMP_FILE_NAME};
 use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskFile, OpenMode, SyncPoint, TEMP_FILE_NAME, create_temporary, describe_unparsable_file, write_atomically,
+    Disk, DiskFile, OpenMode, SyncPoint, create_temporary, describe_unparsable_file, write_atomically,
     write_redundant_copy,
 };
 use crate::types::{FilePos, Offset};
-
-/// Name of the checkpoint file in a partition's directory.
-pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
-
-/// Name of the redundant copy of the checkpoint, which is used if the primary file is damaged or missing.
-pub(crate) const CHECKPOINT_COPY_FILE: &str = "thalweg-checkpoint.copy";
-
-/// Temporary name of a replaced checkpoint file that is about to become the redundant copy. Nothing is written through
-/// this name, which can be a second link to either file after a crash.
-pub(in crate::log) const REPLACED_CHECKPOINT_FILE: &str = "thalweg-checkpoint.tmp";
 
 /// The value of `Checkpoint::active_segment_base_offset` if the active segment is unknown. No segment has this base
 /// offset.

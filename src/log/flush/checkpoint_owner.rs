@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::checkpoint::Checkpoint;
-use crate::log::follow::PARTITION_METADATA_FILE;
+use crate::entries::PARTITION_METADATA_FILE;
 use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};

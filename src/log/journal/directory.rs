@@ -20,16 +20,11 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::inventory::{Inventory, JournalScope};
+use crate::entries::{CLEAN_SHUTDOWN, DEFERRED_JOURNAL, JOURNAL_DIRECTORY, name_matches};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoPacer, OpenMode, SyncPoint};
-
-/// Name of the journal's subdirectory.
-const JOURNAL_DIRECTORY: &str = "thalweg.journal";
-
-/// The clean-shutdown marker, which exists from a clean close until the next open. A directory of this name is the guard.
-pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
 const DEFERRED_SUFFIX: &str = ".deferred";
 
@@ -92,12 +87,7 @@ impl JournalDirectory {
 
     /// Returns whether an entry of the data directory with this name is a journal that must be replayed.
     pub(crate) fn is_journal_name(name: &str) -> bool {
-        name.strip_prefix(JOURNAL_DIRECTORY).is_some_and(|rest| rest.is_empty() || rest.ends_with(DEFERRED_SUFFIX))
-    }
-
-    /// Returns whether an entry of the data directory with this name is a damaged journal that was set aside.
-    pub(crate) fn is_quarantined_name(name: &str) -> bool {
-        name.starts_with(JOURNAL_DIRECTORY) && name.ends_with(crate::log::QUARANTINE_SUFFIX)
+        name == JOURNAL_DIRECTORY || name_matches(DEFERRED_JOURNAL, name)
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -44,7 +44,7 @@ mod space;
 mod writer;
 
 pub(crate) use content::{JournalContent, JournaledLog};
-pub(crate) use directory::{CLEAN_SHUTDOWN, JournalDirectory, LogId};
+pub(crate) use directory::{JournalDirectory, LogId};
 pub(crate) use inventory::JournalScope;
 pub(crate) use replay::OnMissingFiles;
 pub(crate) use shared::{JournalContext, SharedJournal};

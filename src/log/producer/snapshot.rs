@@ -21,6 +21,7 @@
 //! retention has deleted.
 
 use super::state::{ProducerBatch, ProducerState, ProducerStates, RECENT_BATCHES_MAX};
+use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::record::crc32c;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
@@ -58,9 +59,7 @@ pub(crate) fn snapshot_name(offset: Offset) -> String {
 
 /// Returns the offset in the file name of a snapshot, or `None` for any other file name.
 pub(crate) fn snapshot_offset(name: &str) -> Option<Offset> {
-    let stem = name.strip_suffix(SNAPSHOT_FILE_EXTENSION)?;
-    let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
-    if is_offset { stem.parse().ok() } else { None }
+    offset_in_name(SNAPSHOT_FILE, name)
 }
 
 /// Serializes the producer state as the content of a snapshot file.

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::log::log::LogContext;
 use crate::log::recovery::stale_tail::erase_stale_bytes_past_eof;
-use crate::segment::{Segment, SegmentFile};
+use crate::segment::Segment;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 use crate::types::Offset;
 
@@ -115,11 +115,6 @@ pub(in crate::log) fn remove_txn_index(context: &LogContext, base: Offset) {
     if context.disk.entry(&path).is_ok() {
         let _ = context.disk.remove_file(&path); // an index without its segment is harmless
     }
-}
-
-/// Returns the base offset in the name of a transaction index.
-pub(in crate::log) fn txn_index_base_offset(name: &str) -> Option<Offset> {
-    SegmentFile::Log.parse_base_offset(&format!("{}.log", name.strip_suffix(".txnindex")?))
 }
 
 /// Removes the entries whose abort marker is at or after offset `end` from the transaction index at `path`, and syncs

@@ -7,12 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use crate::entries::LOSSES_FILE;
 use crate::error::{Error, Result};
 use crate::sys::{Disk, DiskSpaceReserve, OpenMode, SyncPoint, read_start};
 use crate::types::Timestamp;
-
-/// Name of the file in the data directory.
-pub(crate) const LOSSES_FILE: &str = "thalweg.losses";
 
 pub(crate) const EMPTIED_LOG_MESSAGE: &str =
     "the log is empty and both of its checkpoints are unusable, so any records that it had are lost";

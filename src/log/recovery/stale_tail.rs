@@ -8,8 +8,9 @@
 use std::io;
 use std::path::Path;
 
+use crate::entries::{TXN_INDEX_FILE, offset_in_name};
 use crate::log::log::LogContext;
-use crate::log::producer::txn_index::{truncate_txn_index, txn_index_base_offset};
+use crate::log::producer::txn_index::truncate_txn_index;
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error};
 use crate::types::Offset;
@@ -70,7 +71,8 @@ pub(in crate::log) fn truncate_txn_indexes(
     active_base: Offset,
     log_end: Offset,
 ) {
-    for name in names.iter().filter(|name| txn_index_base_offset(name).is_some_and(|base| active_base <= base)) {
+    for name in names.iter().filter(|name| offset_in_name(TXN_INDEX_FILE, name).is_some_and(|base| active_base <= base))
+    {
         let path = context.dir.join(name);
         match truncate_txn_index(&*context.disk, &path, log_end) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(

@@ -20,14 +20,12 @@ use std::io;
 use std::path::Path;
 
 use crate::cap::Cap;
+use crate::entries::UNVERIFIED_SEGMENT_TEMP_FILE_NAME;
 use crate::error::{Error, Result};
 use crate::log::log::{Log, LogContext, sync_failure_error};
 use crate::segment::{ExpectedOffsets, Segment, SegmentEnd, scan_valid_prefix};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::sys::{
-    DiskFile, OpenMode, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, is_disk_full_error, is_out_of_handles,
-    replace_via_temporary,
-};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, is_disk_full_error, is_out_of_handles, replace_via_temporary};
 use crate::types::FilePos;
 
 /// The ranges of a log that a killed process wrote, and that have not yet been verified to be on disk.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use crate::config::TopicConfig;
+use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::error::{ErrorKind, Result};
-use crate::log::producer::snapshot::{ProducerEntry, snapshot_name, snapshot_offset};
+use crate::log::producer::snapshot::{ProducerEntry, snapshot_name};
 use crate::log::producer::state::ProducerState;
 use crate::log::{AppendInfo, LastShutdown, Log, LogContext, parse_snapshot};
 use crate::record::{BatchBuilder, Compression};
@@ -80,7 +81,7 @@ fn assert_deduplicates(log: &Log, offsets: &[Offset]) {
 
 fn snapshot_files(dir: &Path) -> Vec<Offset> {
     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut offsets: Vec<_> = names.filter_map(|name| snapshot_offset(&name)).collect();
+    let mut offsets: Vec<_> = names.filter_map(|name| offset_in_name(SNAPSHOT_FILE, &name)).collect();
     offsets.sort_unstable();
     offsets
 }

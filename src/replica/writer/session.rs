@@ -12,6 +12,7 @@ use super::state::State;
 use super::sweep::Retention;
 use super::uploads::Uploads;
 use crate::broker::with_image;
+use crate::entries::topic_name_from_file_name;
 use crate::error::Result;
 use crate::ipc::encode;
 use crate::replica::claims::Identity;
@@ -21,7 +22,7 @@ use crate::replica::format::{
 };
 use crate::replica::knowledge::{Base, Marks, Note, Snapshot, Sweep};
 use crate::sync::Arc;
-use crate::topic::{ChangeMark, DirectoryImage, topic_name_from_file_name};
+use crate::topic::{ChangeMark, DirectoryImage};
 use crate::types::Timestamp;
 
 #[derive(Debug)]

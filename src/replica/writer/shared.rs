@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use crate::broker::{ReplicaState, ReplicaStats};
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
+use crate::entries::REPLICA_WRITER_FILE;
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::claims::Identity;
 use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::{Arc, Mutex, Weak};
 use crate::sys::Disk;
-use crate::topic::{ChangeMark, REPLICA_WRITER_FILE, Topics};
+use crate::topic::{ChangeMark, Topics};
 use crate::types::Timestamp;
 use crate::wait::{OneShot, Waiter};
 

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use super::shared::Shared;
 use crate::cap::Cap;
+use crate::entries::REPLICA_STATE_FILE;
 use crate::error::Result;
 use crate::ipc::encode;
 use crate::replica::knowledge::{Knowledge, Marks, Note, Snapshot};
 use crate::replica::notes::NoteFile;
-use crate::topic::REPLICA_STATE_FILE;
 
 /// The file is rewritten when the notes after its snapshot are larger than this, and twice as large as the snapshot.
 const NOTE_BYTES_MIN: Cap<u64> = Cap::new(1 << 20, 2048);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::shared::Shared;
 use crate::config::BrokerConfig;
+use crate::entries::REPLICA_SWEEP_FILE;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::encode;
 use crate::replica::claims::{Chain, check_claim};
@@ -16,7 +17,6 @@ use crate::replica::store::Objects;
 use crate::replica::threads::map_in_parallel;
 use crate::replica::{ReplicaFailure, failure_of};
 use crate::sync::{Arc, Mutex};
-use crate::topic::REPLICA_SWEEP_FILE;
 
 /// The number of directories in which a start looks for missing objects. Unless it finds one, older ones are left to the sweep.
 const CHECKED_DIRECTORIES: usize = 64;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::shared::Shared;
 use super::state::State;
 use crate::cap::Cap;
+use crate::entries::WALL_CLOCK_FILE;
 use crate::error::Result;
 use crate::log::{CutSegment, LogMetadata, SegmentId};
 use crate::record::HEADER_LEN;
@@ -12,7 +13,7 @@ use crate::replica::claims::Identity;
 use crate::replica::contents::SegmentContents;
 use crate::replica::format::{BatchesEnd, Changes, Extent, LogChange, SegmentChange};
 use crate::replica::knowledge::{Knowledge, Note, SegmentName, Staged};
-use crate::topic::{DirectoryImage, WALL_CLOCK_FILE};
+use crate::topic::DirectoryImage;
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The largest producer snapshot that every increment of its log repeats.

@@ -3,20 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME};
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
-
-/// Name of the temporary file that is written and then renamed over its target.
-pub(crate) const TEMP_FILE_NAME: &str = "thalweg.tmp";
-
-/// Name of the temporary file for copying a segment. It differs from `TEMP_FILE_NAME`, so that an append that must copy
-/// a segment need not wait for a checkpoint write that uses that name.
-pub(crate) const SEGMENT_COPY_TEMP_FILE_NAME: &str = "thalweg-segment.tmp";
-
-/// Name of the temporary file for copying a segment that a killed process left behind and that is not verified yet. It
-/// differs from the other temporary names, so that appends need not wait for that verification.
-pub(crate) const UNVERIFIED_SEGMENT_TEMP_FILE_NAME: &str = "thalweg-inherited.tmp";
 
 /// Returns the likely reason why the small file at `path` cannot be parsed, for an error message: it is empty or
 /// damaged. Files that only duplicate the content of other files are written without a sync, so a power loss can leave

@@ -316,6 +316,10 @@ impl DiskState {
 
     /// Records the creation, renaming or removal of a directory entry.
     pub(super) fn move_entry(&mut self, change: EntryChange, operation: Operation) {
+        #[cfg(feature = "_scheduler")]
+        if change.to.is_some() {
+            assert_entry_is_described(operation.to.as_ref().unwrap_or(&operation.path));
+        }
         let is_new_link = change.from.is_none();
         if let Some(from) = &change.from {
             self.tree.entry(from.dir).or_default().remove(&from.name);
@@ -419,4 +423,20 @@ fn path_components(path: &Path) -> Vec<Cow<'_, str>> {
         }
     }
     names
+}
+
+/// Panics if `path` is in a data directory, or in a partition or journal of one, and the table of entries does not describe it.
+#[cfg(feature = "_scheduler")]
+fn assert_entry_is_described(path: &Path) {
+    use crate::entries::{self, DATA_DIRECTORY, EntryKind};
+
+    let is_at_top = |path: &Path| path.with_file_name(entries::META_PROPERTIES).exists();
+    let find = |table, path: &Path| EntryKind::find(table, path.file_name()?.to_str()?);
+    let table = match path.parent().filter(|dir| is_at_top(dir)).and_then(|dir| find(DATA_DIRECTORY, dir)) {
+        _ if is_at_top(path) => DATA_DIRECTORY,
+        Some(dir) if dir.name == entries::PARTITION_DIRECTORY => entries::PARTITION,
+        Some(dir) if dir.name.starts_with(entries::JOURNAL_DIRECTORY) => entries::JOURNAL,
+        _ => return,
+    };
+    assert!(find(table, path).is_some(), "src/entries/table.rs does not describe {}", path.display());
 }

@@ -4,11 +4,9 @@ use std::io;
 use std::path::Path;
 
 use super::spare_files::SpareInodeFiles;
+use crate::entries::RESERVE_FILE;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
-
-/// Name of the file in the data directory that holds the reserved space. Its content is irrelevant.
-pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
 /// Bytes of the disk space reserve that are released at a time: several blocks, enough for a few offset commits and a
 /// checkpoint.
@@ -393,12 +391,7 @@ mod tests {
         }
 
         fn files(&self) -> usize {
-            self.disk
-                .names(self.dir.path())
-                .unwrap()
-                .iter()
-                .filter(|name| crate::sys::is_disk_reserve_file(name))
-                .count()
+            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| name.starts_with(RESERVE_FILE)).count()
         }
     }
 

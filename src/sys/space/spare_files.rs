@@ -2,14 +2,9 @@
 
 use std::path::Path;
 
-use super::reserve::RESERVE_FILE;
+use crate::entries::{RESERVE_FILE, SPARE_INODE_FILE_COUNT};
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, OpenMode};
-
-/// Number of empty files that are kept to reserve inodes. Deleting a topic or records needs one inode at a time, or two
-/// if a segment is rolled. The number is higher because several deletions can run concurrently, and a new index file
-/// may take a freed inode first.
-const SPARE_INODE_FILE_COUNT: usize = 6;
 
 /// Empty files in the data directory. Deleting one frees its inode for another file.
 #[derive(Debug)]
@@ -54,11 +49,6 @@ impl SpareInodeFiles {
             self.left += 1;
         }
     }
-}
-
-/// Returns whether `name` is one of the files that only reserve disk space or an inode, and hold no data.
-pub(crate) fn is_disk_reserve_file(name: &str) -> bool {
-    name == RESERVE_FILE || (0..SPARE_INODE_FILE_COUNT).any(|number| name == spare_file_name(number))
 }
 
 fn spare_file_name(number: usize) -> String {

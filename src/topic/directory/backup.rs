@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::file_names::{
-    INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION,
-};
 use super::report::BackupReport;
 use super::topic_file::{TopicFile, partition_metadata};
 use super::topic_file_copy::topic_file_copy_path;
+use crate::entries::{
+    INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, PARTITION_METADATA_FILE, name_matches,
+    topic_file_name,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::write_backup_file;
 use crate::sync::Arc;
@@ -51,7 +52,7 @@ pub(crate) fn create_partition_copy(
 
 pub(super) fn write_topic_files(disk: &dyn Disk, target: &Path, topics: &[(Arc<str>, TopicFile)]) -> Result<()> {
     for (name, file) in topics {
-        let (path, text) = (target.join(format!("{name}{TOPIC_FILE_EXTENSION}")), file.to_text());
+        let (path, text) = (target.join(topic_file_name(name)), file.to_text());
         write_backup_file(disk, &path, text.as_bytes())
             .map_err(|error| Error::io("write the topic file", &path, error))?;
         if let Some(copy) = topic_file_copy_path(target, name, file) {
@@ -68,10 +69,7 @@ pub(crate) fn reject_incomplete_backup(disk: &dyn Disk, path: &Path) -> Result<(
     // A staging directory has no marker for a moment after its creation and before its rename.
     let real_path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let name = real_path.file_name().unwrap_or_default().to_string_lossy();
-    let ends_with_id_and = |suffix: &str| {
-        let id = name.strip_suffix(suffix).and_then(|rest| rest.rsplit_once('.'));
-        id.is_some_and(|(_, id)| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
-    };
+    let ends_with_id_and = |suffix: &str| name_matches(&format!("<any>.<uuid>{suffix}"), &name);
     // Up to commit 58814e4d, a backup had no marker, and got `meta.properties` after all topics.
     let is_of_older_release = ends_with_id_and(".tmp") && !names.is_empty() && !has(META_PROPERTIES);
     if has(INCOMPLETE_BACKUP_MARKER) || ends_with_id_and(INCOMPLETE_BACKUP_SUFFIX) || is_of_older_release {

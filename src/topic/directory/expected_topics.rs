@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use super::file_names::topic_name_from_file_name;
 use super::layout::DirectoryLayout;
+use crate::entries::{JOBS_MARKER, SCHEDULE_MARKER, parse_partition_dir, topic_name_from_file_name};
 use crate::error::Error;
 use crate::sys::{DiskEntry, OpenMode};
-use crate::topic::topic_name::{JOBS_TOPIC, SCHEDULE_TOPIC, parse_partition_dir};
+use crate::topic::topic_name::{JOBS_TOPIC, SCHEDULE_TOPIC};
 
 /// An internal topic that must exist if its marker does.
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +20,8 @@ pub(crate) struct ExpectedTopic {
 
 impl ExpectedTopic {
     pub(crate) const ALL: [Self; 2] = [
-        ExpectedTopic { name: JOBS_TOPIC, marker: "thalweg.has-jobs" },
-        ExpectedTopic { name: SCHEDULE_TOPIC, marker: "thalweg.has-schedule" },
+        ExpectedTopic { name: JOBS_TOPIC, marker: JOBS_MARKER },
+        ExpectedTopic { name: SCHEDULE_TOPIC, marker: SCHEDULE_MARKER },
     ];
 
     pub(in crate::topic) fn named(name: &str) -> Option<Self> {

@@ -6,9 +6,9 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::backup::write_topic_files;
-use super::file_names::{RESTORES_FILE, TOPIC_FILE_EXTENSION, topic_name_from_file_name};
 use super::restores::{ends_with_job_ids, text_for_copy};
 use super::topic_file::TopicFile;
+use crate::entries::{RESTORES_FILE, topic_file_name, topic_name_from_file_name};
 use crate::error::{Error, Result};
 use crate::log::{DeletedSegments, LogCut, LogMetadata};
 use crate::sync::Arc;
@@ -47,7 +47,7 @@ impl Topics {
     /// It keeps no deleted segment, so that a reader that hangs cannot fill the disk.
     pub(crate) fn with_image_of_topics<T>(&self, mut read: impl FnMut(DirectoryImage) -> Result<T>) -> Result<T> {
         self.with_consistent_cut(DeletedSegments::Released, |cut| {
-            let files = cut.topics.iter().map(|(name, file)| (format!("{name}{TOPIC_FILE_EXTENSION}"), file.to_text()));
+            let files = cut.topics.iter().map(|(name, file)| (topic_file_name(name), file.to_text()));
             let files = files.chain(self.restores.text()?.map(|text| (RESTORES_FILE.to_owned(), text)));
             let files = files.map(|(name, text)| (name, text.into_bytes())).collect();
             let logs = cut.partitions.into_iter().map(|(partition, cut)| {

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
+use crate::entries::{CHECKPOINT_FILE, PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::CHECKPOINT_FILE;
 use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sys::{DiskEntry, SyncPoint};
 use crate::topic::topic_name::{
     OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config,
-    is_kafka_internal_topic, parse_partition_dir,
+    is_kafka_internal_topic,
 };
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;

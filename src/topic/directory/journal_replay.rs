@@ -14,18 +14,17 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION};
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::read_topic_file_copy;
 use crate::collections::HashMap;
+use crate::entries::{PARTITION_METADATA_FILE, check_topic_name, parse_partition_dir, topic_file_name};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{
     DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
 };
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskSpaceReserve};
-use crate::topic::topic_name::{check_topic_name, parse_partition_dir};
 use crate::types::{Timestamp, TopicPartition};
 
 /// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
@@ -187,7 +186,7 @@ fn describe_loss(problems: Vec<String>) -> Option<String> {
 }
 
 fn topic_file_path(dir: &Path, topic: &str) -> PathBuf {
-    dir.join(format!("{topic}{TOPIC_FILE_EXTENSION}"))
+    dir.join(topic_file_name(topic))
 }
 
 /// Returns the directory of a journaled log, or `None` if its topic was deleted. The name may then belong to a new topic.

@@ -14,13 +14,10 @@ use std::io;
 use std::path::Path;
 
 use crate::collections::HashMap;
+use crate::entries::{KAFKA_CLEANER_CHECKPOINT, KAFKA_LOG_START_CHECKPOINT, KAFKA_RECOVERY_CHECKPOINT};
 use crate::log::{Checkpoint, DamagedFile};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{Offset, TopicPartition};
-
-const LOG_START_CHECKPOINT_FILE: &str = "log-start-offset-checkpoint";
-const RECOVERY_POINT_CHECKPOINT_FILE: &str = "recovery-point-offset-checkpoint";
-const CLEANER_CHECKPOINT_FILE: &str = "cleaner-offset-checkpoint";
 
 /// Maximum number of bytes read from a file, which is enough for more than a million partitions.
 const MAX_FILE_BYTES: u64 = 1 << 28;
@@ -54,16 +51,16 @@ impl KafkaCheckpoints {
         };
         KafkaCheckpoints {
             log_start: load(
-                LOG_START_CHECKPOINT_FILE,
+                KAFKA_LOG_START_CHECKPOINT,
                 "without Kafka's log start offsets, each imported log starts at its first segment, so deleted \
              records may reappear",
             ),
             recovery_point: load(
-                RECOVERY_POINT_CHECKPOINT_FILE,
+                KAFKA_RECOVERY_CHECKPOINT,
                 "without Kafka's recovery points, each imported log ends at its last intact batch",
             ),
             cleaner: load(
-                CLEANER_CHECKPOINT_FILE,
+                KAFKA_CLEANER_CHECKPOINT,
                 "without Kafka's cleaner offsets, compaction restarts from the log start",
             ),
         }

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::file_names::{
-    LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
-    TOPIC_FILE_REDUNDANT_COPY,
-};
 use super::journaled_ends::JournaledEnds;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
 use crate::config::TopicConfig;
+use crate::entries::{
+    CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE,
+    TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY, topic_file_name,
+};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, DamagedFile, DiskUsage, Log, LogContext};
+use crate::log::{DamagedFile, DiskUsage, Log, LogContext};
 use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
@@ -56,7 +56,7 @@ impl DirectoryLayout {
     }
 
     pub(super) fn topic_file_path(&self, name: &str) -> PathBuf {
-        self.dir.join(format!("{name}{TOPIC_FILE_EXTENSION}"))
+        self.dir.join(topic_file_name(name))
     }
 
     /// Reads a topic file. If it is corrupt, reads its redundant copy instead, and also returns a report of the

@@ -6,7 +6,6 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::expected_topics::ExpectedTopic;
-use super::file_names::{PARTITION_METADATA_FILE, topic_name_from_file_name};
 use super::import::partition_directories;
 use super::journal_replay::JournalReplay;
 use super::kafka_checkpoints::KafkaCheckpoints;
@@ -15,6 +14,9 @@ use super::report::RecoveryReport;
 use super::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata};
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
+use crate::entries::{
+    DATA_DIRECTORY, DELETED_PARTITION, EntryKind, PARTITION_METADATA_FILE, Use, topic_name_from_file_name,
+};
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, LossRecorder, PossibleLoss};
 use crate::segment::{SegmentFile, segment_path};
@@ -22,7 +24,7 @@ use crate::sync::Arc;
 use crate::sys::{DiskEntry, SyncPoint, write_redundant_copy};
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
-use crate::topic::topic_name::{is_deleted_dir, is_kafka_future_or_stray_dir, parse_deleted_partition_dir};
+use crate::topic::topic_name::parse_deleted_partition_dir;
 use crate::topic::topics::PendingDeletion;
 use crate::types::TopicPartition;
 
@@ -139,14 +141,18 @@ impl<'a> TopicLoader<'a> {
     /// `-future` and `-stray` directories.
     fn handle_deleted_and_stray_directories(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
+            let Some(kind @ EntryKind { usage: Use::Retired, .. }) = EntryKind::find(DATA_DIRECTORY, name) else {
+                continue;
+            };
             if self.holds_only_copy_of_live_partition(name, entries) {
                 let what = "this directory is marked as deleted, but it holds the only copy of a partition of an \
                  existing topic, so it was kept; to restore the records, rename it to <topic>-<partition>";
                 self.report.damaged_files.push(DamagedFile::new(self.layout.dir.join(name), what));
                 self.report.ignored.push(name.clone());
-            } else if is_deleted_dir(name) && self.layout.disk.remove_dir(&self.layout.dir.join(name)).is_ok() {
+            } else if kind.name == DELETED_PARTITION && self.layout.disk.remove_dir(&self.layout.dir.join(name)).is_ok()
+            {
                 self.report.removed.push(name.clone());
-            } else if is_deleted_dir(name) || is_kafka_future_or_stray_dir(name) {
+            } else {
                 self.report.ignored.push(name.clone());
             }
         }

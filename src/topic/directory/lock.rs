@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::file_names::{LOCK, META_PROPERTIES};
+use crate::entries::{LOCK, META_PROPERTIES};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory, SharedLock};

@@ -2,7 +2,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`file_names`], [`topic_file`], [`topic_file_copy`], [`small_file`] | names and formats |
+//! | [`topic_file`], [`topic_file_copy`], [`settings_file`] | formats; [`crate::entries`] has the names |
 //! | [`layout`], [`new_partitions`] | the file operations of topic changes |
 //! | [`lock`], [`load`], [`expected_topics`], [`report`] | opening a directory |
 //! | [`journal_replay`], [`journaled_ends`] | the journal of an earlier process |
@@ -37,6 +37,7 @@ mod new_partitions;
 mod read_only;
 pub(super) mod report;
 pub(super) mod restores;
+pub(super) mod settings_file;
 pub(super) mod small_file;
 pub(super) mod topic_file;
 pub(super) mod topic_file_copy;

@@ -10,11 +10,11 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::file_names::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, encode_topic_id, partition_metadata};
+use crate::entries::{CHECKPOINT_FILE, LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_FILE, Checkpoint, LeaderEpochs, Log, LogContext};
+use crate::log::{Checkpoint, LeaderEpochs, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DirectoryScope, DiskFile, OpenMode, ParallelParts, SyncPoint, is_out_of_handles};

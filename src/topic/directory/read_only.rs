@@ -6,13 +6,13 @@
 use uuid::Uuid;
 
 use super::expected_topics::ExpectedTopic;
-use super::file_names::topic_name_from_file_name;
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
 use super::load::MISSING_DIRECTORY_MESSAGE;
 use super::topic_file::{TopicFile, TopicState};
 use crate::collections::HashMap;
+use crate::entries::topic_name_from_file_name;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::sync::Arc;

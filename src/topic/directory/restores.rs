@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::file_names::{RESTORES_FILE, RESTORES_TEMP};
 use super::layout::DirectoryLayout;
 use super::topic_file::TopicFile;
 use crate::cap::Cap;
+use crate::entries::{RESTORES_FILE, RESTORES_TEMP};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};

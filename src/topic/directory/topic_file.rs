@@ -214,6 +214,11 @@ pub(crate) fn id_in_partition_metadata(text: &str) -> Option<Uuid> {
     text.lines().find_map(|line| parse_topic_id(line.strip_prefix("topic_id:")?.trim()))
 }
 
+/// Returns whether `text` is a plausible `meta.properties`. That file has no checksum, so only its version is checked.
+pub(crate) fn is_meta_properties(text: &str) -> bool {
+    text.lines().any(|line| ["version=1", "version=0"].contains(&line.trim_end()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

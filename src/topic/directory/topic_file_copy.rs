@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
 use super::layout::is_partially_created_partition_dir;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, id_in_partition_metadata};
+use crate::entries::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::sys::Disk;
-use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal, parse_partition_dir};
+use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal};
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
 

@@ -16,10 +16,11 @@ use std::fmt::Write;
 use std::io;
 use std::path::Path;
 
+use crate::entries::{RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, LossRecorder};
 use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
-use crate::topic::{Availability, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RecoveryReport, Topics, is_internal};
+use crate::topic::{Availability, RecoveryReport, Topics, is_internal};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The partition number that stands for all partitions of a topic whose topic file is unreadable.

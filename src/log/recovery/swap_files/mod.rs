@@ -32,20 +32,18 @@ use super::losses::LossRecorder;
 use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
+use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, offset_in_name};
 use crate::error::{Error, Result};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
 use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile};
-use crate::sys::{Disk, SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
+use crate::sys::{Disk, SyncPoint};
 use crate::types::{Offset, OnCorruption};
 
 const DELETED_SUFFIX: &str = ".deleted";
 
 /// The temporary file names under which a copy of a segment is written before it is renamed over the original.
 const SEGMENT_COPY_TEMP_FILES: [&str; 2] = [SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME];
-
-/// Extensions of the files that are named after an offset.
-const SEGMENT_FILE_EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
 /// The result of [`recover_interrupted_segment_swaps`].
 #[derive(Debug, Default)]
@@ -128,7 +126,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
 
 /// Returns whether `name` is that of a temporary or obsolete file that an interrupted segment replacement can leave
 /// behind.
-pub(in crate::log) fn is_segment_swap_temp_file(name: &str) -> bool {
+pub(crate) fn is_segment_swap_temp_file(name: &str) -> bool {
     [CLEANED_SUFFIX, SWAP_SUFFIX, DELETED_SUFFIX].iter().any(|suffix| name.ends_with(suffix))
 }
 
@@ -274,7 +272,5 @@ fn run_cleanup_steps(disk: &dyn Disk, dir: &Path, steps: Vec<SwapCleanupStep>) -
 
 /// Returns the offset in the name of a segment, index or snapshot file, or `None` for any other file name.
 fn parse_base_offset(name: &str) -> Option<Offset> {
-    let (stem, kind) = name.split_once('.')?;
-    let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
-    if is_offset && SEGMENT_FILE_EXTENSIONS.contains(&kind) { stem.parse().ok() } else { None }
+    offset_in_name("<offset>.<extension>", name)
 }

@@ -6,9 +6,10 @@ use std::io;
 use std::path::Path;
 
 use crate::config::BrokerConfig;
+use crate::entries::{SETTINGS, SETTINGS_TEMP};
 use crate::error::{Error, Result};
 use crate::sys::{Disk, RealDisk, SyncPoint, write_via_temporary};
-use crate::topic::{SETTINGS, SETTINGS_TEMP, read_text};
+use crate::topic::read_text;
 
 /// The prefixes of the keys that concern a process instead of its data.
 const KEYS_OF_PROCESS: [&str; 4] = ["local.socket.", "lock.", "max.open.files", "metrics."];
@@ -36,6 +37,27 @@ pub(crate) fn store_settings(disk: &dyn Disk, directory: &Path, config: &BrokerC
     written.map_err(|error| Error::io("write", &path, error))
 }
 
+/// Reads the settings in the file at `path`. Without that file, they are the defaults.
+pub(crate) fn load_settings(disk: &dyn Disk, path: &Path) -> io::Result<BrokerConfig> {
+    let text = match read(disk, path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => String::new(), // the open reports it
+        text => text?,
+    };
+    let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);
+    // Only the paths and addresses of a replica have capital letters that matter.
+    let fold_case = |line: &str| if line.starts_with("replica.") { line.into() } else { line.to_ascii_lowercase() };
+    let lines: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(fold_case).collect();
+    let known = BrokerConfig::new().to_properties();
+    // A later release may store more keys.
+    let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
+    let is_newer = |(key, _): &(&str, &str)| is_key(key.trim()) && known.iter().all(|it| it.0 != key.trim());
+    let settings: Option<Vec<_>> = lines.iter().map(|line| line.split_once('=')).collect();
+    let config =
+        settings.and_then(|all| BrokerConfig::from_properties(all.into_iter().filter(|it| !is_newer(it))).ok());
+    let reason = "the file with the application's settings is damaged: start the application, which writes it again, or delete it";
+    config.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, reason))
+}
+
 impl BrokerConfig {
     /// Returns the settings for a tool that opens the data directory of an application.
     ///
@@ -48,25 +70,8 @@ impl BrokerConfig {
     /// The application writes it again at its next start.
     pub fn for_tool(directory: impl AsRef<Path>) -> Result<Self> {
         let path = directory.as_ref().join(SETTINGS);
-        let text = match read(&RealDisk::default(), &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => String::new(), // the open reports it
-            text => text.map_err(|error| Error::io("read", &path, error))?,
-        };
-        let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);
-        // Only the paths and addresses of a replica have capital letters that matter.
-        let fold_case = |line: &str| if line.starts_with("replica.") { line.into() } else { line.to_ascii_lowercase() };
-        let lines: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(fold_case).collect();
-        let known = BrokerConfig::new().to_properties();
-        // A later release may store more keys.
-        let is_key = |key: &str| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-        let is_newer = |(key, _): &(&str, &str)| is_key(key.trim()) && known.iter().all(|it| it.0 != key.trim());
-        let settings: Option<Vec<_>> = lines.iter().map(|line| line.split_once('=')).collect();
-        let config =
-            settings.and_then(|all| BrokerConfig::from_properties(all.into_iter().filter(|it| !is_newer(it))).ok());
-        let reason = "the file with the application's settings is damaged: start the application, which writes it again, or delete it";
-        config
-            .map(BrokerConfig::into_tool_config)
-            .ok_or_else(|| Error::io("read", &path, io::Error::new(io::ErrorKind::InvalidData, reason)))
+        let config = load_settings(&RealDisk::default(), &path).map_err(|error| Error::io("read", &path, error))?;
+        Ok(config.into_tool_config())
     }
 }
 
