@@ -10,11 +10,13 @@
 //! - A backup deletes from its target only the kinds that are not [`Backup::Omitted`], and a restore writes only the files of
 //!   [an image](is_image_file). Their patterns must therefore match no file of a user, and no path.
 
+mod checksummed;
 mod names;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checksummed::ChecksummedText;
 pub(crate) use names::*;
 pub(crate) use table::*;
 
@@ -39,7 +41,7 @@ pub(crate) enum Format {
     /// The tools do not open it. Closing `.lock`, for example, would release the record lock of a broker in the same process.
     Opaque,
     Text,
-    /// Text whose last line is a checksum.
+    /// See [`ChecksummedText`].
     Checksummed,
     Batches,
     OffsetIndex,

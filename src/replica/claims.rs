@@ -9,7 +9,7 @@ use super::format::{Claim, Epoch, Kind, ManifestHead, ObjectId, encode_object};
 use super::store::Objects;
 use super::threads::join;
 use super::{ReplicaFailure, replica_error, separate_damage};
-use crate::entries::{REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
+use crate::entries::{ChecksummedText, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 use crate::error::{Error, Result};
 use crate::random::{random_u64, random_uuid};
 use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
@@ -265,6 +265,8 @@ impl Identity {
         }
     }
 
+    /// Accepts only the lines that `to_text` writes, which also verifies the checksum. White space is ignored, because a directory
+    /// without an identity is locked out of its replica.
     fn parse(text: &str) -> Option<Self> {
         let lines =
             || text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()).filter(|line| !line.is_empty());
@@ -276,7 +278,7 @@ impl Identity {
 
     fn to_text(self) -> String {
         let body = format!("version=1\nwriter={}\ntopic-changes={}\n", self.writer, self.topic_changes);
-        format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()))
+        ChecksummedText::Properties.encode(&body)
     }
 
     /// Durably replaces the file.

@@ -22,7 +22,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::entries::{PRODUCER_IDS, PRODUCER_IDS_TEMP};
+use crate::entries::{ChecksummedText, PRODUCER_IDS, PRODUCER_IDS_TEMP};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::random::random_uuid;
@@ -138,13 +138,11 @@ fn is_valid_block_start(next: i64) -> bool {
 }
 
 fn format_id_file(next: i64) -> String {
-    let text = format!("0\n1\nnext-id {next:020}\n");
-    let crc = crc32fast::hash(text.as_bytes());
-    format!("{text}crc32 {crc:08x}\n")
+    ChecksummedText::Checkpoint.encode(&format!("0\n1\nnext-id {next:020}\n"))
 }
 
 fn parse_id_file(text: &str) -> Option<i64> {
-    let next = text.lines().find_map(|line| line.strip_prefix("next-id "))?.parse().ok()?;
+    let next = ChecksummedText::Checkpoint.value(text, "next-id")?.parse().ok()?;
     (is_valid_block_start(next) && format_id_file(next) == text).then_some(next)
 }
 

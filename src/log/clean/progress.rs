@@ -14,7 +14,7 @@
 //! The cleaner offset changes with each completed run, also of a release that does not know the file, and the leader epoch with each
 //! truncation. The entries `cleaned-below` and `scanned-below` exist only while a run is unfinished.
 
-use crate::entries::COMPACTION_PROGRESS_FILE;
+use crate::entries::{COMPACTION_PROGRESS_FILE, ChecksummedText};
 use crate::log::log::Log;
 use crate::sys::{read_start, write_redundant_copy};
 use crate::types::{Offset, Timestamp};
@@ -67,18 +67,16 @@ impl CompactionProgress {
         if let Some(UnfinishedRun { cleaned_below, scanned_below }) = unfinished_run {
             text += &format!("cleaned-below={cleaned_below}\nscanned-below={scanned_below}\n");
         }
-        format!("{text}crc32={:08x}\n", crc32fast::hash(text.as_bytes()))
+        ChecksummedText::Overwritten.encode(&text)
     }
 
     fn from_text(text: &str, identity: &str) -> Option<Self> {
-        let (body, crc) = text.split_once("crc32=")?;
-        let is_intact = crc.starts_with(&format!("{:08x}", crc32fast::hash(body.as_bytes())));
-        let lines = body.strip_prefix(identity).filter(|_| is_intact)?.lines();
-        let value = |key: &str| lines.clone().find_map(|line| line.strip_prefix(key)?.parse().ok());
-        let run = value("cleaned-below=").zip(value("scanned-below="));
+        let body = ChecksummedText::Overwritten.decode(text).ok()?.strip_prefix(identity)?;
+        let value = |key| ChecksummedText::Overwritten.value(body, key)?.parse().ok();
+        let run = value("cleaned-below").zip(value("scanned-below"));
         Some(CompactionProgress {
-            compacted_at: value("compacted-ms=")?,
-            tombstones_expire_at: value("tombstones-expire-ms=")?,
+            compacted_at: value("compacted-ms")?,
+            tombstones_expire_at: value("tombstones-expire-ms")?,
             unfinished_run: run.map(|(cleaned_below, scanned_below)| UnfinishedRun { cleaned_below, scanned_below }),
         })
     }

@@ -47,7 +47,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint_owner::{OwningPartition, contradicts_segments, first_segment_base_offset};
-use crate::entries::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, REPLACED_CHECKPOINT_FILE, TEMP_FILE_NAME};
+use crate::entries::{
+    CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, ChecksummedText, REPLACED_CHECKPOINT_FILE, TEMP_FILE_NAME,
+};
 use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
@@ -472,12 +474,11 @@ impl StoredCheckpoint {
         if let Some(OwningPartition { topic_id, partition }) = &self.owning_partition {
             lines.extend([format!("topic-id {topic_id}"), format!("partition {partition:020}")]);
         }
-        let text = format!("0\n{}\n{}\n", lines.len(), lines.join("\n"));
-        format!("{text}crc32 {:08x}\n", crc32fast::hash(text.as_bytes()))
+        ChecksummedText::Checkpoint.encode(&format!("0\n{}\n{}\n", lines.len(), lines.join("\n")))
     }
 
     fn from_text(text: &str) -> Option<Self> {
-        let entry = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+        let entry = |key: &str| ChecksummedText::Checkpoint.value(text, key);
         let value = |key: &str| entry(key)?.parse().ok().filter(|value: &Offset| 0 <= *value);
         let (format, cleaner_offset, gaps_below) = match value("gaps-below") {
             Some(gaps_below) => (CheckpointFormat::Current, value("cleaner-offset")?, gaps_below),

@@ -19,7 +19,7 @@ use std::path::Path;
 use super::layout::DirectoryLayout;
 use super::topic_file::TopicFile;
 use crate::cap::Cap;
-use crate::entries::{RESTORES_FILE, RESTORES_TEMP};
+use crate::entries::{ChecksummedText, RESTORES_FILE, RESTORES_TEMP};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
@@ -269,15 +269,11 @@ fn to_text(backups: &[RestoredBackup]) -> String {
             lines.push(format!("{topic} {}", ends.iter().map(Offset::to_string).collect::<Vec<_>>().join(" ")));
         }
     }
-    let body = lines.join("\n") + "\n";
-    format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()))
+    ChecksummedText::Properties.encode(&(lines.join("\n") + "\n"))
 }
 
 fn parse(content: &[u8]) -> Option<Vec<RestoredBackup>> {
-    let (body, crc) = str::from_utf8(content).ok()?.rsplit_once("crc32=")?;
-    if crc.trim_end() != format!("{:08x}", crc32fast::hash(body.as_bytes())) {
-        return None;
-    }
+    let body = ChecksummedText::Properties.decode(str::from_utf8(content).ok()?).ok()?;
     let mut backups = Vec::new();
     for line in body.lines() {
         if let Some((kind @ ("backup" | "crash"), fields)) = line.split_once('=') {

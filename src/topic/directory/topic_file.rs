@@ -29,6 +29,7 @@ use std::fmt::Write;
 use uuid::Uuid;
 
 use crate::config::TopicConfig;
+use crate::entries::ChecksummedText;
 use crate::topic::topics::MAX_PARTITIONS;
 
 /// The parsed content of a topic file.
@@ -103,26 +104,19 @@ impl TopicFile {
         if !explicit.is_empty() {
             _ = writeln!(text, "{EXPLICIT_SETTINGS_PREFIX} {explicit}");
         }
-        let crc = crc32fast::hash(text.as_bytes());
-        let _ = writeln!(text, "crc32={crc:08x}");
-        text
+        ChecksummedText::TopicFile.encode(&text)
     }
 
     /// Parses a topic file. The error describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
-        let body = verify_and_strip_checksum(text)?;
-        let properties: Vec<_> = body.lines().filter_map(|line| line.split_once('=')).collect();
-        let value = |key: &str| properties.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
-        match value("version") {
-            Some("1") => {}
-            version => {
-                return Err(format!(
-                    "topic file version {} is not supported by this release",
-                    version.unwrap_or("(none)")
-                ));
-            }
+        let body = ChecksummedText::TopicFile.decode(text)?;
+        let value = |key| ChecksummedText::TopicFile.value(body, key);
+        let version = value("version").unwrap_or("(none)");
+        if version != "1" {
+            return Err(format!("topic file version {version} is not supported by this release"));
         }
-        let settings = properties.iter().copied().filter(|(key, _)| !NON_CONFIG_KEYS.contains(key));
+        let settings =
+            body.lines().filter_map(|line| line.split_once('=')).filter(|(key, _)| !NON_CONFIG_KEYS.contains(key));
         let state = match value("state") {
             None => TopicState::Live,
             Some("creating") => TopicState::Creating,
@@ -158,19 +152,9 @@ impl TopicFile {
     /// Returns the format version of a topic file that has a valid checksum, but a version that this release does not
     /// support. Returns `None` for a supported or corrupt file.
     pub(crate) fn unsupported_version(text: &str) -> Option<&str> {
-        let mut lines = verify_and_strip_checksum(text).ok()?.lines();
-        lines.find_map(|line| line.strip_prefix("version=")).filter(|version| *version != "1")
+        let body = ChecksummedText::TopicFile.decode(text).ok()?;
+        ChecksummedText::TopicFile.value(body, "version").filter(|version| *version != "1")
     }
-}
-
-/// Verifies the checksum line, and returns the text before it.
-fn verify_and_strip_checksum(text: &str) -> Result<&str, String> {
-    let (body, crc) = text.rsplit_once("crc32=").ok_or("the checksum is missing")?;
-    let crc = crc.strip_suffix('\n').filter(|crc| crc.len() == 8).and_then(|crc| u32::from_str_radix(crc, 16).ok());
-    if crc != Some(crc32fast::hash(body.as_bytes())) {
-        return Err("the checksum does not match".to_owned());
-    }
-    Ok(body)
 }
 
 /// The prefix of the line in a topic file that lists the partitions whose directory has been created.

@@ -16,7 +16,7 @@ use std::fmt::Write;
 use std::io;
 use std::path::Path;
 
-use crate::entries::{RECOVERED_ENDS, RECOVERED_ENDS_COPY};
+use crate::entries::{ChecksummedText, RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, LossRecorder};
 use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
@@ -194,17 +194,14 @@ fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
                 writeln!(text, "{} {} {} {} {end}", owner.topic(), owner.partition(), name.topic(), name.partition());
         }
     }
-    text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
+    let text = ChecksummedText::Properties.encode(&text);
     let _admin = topics.lock_admin()?; // it protects the temporary file
     let write = || paths.iter().try_for_each(|path| write_atomically(disk, path, text.as_bytes(), [point; 2]));
     topics.disk_space_reserve().retry_io_releasing_space(write).map_err(|error| Error::io("write", &path, error))
 }
 
 fn parse(text: &str) -> Option<EndsByStatePartition> {
-    let (body, crc) = text.rsplit_once("crc32=")?;
-    if u32::from_str_radix(crc.trim_end(), 16) != Ok(crc32fast::hash(body.as_bytes())) {
-        return None;
-    }
+    let body = ChecksummedText::Properties.decode(text).ok()?;
     let mut stored = EndsByStatePartition::new();
     for line in body.lines() {
         let mut words = line.split(' ');
