@@ -7,12 +7,11 @@ use uuid::Uuid;
 
 use super::format::{Claim, Epoch, Kind, ManifestHead, ObjectId, encode_object};
 use super::store::Objects;
-use super::threads::join;
 use super::{ReplicaFailure, replica_error, separate_damage};
 use crate::entries::{ChecksummedText, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 use crate::error::{Error, Result};
 use crate::random::{random_u64, random_uuid};
-use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
+use crate::sys::{Disk, SyncPoint, join, read_start, write_via_temporary};
 
 /// A manifest, and the last of the points that build on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,10 +11,10 @@ use super::format::{
 };
 use super::separate_damage;
 use super::store::Objects;
-use super::threads::map_in_parallel;
 use crate::entries::{check_topic_name, is_image_file};
 use crate::error::{Error, Result};
 use crate::log::LogMetadata;
+use crate::sys::map_in_parallel;
 use crate::topic::{MAX_PARTITIONS, SmallFiles};
 use crate::types::{Offset, TopicPartition};
 

@@ -8,8 +8,8 @@ use super::contents::read_increments;
 use super::format::{Epoch, Kind, Limits, ManifestHead, ObjectId, ObjectRef, PointEntry, SteadyTime};
 use super::separate_damage;
 use super::store::Objects;
-use super::threads::map_in_parallel;
 use crate::error::{Error, Result};
+use crate::sys::map_in_parallel;
 use crate::types::Timestamp;
 
 /// A state of a directory that a replica can restore.

@@ -11,7 +11,6 @@ use super::history::{Point, describe_time};
 use super::knowledge::{Base, Note, Snapshot};
 use super::notes::NoteFile;
 use super::reader::Replica;
-use super::threads::map_in_parallel;
 use super::{ReplicaFailure, failure_of, replica_error};
 use crate::broker::{BackgroundMode, BackupTarget, Broker, LOCK_RETRY_INTERVAL, finish_restore};
 use crate::clock::{Clock, SystemClock};
@@ -22,7 +21,7 @@ use crate::ipc::encode;
 use crate::log::create_segment_copy;
 use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
 use crate::sync::{Arc, thread};
-use crate::sys::{Disk, OpenMode, SyncPoint};
+use crate::sys::{Disk, OpenMode, SyncPoint, map_in_parallel};
 use crate::topic::{ImageTopics, create_partition_copy, is_internal};
 use crate::types::Timestamp;
 

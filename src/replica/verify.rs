@@ -8,10 +8,10 @@ use super::history::{History, Point};
 use super::reader::Replica;
 use super::restore::{PACKS_AT_A_TIME, RestoreOptions};
 use super::separate_damage;
-use super::threads::map_in_parallel;
 use crate::check::{Severity, verify};
 use crate::error::Result;
 use crate::random::random_uuid;
+use crate::sys::map_in_parallel;
 
 /// The result of [`Replica::verify`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -68,7 +68,7 @@ pub(crate) use file::replace::{
     replace_with_copy, rewrite_in_place, write_atomically, write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
-pub(crate) use parallel::ParallelParts;
+pub(crate) use parallel::{ParallelParts, join, map_in_parallel};
 pub(crate) use prefetch::{prefetch, prefetch_lines};
 pub(crate) use running_mark::RunningMarker;
 #[cfg(feature = "simulation")]

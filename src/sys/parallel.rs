@@ -1,4 +1,4 @@
-//! Work on many partitions, spread over the processors.
+//! Work that one call spreads over several threads: the files of many partitions, or a replica's requests.
 //!
 //! Each partition has its own files, so creating, writing or closing hundreds of them is mostly system calls that do not
 //! depend on each other. The threads exist only for the duration of a call, which suits work of at least half a millisecond.
@@ -8,14 +8,17 @@ use std::num::NonZero;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Span, dispatcher};
 
-use crate::sync::native::OnceLock;
-use crate::sync::thread;
+use crate::error::Result;
+use crate::sync::native::{Mutex, OnceLock};
+use crate::sync::{AtomicUsize, Ordering, thread};
 
 /// A thread starts only for this many items. Starting it costs about as much as writing to ten files.
 const ITEMS_PER_THREAD_MIN: usize = 48;
 
 /// More threads would take too many processors from the application, and contend for the file system's locks.
 const THREADS_MAX: usize = 4;
+
+const REQUEST_THREAD: &str = "thalweg-download";
 
 /// Returns the number of threads among which work on real files is divided.
 pub(super) fn threads_for_real_files() -> usize {
@@ -49,27 +52,92 @@ impl<'a, T: Sync> ParallelParts<'a, T> {
         if self.count == 1 {
             return vec![work(self.items)];
         }
-        let mut parts = self.items.chunks(self.items.len().div_ceil(self.count));
-        let (first, work) = (parts.next().unwrap_or_default(), &work);
-        let (subscriber, span) = (&dispatcher::get_default(Clone::clone), &Span::current());
-        let work_in_span = move |part| {
-            // Setting any subscriber would switch off `tracing`'s fallback to the `log` crate for good.
-            let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(subscriber));
-            span.in_scope(|| work(part))
-        };
-        thread::scope(|scope| {
-            let start = |part| {
-                let builder = thread::Builder::new().name("thalweg-files".to_owned());
-                builder.spawn_scoped(scope, move || work_in_span(part)).map_err(|_| part)
-            };
-            let others: Vec<_> = parts.map(start).collect();
-            let mut results = vec![work(first)];
-            results.extend(others.into_iter().map(|started| match started {
+        let parts: Vec<_> = self.items.chunks(self.items.len().div_ceil(self.count)).collect();
+        let results = ResultSlots::new(parts.len());
+        run_concurrently("thalweg-files", parts.len(), &|index| results.set(index, work(parts[index])));
+        results.into_ordered().collect()
+    }
+}
+
+/// Calls `work` for all items on up to `threads` threads, and returns the results in order.
+///
+/// Each thread takes the next item when it is free, which suits requests of uneven duration. After an error, no further item is
+/// started. The call returns only when all started items have ended, so none of them changes anything afterwards.
+pub(crate) fn map_in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    threads: usize,
+    work: impl Fn(&T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let results = ResultSlots::new(items.len());
+    try_each_index(items.len(), threads, &|index| work(&items[index]).map(|result| results.set(index, result)))?;
+    Ok(results.into_ordered().collect())
+}
+
+/// Calls both functions, at the same time if there may be several threads. The error of `first` takes precedence.
+pub(crate) fn join<A: Send, B: Send>(
+    threads: usize,
+    first: impl Fn() -> Result<A> + Sync,
+    second: impl Fn() -> Result<B> + Sync,
+) -> Result<(A, B)> {
+    let (a, b) = (Mutex::new(None), Mutex::new(None));
+    if 1 < threads {
+        run_concurrently(REQUEST_THREAD, 2, &|index| match index {
+            0 => *a.lock() = Some(first()),
+            _ => *b.lock() = Some(second()),
+        });
+    }
+    Ok((a.into_inner().unwrap_or_else(first)?, b.into_inner().unwrap_or_else(second)?))
+}
+
+fn try_each_index(len: usize, threads: usize, work: &(dyn Fn(usize) -> Result<()> + Sync)) -> Result<()> {
+    let (next, errors) = (AtomicUsize::new(0), ResultSlots::new(len));
+    run_concurrently(REQUEST_THREAD, threads.min(len), &|_| {
+        while let Some(index) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < len) {
+            if let Err(error) = work(index) {
+                next.store(len, Ordering::Relaxed);
+                errors.set(index, error);
+            }
+        }
+    });
+    errors.into_ordered().next().map_or(Ok(()), Err)
+}
+
+/// Calls `work(0)` on this thread, and `work(1)` to `work(count - 1)` on a new thread each, or here if that cannot start.
+fn run_concurrently(name: &str, count: usize, work: &(dyn Fn(usize) + Sync)) {
+    let (subscriber, span) = (&dispatcher::get_default(Clone::clone), &Span::current());
+    let work_in_span = move |index| {
+        // Setting any subscriber would switch off `tracing`'s fallback to the `log` crate for good.
+        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(subscriber));
+        span.in_scope(|| work(index))
+    };
+    thread::scope(|scope| {
+        let start =
+            |index| thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, move || work_in_span(index));
+        let others: Vec<_> = (1..count).map(start).collect();
+        work(0);
+        for (index, started) in (1..).zip(others) {
+            match started {
                 Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                Err(part) => work(part),
-            }));
-            results
-        })
+                Err(_) => work(index),
+            }
+        }
+    });
+}
+
+/// Results by index. The lock is held only to store one, so a simulation need not see it.
+struct ResultSlots<R>(Mutex<Vec<Option<R>>>);
+
+impl<R> ResultSlots<R> {
+    fn new(len: usize) -> Self {
+        ResultSlots(Mutex::new((0..len).map(|_| None).collect()))
+    }
+
+    fn set(&self, index: usize, result: R) {
+        self.0.lock()[index] = Some(result);
+    }
+
+    fn into_ordered(self) -> impl Iterator<Item = R> {
+        self.0.into_inner().into_iter().flatten()
     }
 }
 
@@ -78,6 +146,21 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
+
+    #[test]
+    fn map_keeps_the_order_and_returns_the_earliest_error() {
+        let items: Vec<_> = (0..50).collect();
+        for threads in [0, 1, 4] {
+            assert_eq!(map_in_parallel(&items, threads, |item| Ok(*item)).unwrap(), items);
+            let calls = AtomicUsize::new(0);
+            let failed = map_in_parallel(&items, threads, |item| {
+                calls.fetch_add(1, Ordering::Relaxed);
+                if *item < 7 { Ok(()) } else { Err(crate::error::Error::storage(format!("item {item}"))) }
+            });
+            assert!(failed.unwrap_err().to_string().contains("item 7") && calls.load(Ordering::Relaxed) <= 11);
+            assert_eq!(join(threads, || Ok(1), || Ok("b")).unwrap(), (1, "b"));
+        }
+    }
 
     #[test]
     fn every_item_is_handled_once_and_results_keep_their_order() {

@@ -17,9 +17,10 @@ use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::format::{Epoch, HEADER_LEN, INCREMENTS_MAX, Kind, ObjectId, ObjectRef};
 use crate::replica::knowledge::{Knowledge, Move, Note};
-use crate::replica::threads::{map_in_parallel, spawn};
+use crate::replica::threads::spawn;
 use crate::sync::Arc;
 use crate::sync::thread::JoinHandle;
+use crate::sys::map_in_parallel;
 use crate::wait::{Completion, OneShot};
 
 /// The activity between two manifests.

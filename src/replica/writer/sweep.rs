@@ -14,9 +14,9 @@ use crate::replica::history::History;
 use crate::replica::knowledge::Sweep;
 use crate::replica::notes::NoteFile;
 use crate::replica::store::Objects;
-use crate::replica::threads::map_in_parallel;
 use crate::replica::{ReplicaFailure, failure_of};
 use crate::sync::{Arc, Mutex};
+use crate::sys::map_in_parallel;
 
 /// The number of directories in which a start looks for missing objects. Unless it finds one, older ones are left to the sweep.
 const CHECKED_DIRECTORIES: usize = 64;
