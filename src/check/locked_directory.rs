@@ -9,7 +9,7 @@ use crate::entries::{CLEAN_SHUTDOWN, identifies_data_directory};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::OnMissingFiles;
 use crate::sync::Arc;
-use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker};
+use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, RunningMarker, read_up_to};
 use crate::topic::{DataDirectoryLock, JournalReplay, reject_incomplete_backup, replay_journals};
 
 /// A data directory that no broker has open. A repair locks it, and an application that starts waits for that. A preview lets the
@@ -122,12 +122,7 @@ pub(super) fn may_have_lost_unsynced_writes(disk: &dyn Disk, path: &Path, entrie
 
 /// Reads a file into memory, up to a limit of 2 GiB.
 pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let len = usize::try_from(file.len()?.min(i32::MAX as u64)).unwrap_or(usize::MAX);
-    let mut content = vec![0; len];
-    let read = file.read_at(&mut content, 0)?;
-    content.truncate(read);
-    Ok(content)
+    read_up_to(disk, path, i32::MAX as u64)
 }
 
 #[cfg(test)]

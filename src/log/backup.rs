@@ -24,7 +24,7 @@ use super::recovery::quarantine::copy_file;
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_path};
-use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint};
+use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint, if_exists};
 use crate::types::FilePos;
 
 /// Bytes per write when a segment is copied.
@@ -169,10 +169,7 @@ fn copy_indexes(disk: &dyn Disk, segment: &Segment, target: &Path) -> io::Result
     for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
         let (from, to) = (segment.context().path(index), segment_path(target, segment.base(), index));
         if !segment.has_swap_suffix() && (copy_backup_file(disk, &from, &to).is_err() || segment.is_removed()) {
-            match disk.remove_file(&to) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_exists(disk.remove_file(&to))?;
         }
     }
     Ok(())

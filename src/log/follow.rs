@@ -30,7 +30,7 @@ use crate::segment::{
     ExpectedOffsets, SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
 };
 use crate::sync::{Arc, Mutex};
-use crate::sys::{OpenMode, SyncPoint, check_reached_device};
+use crate::sys::{OpenMode, SyncPoint, check_reached_device, read_head};
 use crate::types::{Durability, FilePos, Offset};
 
 /// The state of a log that another process writes.
@@ -470,14 +470,8 @@ fn describe_short_log(durable: Offset) -> String {
 }
 
 fn read_partition_metadata(context: &LogContext) -> Result<Vec<u8>> {
-    let read = || -> io::Result<Vec<u8>> {
-        let file = context.disk.open(&context.dir.join(PARTITION_METADATA_FILE), OpenMode::Read)?;
-        let mut content = vec![0; 256]; // longer than any `partition.metadata`
-        let read = file.read_at(&mut content, 0)?;
-        content.truncate(read);
-        Ok(content)
-    };
-    match read() {
+    // No `partition.metadata` is longer than this.
+    match read_head(&*context.disk, &context.dir.join(PARTITION_METADATA_FILE), 256) {
         // A missing `partition.metadata` is normal for an imported partition. List the directory to distinguish that
         // case from a deleted partition, whose directory is missing too.
         Err(error) if error.kind() == io::ErrorKind::NotFound => context.disk.list(&context.dir).map(|_| Vec::new()),

@@ -9,11 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::entries::LEADER_EPOCH_FILE;
-use crate::sys::{Disk, OpenMode, SyncPoint, write_atomically};
+use crate::sys::{Disk, SyncPoint, if_exists, read_up_to, write_atomically};
 use crate::types::Offset;
 
 /// Maximum number of bytes that are read from the leader epoch file. It is enough for hundreds of thousands of epochs.
-const FILE_BYTES_MAX: usize = 1 << 24;
+const FILE_BYTES_MAX: u64 = 1 << 24;
 
 /// The leader epochs and the first offset of each. Both strictly increase, as in Kafka's `LeaderEpochCheckpointFile`.
 ///
@@ -37,14 +37,10 @@ impl LeaderEpochs {
     /// of failing, because the records are readable without it. The second value describes why the file is invalid, if
     /// it is.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<String>)> {
-        let file = match disk.open(&path(dir), OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((LeaderEpochs::default(), None)),
-            file => file?,
+        let Some(content) = if_exists(read_up_to(disk, &path(dir), FILE_BYTES_MAX))? else {
+            return Ok((LeaderEpochs::default(), None));
         };
-        let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(FILE_BYTES_MAX).min(FILE_BYTES_MAX)];
-        let read = file.read_at(&mut content, 0)?;
-        let text = String::from_utf8_lossy(content.get(..read).unwrap_or_default());
-        Ok(match LeaderEpochs::from_text(&text) {
+        Ok(match LeaderEpochs::from_text(&String::from_utf8_lossy(&content)) {
             Ok(epochs) => (epochs, None),
             Err(problem) => (LeaderEpochs::default(), Some(problem)),
         })

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::entries::REPLICA_WRITER_TEMP;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, read_start, write_via_temporary};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_start, write_via_temporary};
 
 /// The last byte is the version. A file of another version has no records.
 const MAGIC: &[u8] = b"thalwegN\x01";
@@ -26,10 +26,8 @@ pub(super) struct NoteFile {
 impl NoteFile {
     /// Returns the records in `path`, and the file if it can be continued. A missing file has no records.
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<(Vec<Bytes>, Option<Self>)> {
-        let is_shared = match disk.entry(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), None)),
-            entry => 1 < entry?.names, // an append would change a copy that was made with hard links
-        };
+        let Some(entry) = if_exists(disk.entry(path))? else { return Ok((Vec::new(), None)) };
+        let is_shared = 1 < entry.names; // an append would change a copy that was made with hard links
         let bytes = Bytes::from(read_start(disk, path, u32::MAX.into())?);
         let (mut records, mut len, mut crc) = (Vec::new(), MAGIC.len(), 0);
         while let Some((record, next_crc)) = bytes.get(len..).and_then(|rest| parse_record(rest, crc)) {

@@ -11,7 +11,7 @@ use super::reader::{SegmentReader, has_expected_base_offset};
 use super::scan::{ExpectedOffsets, has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
 use super::segment::{Segment, SegmentContext};
 use crate::sync::Arc;
-use crate::sys::{FollowedFile, OpenMode, SyncPoint, check_reached_device, is_sync_denied};
+use crate::sys::{FollowedFile, SyncPoint, check_reached_device, is_sync_denied, read_up_to};
 use crate::types::{FilePos, Offset};
 
 /// Follows a segment that another process appends to, and makes the new batches visible. Each segment has at most one
@@ -194,8 +194,6 @@ impl SegmentFollower {
 /// Reads the offset index file that the writing process maintains. Returns `None` unless it is valid for a segment of
 /// `len` bytes.
 fn load_offset_index(context: &SegmentContext, len: FilePos) -> Option<OffsetIndex> {
-    let file = context.disk.open(&context.path(SegmentFile::OffsetIndex), OpenMode::Read).ok()?;
-    let mut bytes = vec![0; usize::try_from(file.len().ok()?.min(u64::from(len))).ok()?];
-    let read = file.read_at(&mut bytes, 0).ok()?;
-    OffsetIndex::from_bytes(bytes.get(..read)?, len)
+    let bytes = read_up_to(&*context.disk, &context.path(SegmentFile::OffsetIndex), len.into()).ok()?;
+    OffsetIndex::from_bytes(&bytes, len)
 }

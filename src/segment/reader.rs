@@ -18,7 +18,7 @@ use super::time_index::TimeIndex;
 use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
 use crate::sync::{Arc, Mutex, OnceLock, Ordering, native};
-use crate::sys::{AccessPattern, FileBytes, OpenMode};
+use crate::sys::{AccessPattern, FileBytes, read_up_to};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// The bytes and indexes of a segment that is open for reading. It is created on the first read, and the segment drops
@@ -646,10 +646,7 @@ impl SegmentReader {
     }
 
     fn read_file(&self, file: SegmentFile) -> io::Result<Vec<u8>> {
-        let file = self.context.disk.open(&self.context.path(file), OpenMode::Read)?;
-        let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(usize::MAX)];
-        let read = file.read_at(&mut content, 0)?;
-        content.truncate(read);
+        let content = read_up_to(&*self.context.disk, &self.context.path(file), u64::MAX)?;
         if self.context.open_files.is_closed() {
             return Err(io::ErrorKind::NotFound.into()); // the file may be another broker's; rebuild from the batches
         }

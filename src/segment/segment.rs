@@ -12,8 +12,8 @@ use crate::record::{Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak, native};
 use crate::sys::{
     AccessPattern, AppendFile, AppendFileOptions, CopySource, Disk, DiskFile, DiskSpaceReserve, Evict, Eviction,
-    FileBytes, HeldMemory, OpenFiles, OpenMode, SyncPoint, WriteFailure, WriteMap, WriteMapKind, remove_file_paced,
-    replace_with_copy,
+    FileBytes, HeldMemory, OpenFiles, OpenMode, SyncPoint, WriteFailure, WriteMap, WriteMapKind, if_exists,
+    remove_file_paced, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -713,10 +713,7 @@ impl Segment {
     pub(crate) fn remove_files(&self) -> io::Result<()> {
         let [offsets, times] = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| self.context.path(file));
         for path in [offsets, times, self.path()] {
-            match remove_file_paced(&*self.context.disk, &self.context.open_files, &path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_exists(remove_file_paced(&*self.context.disk, &self.context.open_files, &path))?;
         }
         Ok(())
     }

@@ -64,8 +64,11 @@ pub(crate) use file::pacer::IoPacer;
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::removal::remove_file_paced;
 pub(crate) use file::replace::{
-    copy as copy_file_content, create_temporary, describe_unparsable_file, read_start, replace_via_temporary,
-    replace_with_copy, rewrite_in_place, write_atomically, write_redundant_copy, write_via_temporary,
+    copy as copy_file_content, create_temporary, replace_via_temporary, replace_with_copy, rewrite_in_place,
+    write_atomically, write_redundant_copy, write_via_temporary,
+};
+pub(crate) use file::small_files::{
+    describe_unparsable_file, if_exists, open_or_create, read_head, read_start, read_up_to,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::{ParallelParts, join, map_in_parallel};

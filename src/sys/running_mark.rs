@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use super::disk::{Disk, OpenMode};
 use crate::entries::RUNNING_MARKER_FILE;
 use crate::sync::{Arc, Mutex};
+use crate::sys::read_head;
 
 /// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]
@@ -77,9 +78,7 @@ impl RunningMarker {
     /// Returns whether `dir` has a valid `thalweg.running` file, of a running or a killed process.
     pub(crate) fn is_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
         let path = dir.join(RUNNING_MARKER_FILE);
-        let mut content = [0; 1024]; // longer than any valid content
-        let read = disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0));
-        let found = read.ok().and_then(|read| content.get(..read)).unwrap_or_default();
+        let found = read_head(disk, &path, 1024).unwrap_or_default(); // longer than any valid content
         marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found)
     }
 }

@@ -14,7 +14,7 @@ use crate::log::{
     DeletedSegments, JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file,
 };
 use crate::sync::{Arc, AtomicU64};
-use crate::sys::{Disk, OpenFiles, SyncPoint};
+use crate::sys::{Disk, OpenFiles, SyncPoint, if_exists};
 use crate::topic::{
     BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, Flusher, JournalReplay,
     TRANSACTION_STATE_TOPIC, Topics,
@@ -131,11 +131,7 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
 pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<bool> {
     let mark = directory.path.join(BACKUP_MARKER);
-    match directory.disk.entry(&mark) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::io("check for", &mark, error)),
-    }
+    Ok(if_exists(directory.disk.entry(&mark)).map_err(|error| Error::io("check for", &mark, error))?.is_some())
 }
 
 /// Durably removes the file `thalweg.backup`, which marks the directory as a backup. While that file exists, opening

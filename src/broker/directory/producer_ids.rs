@@ -18,7 +18,6 @@
 //!
 //! The file is written when the first id is allocated, not when the directory is opened.
 
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -27,7 +26,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, write_via_temporary};
+use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, if_exists, write_via_temporary};
 use crate::topic::read_text;
 
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
@@ -111,11 +110,11 @@ impl ProducerIds {
     /// Reads the first id of the next block from the `producer-ids` file. Returns `None` if the file is missing or
     /// corrupt.
     fn load_next_block_start(&self) -> Result<Option<i64>> {
-        match read_text(&*self.disk, &self.path) {
-            Ok(text) => Ok(parse_id_file(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::io("read the producer ids", &self.path, error)),
-        }
+        let text = if_exists(read_text(&*self.disk, &self.path));
+        Ok(text
+            .map_err(|error| Error::io("read the producer ids", &self.path, error))?
+            .as_deref()
+            .and_then(parse_id_file))
     }
 
     fn store_next_block_start(&self, next: i64) -> Result<()> {
@@ -149,6 +148,7 @@ fn parse_id_file(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
+    use std::io;
 
     use super::*;
     use crate::sys::{FaultyDisk, RealDisk};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::log::{Checkpoint, LeaderEpochs, quarantine_file, quarantine_range};
 use crate::segment::{SegmentEnd, SegmentFile, segment_path};
-use crate::sys::{Disk, OpenMode, SyncPoint, replace_with_copy};
+use crate::sys::{Disk, OpenMode, SyncPoint, if_exists, replace_with_copy};
 use crate::types::Offset;
 
 /// A log's directory, and the disk that it is on.
@@ -88,10 +88,7 @@ impl LogDir<'_> {
     /// Removes the index files of a segment. They are rebuilt from the log when needed.
     pub(super) fn remove_indexes(self, base: Offset) -> io::Result<()> {
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-            match self.disk.remove_file(&segment_path(self.dir, base, index)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_exists(self.disk.remove_file(&segment_path(self.dir, base, index)))?;
         }
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }

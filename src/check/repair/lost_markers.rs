@@ -22,12 +22,13 @@ use super::log_dir::LogDir;
 use super::segment::{SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
 use crate::check::locked_directory::read_file;
+use crate::log::txn_index_path;
 use crate::record::{
     Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN,
     ProducerIdAndEpoch, RecordIter,
 };
 use crate::segment::{ExpectedOffsets, SegmentFile, scan_valid_prefix, segment_path};
-use crate::sys::{DiskFile, OpenMode, SyncPoint, write_atomically};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, if_exists, write_atomically};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Size in bytes of a control batch with one transaction marker.
@@ -68,13 +69,9 @@ pub(super) struct AbortedTransactionIndex(Vec<AbortedTransaction>);
 impl AbortedTransactionIndex {
     /// Reads the index. Returns `None` if it is missing or malformed.
     fn load(log: LogDir<'_>, base: Offset) -> io::Result<Option<Self>> {
-        match read_file(log.disk, &log.dir.join(format!("{base:020}.txnindex"))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => {
-                let (entries, damage) = parse_txn_index(&bytes?, base);
-                Ok((damage.is_none() && !entries.is_empty()).then_some(AbortedTransactionIndex(entries)))
-            }
-        }
+        let Some(bytes) = if_exists(read_file(log.disk, &txn_index_path(log.dir, base)))? else { return Ok(None) };
+        let (entries, damage) = parse_txn_index(&bytes, base);
+        Ok((damage.is_none() && !entries.is_empty()).then_some(AbortedTransactionIndex(entries)))
     }
 
     /// Atomically replaces the `.txnindex` file. The new file is durable when this returns.
@@ -85,7 +82,7 @@ impl AbortedTransactionIndex {
             let fields = [entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset];
             bytes.extend(fields.map(i64::to_be_bytes).as_flattened());
         }
-        let path = log.dir.join(format!("{base:020}.txnindex"));
+        let path = txn_index_path(log.dir, base);
         write_atomically(log.disk, &path, &bytes, [SyncPoint::Repair, SyncPoint::RepairName])
     }
 }

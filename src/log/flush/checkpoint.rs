@@ -54,8 +54,8 @@ use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskFile, OpenMode, SyncPoint, create_temporary, describe_unparsable_file, write_atomically,
-    write_redundant_copy,
+    Disk, DiskFile, OpenMode, SyncPoint, create_temporary, describe_unparsable_file, if_exists, read_head,
+    write_atomically, write_redundant_copy,
 };
 use crate::types::{FilePos, Offset};
 
@@ -522,14 +522,8 @@ fn read_checkpoint_file(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<C
 
 /// Parses the checkpoint file at `path`. Returns `None` if it is missing, and `Some(None)` if it is damaged.
 fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<StoredCheckpoint>>> {
-    let file = match disk.open(path, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
-    let mut content = vec![0; 1024]; // longer than any checkpoint file
-    let read = file.read_at(&mut content, 0)?;
-    let text = content.get(..read).and_then(|text| std::str::from_utf8(text).ok());
-    Ok(Some(text.and_then(StoredCheckpoint::from_text)))
+    let content = if_exists(read_head(disk, path, 1024))?; // longer than any checkpoint file
+    Ok(content.map(|content| StoredCheckpoint::from_text(str::from_utf8(&content).ok()?)))
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::checkpoint::Checkpoint;
-use crate::entries::PARTITION_METADATA_FILE;
+use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
 use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, scan_until, segment_path};
-use crate::sys::{Disk, OpenMode};
+use crate::sys::{Disk, OpenMode, if_exists, read_head};
 use crate::types::{FilePos, Offset};
 
 /// Length of a topic id in Kafka's base64 form.
@@ -51,7 +51,7 @@ impl OwningPartition {
         if in_metadata.as_ref() == Some(&self.topic_id) {
             return Ok(true);
         }
-        let in_topic_file = read_topic_id(disk, &dir.with_file_name(format!("{topic}.topic")), "topic.id=")?;
+        let in_topic_file = read_topic_id(disk, &dir.with_file_name(topic_file_name(topic)), "topic.id=")?;
         Ok(in_topic_file.map_or(in_metadata.is_none(), |id| id == self.topic_id))
     }
 }
@@ -64,16 +64,12 @@ fn parse_topic_and_partition(dir: &Path) -> Option<(&str, i32)> {
 
 /// Reads the topic id that follows `key` near the start of a small text file.
 fn read_topic_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<String>> {
-    let mut content = [0; 256];
-    let read = match disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)) {
-        Err(error) => {
-            use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
-            let is_unusable = matches!(error.kind(), NotFound | IsADirectory | PermissionDenied);
-            return if is_unusable { Ok(None) } else { Err(error) };
-        }
-        Ok(read) => read,
+    use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
+    let content = match read_head(disk, path, 256) {
+        Err(error) if matches!(error.kind(), NotFound | IsADirectory | PermissionDenied) => return Ok(None),
+        content => content?,
     };
-    let text = String::from_utf8_lossy(content.get(..read).unwrap_or_default());
+    let text = String::from_utf8_lossy(&content);
     let id = text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
     Ok(id
         .filter(|id| id.len() == TOPIC_ID_BASE64_LEN && id.bytes().all(|byte| byte.is_ascii_graphic()))
@@ -103,16 +99,13 @@ pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn D
 
 fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let base = checkpoint.active_segment_base_offset;
-    let file = match disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
-            // which contradicts the checkpoint.
-            let names = disk.names(dir)?;
-            let bases = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name));
-            let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };
-            return Ok(end_offset(disk, dir, earlier)?.is_some_and(|end| base < end));
-        }
-        file => file?,
+    let Some(file) = if_exists(disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read))? else {
+        // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
+        // which contradicts the checkpoint.
+        let names = disk.names(dir)?;
+        let bases = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name));
+        let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };
+        return Ok(end_offset(disk, dir, earlier)?.is_some_and(|end| base < end));
     };
     let Some(position) = checkpoint.recovery_point_position().filter(|position| position.file_pos > 0) else {
         return Ok(false);

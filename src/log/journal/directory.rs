@@ -24,7 +24,7 @@ use crate::entries::{CLEAN_SHUTDOWN, DEFERRED_JOURNAL, JOURNAL_DIRECTORY, name_m
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoPacer, OpenMode, SyncPoint};
+use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoPacer, OpenMode, SyncPoint, if_exists};
 
 const DEFERRED_SUFFIX: &str = ".deferred";
 
@@ -108,10 +108,7 @@ impl JournalDirectory {
 
     /// Returns the names of the entries, or `None` if the subdirectory does not exist.
     fn names(&self) -> io::Result<Option<Vec<String>>> {
-        match self.disk.names(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            names => names.map(Some),
-        }
+        if_exists(self.disk.names(&self.path))
     }
 
     /// Lists the journal.
@@ -205,10 +202,7 @@ impl JournalDirectory {
     }
 
     fn has_guard(&self) -> io::Result<bool> {
-        match self.disk.entry(&self.data_dir.join(CLEAN_SHUTDOWN)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            entry => entry.map(|entry| entry.is_dir),
-        }
+        Ok(if_exists(self.disk.entry(&self.data_dir.join(CLEAN_SHUTDOWN)))?.is_some_and(|entry| entry.is_dir))
     }
 
     fn has_entry(&self, matches: impl Fn(&str) -> bool) -> io::Result<bool> {

@@ -42,7 +42,7 @@ use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, BatchStamp, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
-use crate::sys::{OpenMode, SyncPoint, is_disk_full_error};
+use crate::sys::{OpenMode, SyncPoint, if_exists, is_disk_full_error, read_up_to};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Maximum size of a snapshot that is read, in bytes. It holds roughly ten million producers.
@@ -388,10 +388,7 @@ impl Log {
 impl LogContext {
     /// Deletes the snapshot at `offset`. A missing file is not an error.
     pub(in crate::log) fn remove_snapshot(&self, offset: Offset) -> io::Result<()> {
-        match self.disk.remove_file(&self.dir.join(snapshot_name(offset))) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        if_exists(self.disk.remove_file(&self.dir.join(snapshot_name(offset)))).map(drop)
     }
 
     /// Writes the snapshot at `offset` without syncing it. After a failure, there is no such file.
@@ -409,12 +406,7 @@ impl LogContext {
     }
 
     pub(in crate::log) fn snapshot_bytes(&self, offset: Offset) -> io::Result<Vec<u8>> {
-        let file = self.disk.open(&self.dir.join(snapshot_name(offset)), OpenMode::Read)?;
-        let len = file.len()?;
-        let mut bytes = vec![0; usize::try_from(len.min(SNAPSHOT_BYTES_MAX)).unwrap_or_default()];
-        let read = file.read_at(&mut bytes, 0)?;
-        bytes.truncate(read);
-        Ok(bytes)
+        read_up_to(&*self.disk, &self.dir.join(snapshot_name(offset)), SNAPSHOT_BYTES_MAX)
     }
 
     /// Reads the snapshot at `offset`. The inner error describes why it is invalid.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use crate::log::log::LogContext;
 use crate::log::recovery::stale_tail::erase_stale_bytes_past_eof;
 use crate::segment::Segment;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_up_to};
 use crate::types::Offset;
 
 /// Size of an entry in bytes (Kafka's `AbortedTxn.json`).
@@ -43,7 +43,7 @@ pub(in crate::log) fn append_txn_index_entry(
     marker: Offset,
     entry: Option<TxnIndexEntry>,
 ) {
-    let (disk, path) = (&*context.disk, index_path(&context.dir, base));
+    let (disk, path) = (&*context.disk, txn_index_path(&context.dir, base));
     let write = || {
         let file = match disk.open(&path, OpenMode::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_none() => return Ok(()),
@@ -73,16 +73,9 @@ pub(in crate::log) fn read_txn_index(segment: &Segment) -> io::Result<Option<Vec
         return Ok(None); // the file belongs to the segment that this one replaces
     }
     let context = segment.context();
-    let file = match context.disk.open(&index_path(&context.dir, context.base), OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
     // An entry is smaller than its marker, and at most one precedes its marker.
-    let len = file.len()?.min(u64::from(segment.written_end().file_pos) + ENTRY_LEN);
-    let mut content = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-    let read = file.read_at(&mut content, 0)?;
-    content.truncate(read);
-    Ok(Some(content))
+    let len_max = u64::from(segment.written_end().file_pos) + ENTRY_LEN;
+    if_exists(read_up_to(&*context.disk, &txn_index_path(&context.dir, context.base), len_max))
 }
 
 /// Returns the entries of a transaction index whose abort marker is before offset `end`.
@@ -103,7 +96,7 @@ pub(in crate::log) fn write_txn_index_copy(
     content: &[u8],
     end: Offset,
 ) -> io::Result<()> {
-    let file = disk.open(&index_path(dir, base), OpenMode::Create)?;
+    let file = disk.open(&txn_index_path(dir, base), OpenMode::Create)?;
     file.write_at(content, 0)?;
     truncate_entries(&*file, end)?;
     file.sync(SyncPoint::Backup)
@@ -111,7 +104,7 @@ pub(in crate::log) fn write_txn_index_copy(
 
 /// Deletes the transaction index of a deleted segment, if there is one.
 pub(in crate::log) fn remove_txn_index(context: &LogContext, base: Offset) {
-    let path = index_path(&context.dir, base);
+    let path = txn_index_path(&context.dir, base);
     if context.disk.entry(&path).is_ok() {
         let _ = context.disk.remove_file(&path); // an index without its segment is harmless
     }
@@ -145,6 +138,6 @@ fn truncate_entries(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
     Ok(len)
 }
 
-fn index_path(dir: &Path, base: Offset) -> PathBuf {
+pub(crate) fn txn_index_path(dir: &Path, base: Offset) -> PathBuf {
     dir.join(format!("{base:020}.txnindex"))
 }

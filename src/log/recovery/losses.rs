@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use crate::entries::LOSSES_FILE;
 use crate::error::{Error, Result};
-use crate::sys::{Disk, DiskSpaceReserve, OpenMode, SyncPoint, read_start};
+use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, open_or_create, read_start};
 use crate::types::Timestamp;
 
 pub(crate) const EMPTIED_LOG_MESSAGE: &str =
@@ -106,10 +106,7 @@ impl LossRecorder<'_> {
 /// Durably appends a line to the file `name` in `dir`, which it creates if necessary.
 pub(crate) fn append_loss_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
     let path = &dir.join(name);
-    let file = match disk.open(path, OpenMode::Write) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
-        file => file?,
-    };
+    let file = open_or_create(disk, path)?;
     let (len, mut last) = (file.len()?, [b'\n']);
     file.read_at(&mut last, len.saturating_sub(1))?;
     let end_of_torn_line = if last == [b'\n'] { "" } else { "\n" };

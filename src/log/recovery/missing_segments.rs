@@ -19,7 +19,7 @@ use crate::log::LogContext;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::leader_epochs::LeaderEpochs;
 use crate::segment::{SegmentEnd, SegmentFile, end_offset, segment_path};
-use crate::sys::{Disk, OpenMode, SyncPoint};
+use crate::sys::{Disk, OpenMode, SyncPoint, if_exists};
 use crate::types::{Offset, OnCorruption};
 
 /// A segment whose `.log` file is missing or was emptied.
@@ -118,10 +118,7 @@ impl MissingSegment {
             .any(|base| base < self.base);
         let emptied = Some(SegmentFile::Log).filter(|_| !is_first); // an empty first segment marks the log start
         for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].into_iter().chain(emptied) {
-            match disk.remove_file(&segment_path(dir, self.base, file)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_exists(disk.remove_file(&segment_path(dir, self.base, file)))?;
         }
         if self.end.is_none() {
             LeaderEpochs::load(disk, dir)?.0.after_truncation(self.base).store(disk, dir)?; // the offsets will be reused

@@ -3,13 +3,13 @@
 //! A range from the middle or end of a segment is copied to `<base>.log.<position>.corrupt`. A whole segment is renamed
 //! to `<base>.log.corrupt`. If the name is taken, a number is appended.
 
-use std::ffi::OsString;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::cap::Cap;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
+use crate::segment::with_suffix;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists};
 
 /// Suffix of a quarantine file's name, before any number that makes the name unique.
 pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
@@ -68,10 +68,7 @@ fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io
 
 /// Copies a file without syncing it. Returns `false` if `from` does not exist.
 pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
-    let file = match disk.open(from, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        file => file?,
-    };
+    let Some(file) = if_exists(disk.open(from, OpenMode::Read))? else { return Ok(false) };
     let copy = disk.open(to, OpenMode::Create)?;
     copy_range(&*file, &*copy, 0..file.len()?)?;
     Ok(true)
@@ -79,16 +76,10 @@ pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<b
 
 /// Returns an unused path for a quarantine file.
 fn unused_path(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> {
-    let named = |number: u32| {
-        let mut name = OsString::from(path);
-        name.push(if number == 0 { suffix.to_owned() } else { format!("{suffix}.{number}") });
-        PathBuf::from(name)
-    };
-    for path in (0..=QUARANTINE_FILE_NUMBER_MAX).map(named) {
-        match disk.entry(&path) {
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(path),
-            Err(error) => return Err(error),
+    for number in 0..=QUARANTINE_FILE_NUMBER_MAX {
+        let path = with_suffix(path, &if number == 0 { suffix.to_owned() } else { format!("{suffix}.{number}") });
+        if if_exists(disk.entry(&path))?.is_none() {
+            return Ok(path);
         }
     }
     Err(io::ErrorKind::AlreadyExists.into())

@@ -12,7 +12,7 @@ use crate::entries::{TXN_INDEX_FILE, offset_in_name};
 use crate::log::log::LogContext;
 use crate::log::producer::txn_index::truncate_txn_index;
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, is_disk_full_error};
 use crate::types::Offset;
 
 /// Ensures that the next sync of `file` erases any old data that the device holds beyond the end of the file. `path` is
@@ -74,13 +74,12 @@ pub(in crate::log) fn truncate_txn_indexes(
     for name in names.iter().filter(|name| offset_in_name(TXN_INDEX_FILE, name).is_some_and(|base| active_base <= base))
     {
         let path = context.dir.join(name);
-        match truncate_txn_index(&*context.disk, &path, log_end) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
+        if let Err(error) = if_exists(truncate_txn_index(&*context.disk, &path, log_end)) {
+            tracing::warn!(
                 "the transaction index {} could not be truncated and may list aborted transactions beyond the \
                  log end; remove the file before a Kafka broker takes over the log: {error}",
                 path.display()
-            ),
-            _ => {}
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use super::{Access, Store, TEMPORARY_SUFFIX, Transfer, none_if};
 use crate::random::random_u64;
 use crate::replica::format::Kind;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::sys::{Disk, OpenMode, SyncPoint, read_start};
+use crate::sys::{Disk, OpenMode, SyncPoint, if_exists, read_start};
 
 #[derive(Debug)]
 pub(super) struct DirectoryStore {
@@ -103,9 +103,7 @@ impl Store for DirectoryStore {
 
     fn delete(&self, names: &[String]) -> io::Result<()> {
         // No sync is needed: nothing names an object that a power cut brings back, and the next sweep deletes it again.
-        names.iter().try_for_each(|name| {
-            none_if(io::ErrorKind::NotFound, self.disk.remove_file(&self.root.join(name))).map(drop)
-        })
+        names.iter().try_for_each(|name| if_exists(self.disk.remove_file(&self.root.join(name))).map(drop))
     }
 
     fn sync(&self, directory: &str) -> io::Result<()> {
@@ -127,5 +125,5 @@ impl Store for DirectoryStore {
 
 /// Returns `None` for a path that does not exist, also if a stray file is in the place of its parent.
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    Ok(none_if(io::ErrorKind::NotADirectory, none_if(io::ErrorKind::NotFound, result))?.flatten())
+    Ok(none_if(io::ErrorKind::NotADirectory, if_exists(result))?.flatten())
 }

@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::ipc::Wire;
 use crate::random::random_u64;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
-use crate::sys::Disk;
+use crate::sys::{Disk, if_exists, read_start};
 
 /// The end of the name of an object that only its creator needs, and only for a moment.
 const TEMPORARY_SUFFIX: &str = ".tmp";
@@ -209,9 +209,7 @@ impl Objects {
     fn get(&self, id: ObjectId, len_max: usize) -> Result<Option<Bytes>> {
         // A long download shows no progress here, and would be taken for unanswered.
         let objects = Objects { is_urgent: self.is_urgent && len_max <= HEAD_READ_BYTES.get(), ..self.clone() };
-        objects.request(("read", &id.to_string(), 0), move |store, name, _| {
-            none_if(io::ErrorKind::NotFound, store.get(name, len_max))
-        })
+        objects.request(("read", &id.to_string(), 0), move |store, name, _| if_exists(store.get(name, len_max)))
     }
 
     /// Durably creates an object. After an error, the outcome is unknown, and a repetition with the same bytes settles it.

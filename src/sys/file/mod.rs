@@ -24,3 +24,4 @@ pub(super) mod pacer;
 pub(super) mod positional_io;
 pub(super) mod removal;
 pub(super) mod replace;
+pub(super) mod small_files;

@@ -7,39 +7,15 @@ use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME};
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
-
-/// Returns the likely reason why the small file at `path` cannot be parsed, for an error message: it is empty or
-/// damaged. Files that only duplicate the content of other files are written without a sync, so a power loss can leave
-/// them empty.
-pub(crate) fn describe_unparsable_file(disk: &dyn Disk, path: &Path) -> &'static str {
-    let mut content = [0; 4096];
-    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)).unwrap_or(0);
-    let is_blank = content.iter().take(read).all(|byte| *byte == 0);
-    if is_blank { "empty, probably after a power loss" } else { "damaged" }
-}
-
-/// Reads a file, or its first `len_max` bytes.
-pub(crate) fn read_start(disk: &dyn Disk, path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
-    // A FIFO has the length 0, and opening it would block.
-    if disk.entry(path)?.len == 0 {
-        return Ok(Vec::new());
-    }
-    let file = disk.open(path, OpenMode::Read)?;
-    let mut bytes = vec![0; file.len()?.min(len_max) as usize];
-    let len = file.read_at(&mut bytes, 0)?;
-    bytes.truncate(len);
-    Ok(bytes)
-}
+use crate::sys::{if_exists, open_or_create};
 
 /// Creates an empty file under a temporary name.
 ///
 /// After a power cut, an earlier temporary name can reappear as a second hard link to the file that it was renamed to.
 /// Truncating through that name would destroy the renamed file, so the name is unlinked first.
 pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-    match disk.entry(path) {
-        Ok(entry) if !entry.is_dir && entry.names > 1 => disk.remove_file(path)?,
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    if if_exists(disk.entry(path))?.is_some_and(|entry| !entry.is_dir && entry.names > 1) {
+        disk.remove_file(path)?;
     }
     disk.open(path, OpenMode::Create)
 }
@@ -79,10 +55,7 @@ pub(crate) fn write_via_temporary(
 /// The backup is not synced, which keeps this cheap: if a power loss damages the backup, the original is intact.
 /// Returns the open backup file, so that the caller can sync it if needed.
 pub(crate) fn write_redundant_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
-    let file = match disk.open(path, OpenMode::Write) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
-        file => file?,
-    };
+    let file = open_or_create(disk, path)?;
     file.write_at(content, 0)?;
     if file.len()? != content.len() as u64 {
         file.set_len(content.len() as u64)?;

@@ -24,7 +24,7 @@ use crate::log::{
     DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
 };
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskSpaceReserve};
+use crate::sys::{Disk, DiskSpaceReserve, if_exists};
 use crate::types::{Timestamp, TopicPartition};
 
 /// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
@@ -195,10 +195,7 @@ fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Opt
     if check_topic_name(topic).is_err() {
         return Ok(None); // no such topic can exist, and the name must not be used in a path
     }
-    let read = |path: PathBuf| match read_text(disk, &path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text.map(Some),
-    };
+    let read = |path: PathBuf| if_exists(read_text(disk, &path));
     let partition_dir = dir.join(log.partition.to_string());
     let text = read(topic_file_path(dir, topic))?;
     let file = text

@@ -16,7 +16,7 @@ use std::path::Path;
 use crate::collections::HashMap;
 use crate::entries::{KAFKA_CLEANER_CHECKPOINT, KAFKA_LOG_START_CHECKPOINT, KAFKA_RECOVERY_CHECKPOINT};
 use crate::log::{Checkpoint, DamagedFile};
-use crate::sys::{Disk, OpenMode};
+use crate::sys::{Disk, read_up_to};
 use crate::types::{Offset, TopicPartition};
 
 /// Maximum number of bytes read from a file, which is enough for more than a million partitions.
@@ -39,10 +39,10 @@ impl KafkaCheckpoints {
     pub(in crate::topic) fn load(disk: &dyn Disk, dir: &Path, damaged: &mut Vec<DamagedFile>) -> Self {
         let mut load = |name: &str, consequence: &str| {
             let path = dir.join(name);
-            let read = match read(disk, &path) {
+            let read = match read_up_to(disk, &path, MAX_FILE_BYTES) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return PartitionOffsets::default(),
                 Err(error) => Err(format!("could not read: {error}")),
-                Ok(text) => parse(&text),
+                Ok(content) => parse(&String::from_utf8_lossy(&content)),
             };
             read.unwrap_or_else(|what| {
                 damaged.push(DamagedFile::new(path, format!("{what}; {consequence}")));
@@ -74,14 +74,6 @@ impl KafkaCheckpoints {
         (0 < log_start.max(recovery_point))
             .then(|| Checkpoint::from_imported_offsets(log_start, recovery_point, cleaner))
     }
-}
-
-fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let mut content = vec![0; usize::try_from(file.len()?.min(MAX_FILE_BYTES)).unwrap_or_default()];
-    let read = file.read_at(&mut content, 0)?;
-    content.truncate(read);
-    Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
 /// Parses a checkpoint file: the version 0, the number of entries, and one line `topic partition offset` per entry. An

@@ -23,7 +23,7 @@ use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, remove_file_paced,
+    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, if_exists, remove_file_paced,
     write_redundant_copy, write_via_temporary,
 };
 use crate::topic::background::flusher::Flusher;
@@ -137,12 +137,8 @@ impl DirectoryLayout {
     /// Durably removes a topic file, if it exists.
     pub(in crate::topic) fn remove_topic_file(&self, name: &str) -> Result<()> {
         let path = self.topic_file_path(name);
-        match self.disk.remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::io("remove the topic file", &path, error))
-            }
-            _ => self.sync(SyncPoint::TopicFileRemoved),
-        }
+        if_exists(self.disk.remove_file(&path)).map_err(|error| Error::io("remove the topic file", &path, error))?;
+        self.sync(SyncPoint::TopicFileRemoved)
     }
 
     /// Syncs the data directory, which makes the creations, renames and removals in it durable.
@@ -163,7 +159,9 @@ impl DirectoryLayout {
         let mut leftovers = Vec::new();
         for number in numbers {
             let dir = self.partition_dir(&TopicPartition::new(name, number));
-            let Some(entry) = self.find_entry(&dir).map_err(|error| io_error(&dir, error))? else { continue };
+            let Some(entry) = if_exists(self.disk.entry(&dir)).map_err(|error| io_error(&dir, error))? else {
+                continue;
+            };
             if !entry.is_dir
                 || !self.is_partially_created_partition_dir(&dir, id).map_err(|error| io_error(&dir, error))?
             {
@@ -174,18 +172,10 @@ impl DirectoryLayout {
         Ok(leftovers)
     }
 
-    /// Returns the directory entry at `path`, or `None` if it does not exist.
-    fn find_entry(&self, path: &Path) -> io::Result<Option<DiskEntry>> {
-        match self.disk.entry(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            entry => entry.map(Some),
-        }
-    }
-
     /// Returns the path of a partition's directory, or `None` if it does not exist.
     fn find_partition_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
-        let found = self.find_entry(&dir).map_err(|error| Error::io("check for", &dir, error))?;
+        let found = if_exists(self.disk.entry(&dir)).map_err(|error| Error::io("check for", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 

@@ -8,15 +8,14 @@ use std::path::Path;
 use crate::config::BrokerConfig;
 use crate::entries::{SETTINGS, SETTINGS_TEMP};
 use crate::error::{Error, Result};
-use crate::sys::{Disk, RealDisk, SyncPoint, write_via_temporary};
+use crate::sys::{Disk, RealDisk, SyncPoint, if_exists, write_via_temporary};
 use crate::topic::read_text;
 
 /// The prefixes of the keys that concern a process instead of its data.
 const KEYS_OF_PROCESS: [&str; 4] = ["local.socket.", "lock.", "max.open.files", "metrics."];
 
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
-    read_text(disk, path)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(String::new()) } else { Err(error) })
+    Ok(if_exists(read_text(disk, path))?.unwrap_or_default())
 }
 
 /// Durably stores the settings of the application that has `directory` open.

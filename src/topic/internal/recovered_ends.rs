@@ -13,13 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::io;
 use std::path::Path;
 
 use crate::entries::{ChecksummedText, RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, LossRecorder};
-use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
+use crate::sys::{Disk, SyncPoint, if_exists, read_start, write_atomically};
 use crate::topic::{Availability, RecoveryReport, Topics, is_internal};
 use crate::types::{Durability, Offset, TopicPartition};
 
@@ -179,10 +178,7 @@ fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
     let (path, point) = (dir.join(RECOVERED_ENDS), SyncPoint::RecoveredEnds);
     let paths = [&path, &dir.join(RECOVERED_ENDS_COPY)];
     if kept.is_empty() {
-        let remove = |path| {
-            disk.remove_file(path)
-                .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-        };
+        let remove = |path| if_exists(disk.remove_file(path)).map(drop);
         let removed = paths.iter().try_for_each(|path| remove(path)).and_then(|()| disk.sync_dir(dir, point));
         return removed.map_err(|error| Error::io("remove", &path, error));
     }
