@@ -26,9 +26,7 @@ use super::recovery::swap_files::{SwapRecoveryPlan, find_discarded_segments};
 use super::view::SegmentList;
 use crate::entries::{CLEAN_SHUTDOWN, PARTITION_METADATA_FILE};
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{
-    ExpectedOffsets, SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
-};
+use crate::segment::{SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix};
 use crate::sync::{Arc, Mutex};
 use crate::sys::{OpenMode, SyncPoint, check_reached_device, read_head};
 use crate::types::{Durability, FilePos, Offset};
@@ -355,11 +353,7 @@ impl DirectoryScan<'_> {
             let start = SegmentEnd { offset: base, file_pos: 0 };
             let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
             let scan = |from: SegmentEnd| {
-                let offsets = ExpectedOffsets {
-                    segment_base_offset: segment_context.base,
-                    first_batch_offset: from.offset,
-                    offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
-                };
+                let offsets = segment_context.expected_offsets(from.offset);
                 scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {}).map(|batches| batches.valid_end)
             };
             let mut end = scan(from)?;

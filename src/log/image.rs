@@ -150,11 +150,9 @@ impl SegmentSource<'_> {
         if let Some(size) = declared_batch_size(buffer).filter(|size| buffer.len() < *size && *size <= left as usize) {
             self.read(buffer, file_pos..file_pos + size as FilePos)?;
         }
-        let offsets = ExpectedOffsets {
-            segment_base_offset: self.segment.base(),
-            first_batch_offset: offset,
-            offset_gaps_allowed_below: self.segment.cut.checkpoint().offset_gaps_allowed_below,
-        };
+        let offsets =
+            ExpectedOffsets::new(self.segment.base(), self.segment.cut.checkpoint().offset_gaps_allowed_below)
+                .starting_at(offset);
         let mut last = 0;
         let scan = scan_bytes(buffer, offsets, |position, _| last = position);
         if let Some(damage) = scan.damage {

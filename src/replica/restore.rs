@@ -310,14 +310,7 @@ impl Replica {
             return false;
         };
         let limit = self.host.clock.now().saturating_sub(retention.as_millis().try_into().unwrap_or(i64::MAX));
-        let (offsets, mut is_old) = (
-            ExpectedOffsets {
-                segment_base_offset: *base,
-                first_batch_offset: *base,
-                offset_gaps_allowed_below: i64::MAX,
-            },
-            false,
-        );
+        let (offsets, mut is_old) = (ExpectedOffsets::new(*base, i64::MAX), false);
         // The verification that follows reports an error.
         let _ = disk.open(&segment_path(dir, *base, SegmentFile::Log), OpenMode::Read).and_then(|file| {
             scan_until(&*file, 0..segment.end.len, offsets, |_, batch| {

@@ -8,7 +8,7 @@ use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::OffsetIndex;
 use super::reader::{SegmentReader, has_expected_base_offset};
-use super::scan::{ExpectedOffsets, has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
+use super::scan::{has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
 use super::segment::{Segment, SegmentContext};
 use crate::sync::Arc;
 use crate::sys::{FollowedFile, SyncPoint, check_reached_device, is_sync_denied, read_up_to};
@@ -108,23 +108,14 @@ impl SegmentFollower {
         if len <= from.file_pos || (durable_end.is_none() && !has_nonzero_header(file, from.file_pos)?) {
             return Ok(());
         }
-        let offsets = ExpectedOffsets {
-            segment_base_offset: context.base,
-            first_batch_offset: from.offset,
-            offset_gaps_allowed_below: context.offset_gaps_allowed_below,
-        };
+        let offsets = context.expected_offsets(from.offset);
         let mut scanned = scan_valid_prefix(file, from.file_pos..len, offsets, |_, _| {})?;
         if let Some(end) =
             durable_end.filter(|end| scanned.valid_end < end.file_pos && scanned.next_offset < end.offset)
         {
             // A batch that the writing process has already synced is corrupt. Skip to the end of the synced data and
             // continue there. Reading the corrupt batch then fails, as it does in the writing process.
-            scanned = scan_valid_prefix(
-                file,
-                end.file_pos..len,
-                ExpectedOffsets { first_batch_offset: end.offset, ..offsets },
-                |_, _| {},
-            )?;
+            scanned = scan_valid_prefix(file, end.file_pos..len, offsets.starting_at(end.offset), |_, _| {})?;
         }
         if scanned.valid_end == from.file_pos {
             return Ok(());

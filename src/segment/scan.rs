@@ -4,6 +4,7 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 
 use super::reader::{bad_offsets_error, has_expected_base_offset};
+use super::segment::SegmentContext;
 use crate::cap::Cap;
 use crate::record::{Batch, HEADER_LEN, Malformed};
 use crate::sys::DiskFile;
@@ -41,6 +42,25 @@ pub(crate) struct ExpectedOffsets {
     pub(crate) first_batch_offset: Offset,
     /// Offset gaps are allowed below this offset.
     pub(crate) offset_gaps_allowed_below: Offset,
+}
+
+impl ExpectedOffsets {
+    /// Expects the batches of the segment with this base offset, from its start.
+    pub(crate) fn new(base: Offset, offset_gaps_allowed_below: Offset) -> Self {
+        Self { segment_base_offset: base, first_batch_offset: base, offset_gaps_allowed_below }
+    }
+
+    /// Expects the first scanned batch at another offset.
+    pub(crate) fn starting_at(self, first_batch_offset: Offset) -> Self {
+        Self { first_batch_offset, ..self }
+    }
+}
+
+impl SegmentContext {
+    /// Returns the offsets that a scan of this segment from the batch at `from` may find.
+    pub(crate) fn expected_offsets(&self, from: Offset) -> ExpectedOffsets {
+        ExpectedOffsets::new(self.base, self.offset_gaps_allowed_below).starting_at(from)
+    }
 }
 
 /// What a scan found instead of the next valid batch.
@@ -249,11 +269,7 @@ fn search_for_valid_batch(
             let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(BatchSearchResult::GaveUp) };
             bytes_left = left;
             candidate.fill(file, start, size)?;
-            let offsets = ExpectedOffsets {
-                segment_base_offset: base,
-                first_batch_offset: base,
-                offset_gaps_allowed_below: Offset::MAX,
-            };
+            let offsets = ExpectedOffsets::new(base, Offset::MAX);
             if matches!(parse_and_verify_batch(&candidate.bytes, offsets, expected), Ok(Some(_))) {
                 return Ok(BatchSearchResult::Found(start));
             }
@@ -378,7 +394,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(bytes, 0).unwrap();
-        let offsets = ExpectedOffsets { segment_base_offset: 0, first_batch_offset: 0, offset_gaps_allowed_below: 2 };
+        let offsets = ExpectedOffsets::new(0, 2);
         scan(&*file, 0..bytes.len() as FilePos, offsets, |_, _| {}).unwrap()
     }
 

@@ -52,11 +52,7 @@ pub(in crate::check) fn check_segment(
     let mut indexes = IndexCheck::load(context.disk, context.dir, context.base, context.len);
     let path = segment_path(context.dir, context.base, SegmentFile::Log);
     let mut batches = BatchCheck::new(path, context);
-    let offsets = ExpectedOffsets {
-        segment_base_offset: context.base,
-        first_batch_offset: context.base,
-        offset_gaps_allowed_below: context.gaps_below,
-    };
+    let offsets = ExpectedOffsets::new(context.base, context.gaps_below);
     let scanned = scan(file, 0..context.len, offsets, |file_pos, batch| {
         indexes.on_batch(file_pos, batch);
         batches.on_batch(file_pos, batch);

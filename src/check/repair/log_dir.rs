@@ -61,7 +61,7 @@ impl LogDir<'_> {
     /// or sees the old records from `offset` onward.
     pub(super) fn replace_with_empty_log(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
         self.increment_leader_epoch(offset)?;
-        empty_checkpoint(offset).store(self.disk, self.dir)?;
+        Checkpoint::of_empty_log(offset).store(self.disk, self.dir)?;
         for &(segment_base, segment_len) in segments.iter().rev() {
             self.quarantine_segment(segment_base, segment_len)?;
         }
@@ -72,7 +72,8 @@ impl LogDir<'_> {
 
     /// Returns whether a log without segments was left by an interrupted [`replace_with_empty_log`](LogDir::replace_with_empty_log).
     pub(super) fn is_interrupted_reset(self, checkpoint: Checkpoint) -> io::Result<bool> {
-        Ok(checkpoint == empty_checkpoint(checkpoint.log_start) && self.was_truncated_at(checkpoint.log_start)?)
+        Ok(checkpoint == Checkpoint::of_empty_log(checkpoint.log_start)
+            && self.was_truncated_at(checkpoint.log_start)?)
     }
 
     /// Returns whether the leader epoch file shows that the most recent truncation was at `offset`.
@@ -96,18 +97,5 @@ impl LogDir<'_> {
     fn quarantine_segment(self, base: Offset, len: u64) -> io::Result<()> {
         quarantine_file(self.disk, &segment_path(self.dir, base, SegmentFile::Log), len)?;
         self.remove_indexes(base)
-    }
-}
-
-/// Returns the checkpoint of an empty log that starts at `offset`.
-fn empty_checkpoint(offset: Offset) -> Checkpoint {
-    Checkpoint {
-        recovery_point: offset,
-        log_start: offset,
-        cleaner_offset: offset,
-        offset_gaps_allowed_below: offset,
-        log_end: offset,
-        active_segment_base_offset: offset,
-        active_segment_size: 0,
     }
 }

@@ -195,11 +195,7 @@ impl TransactionReplay {
         repair: Option<&SegmentRepair>,
     ) -> io::Result<()> {
         let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
-        let offsets = ExpectedOffsets {
-            segment_base_offset: base,
-            first_batch_offset: base,
-            offset_gaps_allowed_below: Offset::MAX,
-        };
+        let offsets = ExpectedOffsets::new(base, Offset::MAX);
         let holes = repair.iter().flat_map(|repair| &repair.unreadable_ranges).map(|hole| hole.bytes.clone());
         let mut from = 0;
         for skipped in holes.chain(std::iter::once(len..len)) {

@@ -439,11 +439,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn start_of_batch_containing(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
-        let offsets = ExpectedOffsets {
-            segment_base_offset: base,
-            first_batch_offset: base,
-            offset_gaps_allowed_below: self.damage_classifier().offset_gaps_allowed_below(),
-        };
+        let offsets = ExpectedOffsets::new(base, self.damage_classifier().offset_gaps_allowed_below());
         let mut end = SegmentEnd { offset: base, file_pos: 0 };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, |file_pos, batch| {

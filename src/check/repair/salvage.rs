@@ -124,11 +124,7 @@ impl SegmentSalvage<'_> {
         else {
             return Ok(None);
         };
-        let offsets = ExpectedOffsets {
-            segment_base_offset: self.base,
-            first_batch_offset: end.offset,
-            offset_gaps_allowed_below: 0,
-        };
+        let offsets = ExpectedOffsets::new(self.base, 0).starting_at(end.offset);
         let found = scan_until(self.file, end.file_pos..self.len, offsets, |_, _| ControlFlow::Break(()))?;
         Ok((found.batch_count > 0).then_some(end.file_pos))
     }
@@ -146,11 +142,7 @@ impl SegmentSalvage<'_> {
             // `scan_until` stops at a batch whose offsets are lower than expected. To read past such a batch, start
             // another scan that expects the base offset in that batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
-            let offsets = ExpectedOffsets {
-                segment_base_offset: from,
-                first_batch_offset: from,
-                offset_gaps_allowed_below: Offset::MAX,
-            };
+            let offsets = ExpectedOffsets::new(from, Offset::MAX);
             let found = scan_until(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
                 let is_indexed = self.offset_index.get(&file_pos) == Some(&batch.last_offset());
                 chain.is_known_not_inside_record |= is_indexed;
@@ -283,11 +275,7 @@ impl SegmentSalvage<'_> {
     /// Returns how many records fit into `bytes`, which start with an unusable batch header. They are taken to be uncompressed
     /// only if the segment starts with intact batches, of which none is compressed.
     fn max_records_in(&self, bytes: Range<FilePos>) -> io::Result<Offset> {
-        let offsets = ExpectedOffsets {
-            segment_base_offset: self.base,
-            first_batch_offset: self.base,
-            offset_gaps_allowed_below: Offset::MAX,
-        };
+        let offsets = ExpectedOffsets::new(self.base, Offset::MAX);
         let mut is_compressed = false;
         let intact = scan_until(self.file, 0..bytes.start, offsets, |_, batch| {
             is_compressed |= batch.compression() != Ok(Compression::None);

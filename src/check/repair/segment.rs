@@ -89,11 +89,7 @@ impl SegmentRepair {
             let gaps_below = if policy.is_followed_by_gap { 0 } else { salvage.compacted_below_offset };
             repair.add_unreadable_range(SegmentEnd { offset: limit, file_pos: len }, gaps_below, is_exact);
         } else {
-            let offsets = ExpectedOffsets {
-                segment_base_offset: base,
-                first_batch_offset: repair.end.offset,
-                offset_gaps_allowed_below: 0,
-            };
+            let offsets = ExpectedOffsets::new(base, 0).starting_at(repair.end.offset);
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
             let is_corrupt = tail.batch_count > 0
                 || matches!(tail.damage, Some(Damage::Malformed(_)))

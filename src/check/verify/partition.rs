@@ -128,11 +128,7 @@ impl OpenSegment<'_> {
             return Ok(true);
         }
         // The broker has finished the batch by now, so a second read decides.
-        let offsets = ExpectedOffsets {
-            segment_base_offset: self.base,
-            first_batch_offset: scan.next_offset,
-            offset_gaps_allowed_below: 0,
-        };
+        let offsets = ExpectedOffsets::new(self.base, 0).starting_at(scan.next_offset);
         let len = FilePos::try_from(self.file.len()?).unwrap_or(self.len);
         Ok(scan_until(self.file, scan.valid_end..len, offsets, |_, _| ControlFlow::Break(()))?.batch_count > 0)
     }

@@ -221,11 +221,7 @@ impl<'a> Cleaner<'a> {
         mut visit: impl FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort>,
     ) -> std::result::Result<(), CleanerAbort> {
         let end = segment.written_end().file_pos;
-        let offsets = ExpectedOffsets {
-            segment_base_offset: segment.base(),
-            first_batch_offset: segment.base(),
-            offset_gaps_allowed_below: self.log.offset_gaps_allowed_below(),
-        };
+        let offsets = ExpectedOffsets::new(segment.base(), self.log.offset_gaps_allowed_below());
         let mut abort = None;
         let scan = scan_until(file, 0..end, offsets, |file_pos, batch| {
             // The open file would keep the space of a deleted segment.

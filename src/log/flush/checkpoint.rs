@@ -84,6 +84,19 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// Returns the checkpoint of an empty log that starts at `offset`.
+    pub(crate) fn of_empty_log(offset: Offset) -> Checkpoint {
+        Checkpoint {
+            recovery_point: offset,
+            log_start: offset,
+            cleaner_offset: offset,
+            offset_gaps_allowed_below: offset,
+            log_end: offset,
+            active_segment_base_offset: offset,
+            active_segment_size: 0,
+        }
+    }
+
     /// Returns the position of the recovery point in the active segment. It is known only if the whole log was durable
     /// when the checkpoint was written.
     pub(in crate::log) fn recovery_point_position(&self) -> Option<SegmentEnd> {
@@ -233,29 +246,17 @@ impl Checkpoint {
     /// recorded. The checkpoint allows offset gaps anywhere in the log.
     pub(crate) fn from_imported_offsets(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
         let log_end = recovery_point.max(log_start);
-        let known = Checkpoint {
+        Checkpoint {
             recovery_point,
-            log_start,
             cleaner_offset,
-            offset_gaps_allowed_below: 0,
             log_end,
-            active_segment_base_offset: 0,
-            active_segment_size: 0,
-        };
-        Checkpoint { cleaner_offset, ..known.without_file_positions() }
+            ..Checkpoint::of_empty_log(log_start).without_file_positions()
+        }
     }
 
     /// Returns the content of the checkpoint file for a log in `dir` that has never had a record.
     pub(crate) fn text_for_empty_log(topic_id: &str, dir: &Path) -> String {
-        let checkpoint = Checkpoint {
-            recovery_point: 0,
-            log_start: 0,
-            cleaner_offset: 0,
-            offset_gaps_allowed_below: 0,
-            log_end: 0,
-            active_segment_base_offset: 0,
-            active_segment_size: 0,
-        };
+        let checkpoint = Checkpoint::of_empty_log(0);
         StoredCheckpoint { checkpoint, owning_partition: OwningPartition::new(topic_id, dir) }
             .to_text(CheckpointFormat::Current)
     }

@@ -122,11 +122,7 @@ fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Pa
         return Ok(false);
     }
     let mut reached = None;
-    let offsets = ExpectedOffsets {
-        segment_base_offset: base,
-        first_batch_offset: base,
-        offset_gaps_allowed_below: checkpoint.offset_gaps_allowed_below,
-    };
+    let offsets = ExpectedOffsets::new(base, checkpoint.offset_gaps_allowed_below);
     scan_until(&*file, 0..len, offsets, |file_pos, batch| {
         let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
         if end.0 < position.offset && end.1 < position.file_pos {

@@ -12,8 +12,8 @@ use super::report::Cut;
 use super::unverified_tail::UnverifiedRange;
 use crate::error::Result;
 use crate::segment::{
-    Damage, ExpectedOffsets, HeaderScan, Segment, SegmentContext, SegmentEnd, SegmentFile,
-    has_valid_batch_after_damage, scan, scan_headers,
+    Damage, HeaderScan, Segment, SegmentContext, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
+    scan_headers,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
@@ -109,11 +109,7 @@ impl LogRecovery<'_> {
         let file = segment_context.disk.open(&path, OpenMode::Write).map_err(io_error)?;
         let mut skim = scan_headers(segment_context, &file, from, len).map_err(io_error)?;
         let last = skim.last_batch_start;
-        let offsets = ExpectedOffsets {
-            segment_base_offset: segment_context.base,
-            first_batch_offset: last.offset,
-            offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
-        };
+        let offsets = segment_context.expected_offsets(last.offset);
         let found = scan(&*file, last.file_pos..len, offsets, |file_pos, batch| {
             skim.index_batch(segment_context, file_pos, batch)
         })

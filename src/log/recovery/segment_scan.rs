@@ -8,8 +8,7 @@ use super::preallocated_tail::is_batch_boundary;
 use super::recover::{LastShutdown, LogRecovery};
 use crate::error::Result;
 use crate::segment::{
-    Damage, ExpectedOffsets, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, SegmentFile,
-    has_valid_batch_after_damage, scan,
+    Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode, SyncPoint};
@@ -89,11 +88,7 @@ impl LogRecovery<'_> {
         len: FilePos,
     ) -> Result<(ScanResult, Option<Indexes>)> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(context.index_interval));
-        let offsets = ExpectedOffsets {
-            segment_base_offset: context.base,
-            first_batch_offset: from.offset,
-            offset_gaps_allowed_below: context.offset_gaps_allowed_below,
-        };
+        let offsets = context.expected_offsets(from.offset);
         let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
             indexer.index_batch(context.base, file_pos, batch, &indexes);
         })

@@ -42,11 +42,7 @@ const RELIABLY_LOCATED_BATCH_BYTES: u64 = 16 << 10;
 pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
     let (first, len) = (u64::from(start.file_pos), file.len()?);
     let Some(size) = declared_batch_size(file, first)? else { return Ok(true) };
-    let offsets = ExpectedOffsets {
-        segment_base_offset: start.offset,
-        first_batch_offset: start.offset,
-        offset_gaps_allowed_below: 0,
-    };
+    let offsets = ExpectedOffsets::new(start.offset, 0);
     let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
     let damage = scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage;

@@ -23,7 +23,7 @@ use crate::cap::Cap;
 use crate::entries::UNVERIFIED_SEGMENT_TEMP_FILE_NAME;
 use crate::error::{Error, Result};
 use crate::log::log::{Log, LogContext, sync_failure_error};
-use crate::segment::{ExpectedOffsets, Segment, SegmentEnd, scan_valid_prefix};
+use crate::segment::{Segment, SegmentEnd, scan_valid_prefix};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{DiskFile, OpenMode, SyncPoint, is_disk_full_error, is_out_of_handles, replace_via_temporary};
 use crate::types::FilePos;
@@ -161,11 +161,7 @@ impl UnverifiedRange {
     /// Returns whether `file` contains the batches of this range with valid checksums.
     fn is_intact_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
         let segment_context = self.segment.context();
-        let offsets = ExpectedOffsets {
-            segment_base_offset: segment_context.base,
-            first_batch_offset: self.from.offset,
-            offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
-        };
+        let offsets = segment_context.expected_offsets(self.from.offset);
         let found = scan_valid_prefix(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
         Ok(found.damage.is_none())
     }

@@ -86,5 +86,5 @@ pub(super) fn subtract_ranges(range: Range<Offset>, mut covered: Vec<Range<Offse
 }
 
 pub(super) fn scan_offsets_allowing_gaps(base: Offset, from: Offset) -> ExpectedOffsets {
-    ExpectedOffsets { segment_base_offset: base, first_batch_offset: from, offset_gaps_allowed_below: Offset::MAX }
+    ExpectedOffsets::new(base, Offset::MAX).starting_at(from)
 }

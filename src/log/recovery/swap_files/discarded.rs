@@ -69,7 +69,7 @@ fn stored_epoch_at(
     offset_gaps_allowed_below: Offset,
 ) -> io::Result<Option<i32>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
-    let expected = ExpectedOffsets { segment_base_offset: base, first_batch_offset: base, offset_gaps_allowed_below };
+    let expected = ExpectedOffsets::new(base, offset_gaps_allowed_below);
     let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
     scan_until(&*file, 0..len, expected, |_, batch| {
         found = (offset < batch.next_offset()).then(|| batch.leader_epoch());
