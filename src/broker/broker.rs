@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::Instant;
 
 use super::background::periodic_tasks::{CloseCause, PeriodicTasks};
 use super::background::threads::{BackgroundMode, Threads};
@@ -23,8 +24,8 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
-    BackupReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition,
-    RecoveredEnds, RecoveryReport, TopicDescription, Topics, replay_journals,
+    BackupReport, CompactionManager, DeferredAppends, DirectoryLayout, FetchLimits, JOBS_TOPIC, JournalReplay,
+    Partition, RecoveredEnds, RecoveryReport, TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -95,162 +96,16 @@ impl Broker {
     ) -> Result<Self> {
         let directory = DataDirectory::open_within(path, &disk, &config)?;
         let started_at = clock.instant();
-        let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
-        let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
-        let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
-        open_files.pacer.adapt_to(&*disk);
-        let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
-        let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
-        let replay = replay_journals(&disk, path, &reserve, OnMissingFiles::Wait, clock.now())?;
-        let journal = JournalContext {
-            directory: JournalDirectory::new(Arc::clone(&disk), path),
-            open_files: Arc::clone(&open_files),
-            disk_usage: Arc::clone(&usage),
-            disk_space_reserve: Arc::clone(&reserve),
-            max_bytes: if replay.unavailable.is_empty() { config.get_journal_max_bytes() } else { 0 },
-        };
-        let flusher = Arc::new(Flusher::new(handles_max, journal));
-        let mut threads = Threads::start(
-            background,
-            Arc::clone(&flusher),
-            [&timer, &linger_timer].map(Arc::clone),
-            Arc::clone(&clock),
-            Arc::clone(&disk),
-            Arc::clone(&open_files),
-        )
-        .map_err(|error| Error::io("start the background threads of", path, error))?;
-        let deadlines = Deadlines::new(&timer);
-        let layout = DirectoryLayout {
-            dir: path.into(),
-            disk,
-            open_files: Arc::clone(&open_files),
-            usage,
-            disk_space_reserve: Arc::clone(&reserve),
-            clock: Arc::clone(&clock),
-            flusher,
-            deletion_observer: Arc::default(),
-            fetch_limits: Arc::new(FetchLimits {
-                bytes_max: config.get_fetch_max_bytes(),
-                may_span_segments: config.get_fetch_cross_segments(),
-                async_wait_deadlines: Some(Arc::clone(&deadlines)),
-                append_watch: None,
-                read_ahead: Arc::default(),
-                buffers: Default::default(),
-                resets_past_log_end_count: AtomicU64::new(0),
-            }),
-            journaled_ends: Arc::default(),
-            require_portable_topic_names: config.get_portable_topic_names()
-                || cfg!(any(windows, target_vendor = "apple")),
-        };
+        let timers = [Arc::<Timer>::default(), Arc::default()];
+        let deadlines = Deadlines::new(&timers[0]);
+        let (layout, replay) = open_storage(&directory, &clock, &config, &deadlines)?;
+        let reserve = Arc::clone(&layout.disk_space_reserve);
+        let thread_error = |error| Error::io("start the background threads of", path, error);
+        let mut threads = Threads::start(background, &layout, timers.clone()).map_err(thread_error)?;
         let (topics, mut recovery) =
             Topics::open(layout, CompactionManager::new(&config), directory.previous_exit, replay)?;
-        let topics = Arc::new(topics);
-        // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
-        let was_truncated =
-            |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
-        let may_have_lost = |partition: &_| !directory.clean || was_truncated(partition);
-        // Load the transaction coordinator before the group coordinator. Whether a transactional offset commit is valid
-        // depends on the outcome of its transaction.
-        let is_backup = has_backup_marker(&directory)?;
-        let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
-        if topics.restores.is_just_restored() {
-            topics.record_maintenance(std::time::Duration::ZERO); // a brief look at a backup must not expire its records
-        }
-        if is_backup && !transactions.has_abort_missing_from_state_log() {
-            remove_backup_marker(&directory)?;
-        }
-        let resumed = transactions.producer_ids_with_resumed_transaction();
-        let (ends, damaged_ends) = RecoveredEnds::load(&topics, may_have_lost)?;
-        recovery.damaged_files.extend(damaged_ends);
-        // The group coordinator's timer tasks write group metadata to disk. It therefore gets `linger_timer`, the timer
-        // for tasks that may block on I/O.
-        let (coordinator, clamped) = GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, &ends)?;
-        transactions.start(&coordinator);
-        let (shares, clamped_shares) = ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, &ends)?;
-        topics.attach_reclaimer(Arc::<ShareGroups>::downgrade(&shares), &config, started_at);
-        let mut unavailable = shares.unavailable_state_partitions();
-        unavailable.extend(coordinator.unavailable_partitions().map(|(name, _)| name));
-        ends.keep_for(&topics, &unavailable, &mut recovery)?;
-        let unreadable = coordinator.unavailable_partitions().chain(transactions.unavailable_partitions());
-        for (name, error) in unreadable.chain(shares.corrupt_state_partitions()) {
-            // If log recovery found this partition corrupt, it has already added the partition to the recovery report.
-            // Do not report it twice.
-            if topics.check_loaded_or_absent(&name).is_ok() {
-                recovery.failed.push(error);
-            }
-        }
-        let schedule = Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
-        let (jobs, lost_job_state) = Jobs::open(&topics, &shares, &schedule, &clock, &linger_timer, &recovery)?;
-        let is_reported = |log: Arc<Partition>| log.check_can_receive_records().is_err();
-        let is_reported = topics.partition(&TopicPartition::new(JOBS_TOPIC, 0)).map_or(true, is_reported);
-        recovery.failed.extend(lost_job_state.filter(|_| !is_reported));
-        topics.shrink_disk_reserve();
-        shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
-        threads
-            .start_cleaner(PeriodicTasks::new(&topics, &coordinator, &shares, &schedule, &config, started_at))
-            .map_err(|error| Error::io("start the background threads of", path, error))?;
-        crate::share::upgrade_dead_letter_topics(&topics);
-        let delete_topic_state = |topic: &str| {
-            shares.remove_deleted_topic(topic)?;
-            schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
-        };
-        for topic in topics.finish_pending_deletions(delete_topic_state, &mut recovery) {
-            recovery.failed.extend(jobs.on_topic_deleted(&topic, true).err());
-        }
-        schedule.start();
-        if recovery.are_partitions_whole() {
-            // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every
-            // partition was recovered.
-            open_files.running_marker.create(&directory.disk, path);
-        }
-        threads
-            .start_post_crash_sync_thread(&topics)
-            .map_err(|error| Error::io("start the background threads of", path, error))?;
-        recovery.created = directory.created;
-        recovery.clean = directory.clean;
-        recovery.clamped_offsets = clamped + clamped_shares;
-        recovery.elapsed = clock.instant().duration_since(started_at);
-        if !config.is_borrowing() {
-            shares.start_grace_period(config.get_local_socket_timeout().min(RECLAIM_GRACE), directory.clean);
-        }
-        let closed = AtomicBool::new(false);
-        let producer_ids = ProducerIds::new(Arc::clone(&directory.disk), path, Arc::clone(&reserve));
-        recovery
-            .damaged_files
-            .extend(directory.meta_properties_damage().into_iter().chain(producer_ids.id_file_damage()));
-        #[cfg(feature = "cron")]
-        jobs.declaration_waits().on_opened(clock.instant());
-        let engine = Arc::new(Engine {
-            topics,
-            coordinator,
-            share_groups: shares,
-            transactions,
-            schedule,
-            jobs,
-            deferred_appends: DeferredAppends::new(&linger_timer, &clock),
-            queue_pools: Default::default(),
-            offload: Offload::new(&linger_timer, &clock),
-            clock,
-            timer,
-            linger_timer,
-            deadlines,
-            config,
-            producer_ids,
-            schemas: Mutex::default(),
-            consumers_created: AtomicU64::new(0),
-            mirror_metrics: Mutex::default(),
-            replica: OnceLock::new(),
-            auto_commit_consumer_refcount: Arc::default(),
-            closed,
-            is_wanted: AtomicBool::new(false),
-            fork_guard: ForkGuard::current(),
-        });
-        if engine.config.get_metrics_file() || cfg!(feature = "metrics") {
-            let publisher = Publisher::new(Arc::clone(&engine), recovery.clone(), &directory.disk, path);
-            threads
-                .start_metrics_publisher(publisher, engine.config.get_metrics_interval())
-                .map_err(|error| Error::io("start the background threads of", path, error))?;
-        }
+        let engine = Engine::load(Arc::new(topics), &directory, config, timers, deadlines, started_at, &mut recovery)?;
+        engine.start(&directory, &mut threads, started_at, &mut recovery).map_err(thread_error)?;
         Ok(Broker {
             engine,
             recovery: Arc::new(recovery),
@@ -531,6 +386,152 @@ impl Broker {
             |error| *error.kind() == ErrorKind::StorageFull,
         )?;
         replicated
+    }
+}
+
+/// Replays the journals that an earlier process has left, and creates the services that all partitions share.
+fn open_storage(
+    DataDirectory { disk, path, .. }: &DataDirectory,
+    clock: &Arc<dyn Clock>,
+    config: &BrokerConfig,
+    deadlines: &Arc<Deadlines>,
+) -> Result<(DirectoryLayout, JournalReplay)> {
+    let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
+    let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
+    open_files.pacer.adapt_to(&**disk);
+    let reserve = Arc::new(DiskSpaceReserve::open(disk, path, config.get_store_reserve_bytes()));
+    let replay = replay_journals(disk, path, &reserve, OnMissingFiles::Wait, clock.now())?;
+    let journal = JournalContext {
+        directory: JournalDirectory::new(Arc::clone(disk), path),
+        open_files,
+        disk_usage: Arc::new(DiskUsage::new(config.get_store_max_bytes())),
+        disk_space_reserve: reserve,
+        max_bytes: if replay.unavailable.is_empty() { config.get_journal_max_bytes() } else { 0 },
+    };
+    let limits = FetchLimits { async_wait_deadlines: Some(Arc::clone(deadlines)), ..FetchLimits::new(config) };
+    let mut layout = DirectoryLayout::new(journal, handles_max, Arc::clone(clock), limits);
+    layout.require_portable_topic_names =
+        config.get_portable_topic_names() || cfg!(any(windows, target_vendor = "apple"));
+    Ok((layout, replay))
+}
+
+impl Engine {
+    /// Replays the internal topics into their owners, and lowers the progress that points past a truncated log.
+    fn load(
+        topics: Arc<Topics>,
+        directory: &DataDirectory,
+        config: BrokerConfig,
+        [timer, linger_timer]: [Arc<Timer>; 2],
+        deadlines: Arc<Deadlines>,
+        started_at: Instant,
+        recovery: &mut RecoveryReport,
+    ) -> Result<Arc<Self>> {
+        let DirectoryLayout { clock, disk, disk_space_reserve, .. } = topics.layout().clone();
+        // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
+        let was_truncated =
+            |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
+        let may_have_lost = |partition: &_| !directory.clean || was_truncated(partition);
+        // Load the transaction coordinator before the group coordinator. Whether a transactional offset commit is valid
+        // depends on the outcome of its transaction.
+        let is_backup = has_backup_marker(directory)?;
+        let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
+        if topics.restores.is_just_restored() {
+            topics.record_maintenance(std::time::Duration::ZERO); // a brief look at a backup must not expire its records
+        }
+        if is_backup && !transactions.has_abort_missing_from_state_log() {
+            remove_backup_marker(directory)?;
+        }
+        let resumed = transactions.producer_ids_with_resumed_transaction();
+        let (ends, damaged_ends) = RecoveredEnds::load(&topics, may_have_lost)?;
+        recovery.damaged_files.extend(damaged_ends);
+        // The group coordinator's timer tasks write group metadata to disk. It therefore gets `linger_timer`, the timer
+        // for tasks that may block on I/O.
+        let (coordinator, clamped) = GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, &ends)?;
+        transactions.start(&coordinator);
+        let (shares, clamped_shares) = ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, &ends)?;
+        topics.attach_reclaimer(Arc::<ShareGroups>::downgrade(&shares), &config, started_at);
+        let mut unavailable = shares.unavailable_state_partitions();
+        unavailable.extend(coordinator.unavailable_partitions().map(|(name, _)| name));
+        ends.keep_for(&topics, &unavailable, recovery)?;
+        let unreadable = coordinator.unavailable_partitions().chain(transactions.unavailable_partitions());
+        for (name, error) in unreadable.chain(shares.corrupt_state_partitions()) {
+            // If log recovery found this partition corrupt, it has already added the partition to the recovery report.
+            // Do not report it twice.
+            if topics.check_loaded_or_absent(&name).is_ok() {
+                recovery.failed.push(error);
+            }
+        }
+        let schedule = Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
+        let (jobs, lost_job_state) = Jobs::open(&topics, &shares, &schedule, &clock, &linger_timer, recovery)?;
+        let is_reported = |log: Arc<Partition>| log.check_can_receive_records().is_err();
+        let is_reported = topics.partition(&TopicPartition::new(JOBS_TOPIC, 0)).map_or(true, is_reported);
+        recovery.failed.extend(lost_job_state.filter(|_| !is_reported));
+        recovery.clamped_offsets = clamped + clamped_shares;
+        Ok(Arc::new(Engine {
+            topics,
+            coordinator,
+            share_groups: shares,
+            transactions,
+            schedule,
+            jobs,
+            deferred_appends: DeferredAppends::new(&linger_timer, &clock),
+            queue_pools: Default::default(),
+            offload: Offload::new(&linger_timer, &clock),
+            clock,
+            timer,
+            linger_timer,
+            deadlines,
+            config,
+            producer_ids: ProducerIds::new(disk, &directory.path, disk_space_reserve),
+            schemas: Mutex::default(),
+            consumers_created: AtomicU64::new(0),
+            mirror_metrics: Mutex::default(),
+            replica: OnceLock::new(),
+            auto_commit_consumer_refcount: Arc::default(),
+            closed: AtomicBool::new(false),
+            is_wanted: AtomicBool::new(false),
+            fork_guard: ForkGuard::current(),
+        }))
+    }
+
+    /// Finishes interrupted deletions, starts the background work, and completes the report. Fails if a thread cannot start.
+    fn start(
+        self: &Arc<Self>,
+        directory: &DataDirectory,
+        threads: &mut Threads,
+        started_at: Instant,
+        recovery: &mut RecoveryReport,
+    ) -> std::io::Result<()> {
+        let Engine { topics, coordinator, share_groups: shares, schedule, jobs, clock, config, .. } = &**self;
+        topics.shrink_disk_reserve();
+        shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
+        threads.start_cleaner(PeriodicTasks::new(topics, coordinator, shares, schedule, config, started_at))?;
+        crate::share::upgrade_dead_letter_topics(topics);
+        for topic in topics.finish_pending_deletions(|topic| self.delete_topic_state(topic), recovery) {
+            recovery.failed.extend(jobs.on_topic_deleted(&topic, true).err());
+        }
+        schedule.start();
+        if recovery.are_partitions_whole() {
+            // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every
+            // partition was recovered.
+            topics.layout().open_files.running_marker.create(&directory.disk, &directory.path);
+        }
+        threads.start_post_crash_sync_thread(topics)?;
+        recovery.created = directory.created;
+        recovery.clean = directory.clean;
+        recovery.elapsed = clock.instant().duration_since(started_at);
+        if !config.is_borrowing() {
+            shares.start_grace_period(config.get_local_socket_timeout().min(RECLAIM_GRACE), directory.clean);
+        }
+        recovery.damaged_files.extend(directory.meta_properties_damage());
+        recovery.damaged_files.extend(self.producer_ids.id_file_damage());
+        #[cfg(feature = "cron")]
+        jobs.declaration_waits().on_opened(clock.instant());
+        if config.get_metrics_file() || cfg!(feature = "metrics") {
+            let publisher = Publisher::new(Arc::clone(self), recovery.clone(), &directory.disk, &directory.path);
+            threads.start_metrics_publisher(publisher, config.get_metrics_interval())?;
+        }
+        Ok(())
     }
 }
 

@@ -12,12 +12,12 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
 use crate::jobs::subtract_cancelled_jobs;
-use crate::log::{JournalContext, JournalDirectory};
+use crate::log::JournalContext;
 use crate::schedule::read_overdue_counts;
 use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
-use crate::sync::{Arc, AtomicU64};
+use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles, RealDisk};
-use crate::topic::{DirectoryLayout, FetchLimits, Flusher, JournaledEnds, Partition, TopicDescription};
+use crate::topic::{DirectoryLayout, FetchLimits, JournaledEnds, Partition, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 /// Read-only access to a data directory, even while a broker in this or another process has it open.
@@ -94,34 +94,10 @@ impl ReadOnlyBroker {
         let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let journaled_ends = Arc::new(JournaledEnds::read(&disk, &path)?);
-        let disabled_journal = JournalContext {
-            directory: JournalDirectory::new(Arc::clone(&disk), &path),
-            open_files: Arc::clone(&open_files),
-            disk_usage: Arc::default(),
-            disk_space_reserve: Arc::default(),
-            max_bytes: 0,
-        };
-        let layout = DirectoryLayout {
-            dir: path.as_path().into(),
-            disk,
-            open_files,
-            usage: Arc::default(),
-            disk_space_reserve: Arc::default(),
-            clock: Arc::new(SystemClock),
-            flusher: Arc::new(Flusher::new(1, disabled_journal)),
-            deletion_observer: Arc::default(),
-            fetch_limits: Arc::new(FetchLimits {
-                bytes_max: config.get_fetch_max_bytes(),
-                may_span_segments: config.get_fetch_cross_segments(),
-                async_wait_deadlines: None,
-                append_watch: Some(Box::new(OwnerWatch::new(&path))),
-                read_ahead: Arc::default(),
-                buffers: Default::default(),
-                resets_past_log_end_count: AtomicU64::new(0),
-            }),
-            journaled_ends,
-            require_portable_topic_names: false,
-        };
+        let journal = JournalContext::disabled(&disk, &path, open_files);
+        let limits = FetchLimits { append_watch: Some(Box::new(OwnerWatch::new(&path))), ..FetchLimits::new(config) };
+        let layout =
+            DirectoryLayout { journaled_ends, ..DirectoryLayout::new(journal, 1, Arc::new(SystemClock), limits) };
         Ok(ReadOnlyBroker { layout, idle_readers: Arc::default() })
     }
 

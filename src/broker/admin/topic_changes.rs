@@ -81,7 +81,7 @@ impl Engine {
         self.share_groups.delete_remains_of_queues(&delete);
     }
 
-    fn delete_topic_state(&self, topic: &str) -> Result<()> {
+    pub(in crate::broker) fn delete_topic_state(&self, topic: &str) -> Result<()> {
         delete_topic_state(&self.share_groups, &self.schedule, &self.coordinator, topic)
     }
 

@@ -29,8 +29,8 @@ use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, OpenFiles};
-use crate::topic::{CleanerSignal, Flusher, Topics};
+use crate::sys::OpenFiles;
+use crate::topic::{CleanerSignal, DirectoryLayout, Flusher, Topics};
 use crate::wait::Timer;
 
 /// How the broker's background work is run.
@@ -81,19 +81,16 @@ pub(in crate::broker) struct Threads {
 impl Threads {
     pub(in crate::broker) fn start(
         background: BackgroundMode,
-        flusher: Arc<Flusher>,
+        layout: &DirectoryLayout,
         timers: [Arc<Timer>; 2],
-        clock: Arc<dyn Clock>,
-        disk: Arc<dyn Disk>,
-        open_files: Arc<OpenFiles>,
     ) -> io::Result<Self> {
-        let metrics_signal = Arc::default();
+        let DirectoryLayout { flusher, clock, disk, open_files, .. } = layout.clone();
         let mut threads = Threads {
             background,
             flusher,
             timers,
             open_files,
-            metrics_signal,
+            metrics_signal: Arc::default(),
             periodic_tasks: None,
             handles: Handles::default(),
         };
@@ -175,6 +172,7 @@ impl Threads {
     }
 
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let run: Box<dyn FnOnce() + Send> = Box::new(run); // all threads share one instance of the generic code that starts them
         if self.background.runs_thread(name) {
             let handle = thread::Builder::new().name(name.to_owned()).spawn(run)?;
             self.handles.lock().push(handle);

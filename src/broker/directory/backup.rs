@@ -10,13 +10,11 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::entries::{BACKUP_MARKER, META_PROPERTIES, RESTORES_FILE, copied_files, parse_partition_dir};
 use crate::error::{Error, Result};
-use crate::log::{
-    DeletedSegments, JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file,
-};
-use crate::sync::{Arc, AtomicU64};
+use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, copy_backup_file, write_backup_file};
+use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles, SyncPoint, if_exists};
 use crate::topic::{
-    BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, Flusher, JournalReplay,
+    BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, JournalReplay,
     TRANSACTION_STATE_TOPIC, Topics,
 };
 use crate::transaction::TransactionCoordinator;
@@ -88,34 +86,9 @@ pub(super) fn finish_copy(
 fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path) -> Result<()> {
     let config = BrokerConfig::new();
     let open_files = OpenFiles::with_mode(ReadMode::Pread, OPEN_FILES_MAX, OPEN_FILES_MAX);
-    let disabled_journal = JournalContext {
-        directory: JournalDirectory::new(Arc::clone(disk), target),
-        open_files: Arc::clone(&open_files),
-        disk_usage: Arc::default(),
-        disk_space_reserve: Arc::default(),
-        max_bytes: 0,
-    };
-    let layout = DirectoryLayout {
-        dir: target.into(),
-        disk: Arc::clone(disk),
-        open_files,
-        usage: Arc::default(),
-        disk_space_reserve: Arc::default(),
-        clock: Arc::clone(clock),
-        flusher: Arc::new(Flusher::new(OPEN_FILES_MAX, disabled_journal)),
-        deletion_observer: Arc::default(),
-        fetch_limits: Arc::new(FetchLimits {
-            bytes_max: config.get_fetch_max_bytes(),
-            may_span_segments: false,
-            async_wait_deadlines: None,
-            append_watch: None,
-            read_ahead: Arc::default(),
-            buffers: Default::default(),
-            resets_past_log_end_count: AtomicU64::new(0),
-        }),
-        journaled_ends: Arc::default(),
-        require_portable_topic_names: false,
-    };
+    let journal = JournalContext::disabled(disk, target, open_files);
+    let limits = FetchLimits { may_span_segments: false, ..FetchLimits::new(&config) };
+    let layout = DirectoryLayout::new(journal, OPEN_FILES_MAX, Arc::clone(clock), limits);
     let (topics, recovery) =
         Topics::open(layout, CompactionManager::new(&config), LastShutdown::Close, JournalReplay::default())?;
     let topics = Arc::new(topics);

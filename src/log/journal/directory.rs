@@ -63,8 +63,8 @@ pub(super) enum JournalListing {
 /// The location of a data directory's journal, which may not exist.
 #[derive(Clone, Debug)]
 pub(crate) struct JournalDirectory {
-    disk: Arc<dyn Disk>,
-    data_dir: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) data_dir: PathBuf,
     path: PathBuf,
 }
 

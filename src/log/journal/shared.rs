@@ -3,6 +3,7 @@
 //! For a single log, a direct fsync is cheaper than writing every byte twice. The journal is therefore created only
 //! after it would have saved several fsyncs, is bypassed while only one log is being synced, and is removed when idle.
 
+use std::path::Path;
 use std::{fmt, io};
 
 use super::directory::JournalDirectory;
@@ -11,7 +12,7 @@ use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::DiskUsage;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
-use crate::sys::{BLOCK_BYTES, DiskSpaceReserve, OpenFiles};
+use crate::sys::{BLOCK_BYTES, Disk, DiskSpaceReserve, OpenFiles};
 
 /// The journal is created once it would have saved this many fsyncs between two [ticks](SharedJournal::tick). Creating
 /// and removing it takes about half as many.
@@ -46,6 +47,14 @@ pub(crate) struct JournalContext {
     pub(crate) disk_space_reserve: Arc<DiskSpaceReserve>,
     /// The value of `journal.max.bytes`.
     pub(crate) max_bytes: u64,
+}
+
+impl JournalContext {
+    /// Creates the context of a directory that gets no journal, and has neither a size limit nor reserved space.
+    pub(crate) fn disabled(disk: &Arc<dyn Disk>, dir: &Path, open_files: Arc<OpenFiles>) -> Self {
+        let directory = JournalDirectory::new(Arc::clone(disk), dir);
+        Self { directory, open_files, disk_usage: Arc::default(), disk_space_reserve: Arc::default(), max_bytes: 0 }
+    }
 }
 
 /// The journal of an open data directory. `O` is the type that owns a log.

@@ -18,7 +18,7 @@ use crate::entries::{
     TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY, topic_file_name,
 };
 use crate::error::{Error, Result};
-use crate::log::{DamagedFile, DiskUsage, Log, LogContext};
+use crate::log::{DamagedFile, DiskUsage, JournalContext, Log, LogContext};
 use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
@@ -51,6 +51,23 @@ pub(crate) struct DirectoryLayout {
 }
 
 impl DirectoryLayout {
+    /// Creates the layout of the directory that `journal` belongs to, and shares its open files and its accounts of disk space.
+    pub(crate) fn new(journal: JournalContext, handles_max: usize, clock: Arc<dyn Clock>, limits: FetchLimits) -> Self {
+        DirectoryLayout {
+            dir: journal.directory.data_dir.as_path().into(),
+            disk: Arc::clone(&journal.directory.disk),
+            open_files: Arc::clone(&journal.open_files),
+            usage: Arc::clone(&journal.disk_usage),
+            disk_space_reserve: Arc::clone(&journal.disk_space_reserve),
+            clock,
+            flusher: Arc::new(Flusher::new(handles_max, journal)),
+            fetch_limits: Arc::new(limits),
+            deletion_observer: Arc::default(),
+            journaled_ends: Arc::default(),
+            require_portable_topic_names: false,
+        }
+    }
+
     pub(in crate::topic) fn partition_dir(&self, name: &TopicPartition) -> PathBuf {
         self.dir.join(name.to_string())
     }
@@ -325,7 +342,7 @@ impl DirectoryLayout {
 
     /// Creates the in-memory partition for a log of the topic with this id.
     pub(in crate::topic) fn partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Arc<Partition> {
-        Arc::new(self.new_partition(name, id, log))
+        Arc::new(Partition::new(self, name, id, log))
     }
 
     /// Creates an empty in-memory partition that has no directory yet. The directory is created on first use.
@@ -335,20 +352,7 @@ impl DirectoryLayout {
         file: &TopicFile,
     ) -> Arc<Partition> {
         let log = Log::empty(self.log_context(name, &file.config));
-        Arc::new(self.new_partition(name, file.id, Ok(log)).without_directory())
-    }
-
-    pub(super) fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
-        let (flusher, fetch_limits) = (Arc::clone(&self.flusher), Arc::clone(&self.fetch_limits));
-        Partition::new(
-            name.clone(),
-            id,
-            log,
-            flusher,
-            fetch_limits,
-            Arc::clone(&self.clock),
-            Arc::clone(&self.deletion_observer),
-        )
+        Arc::new(Partition::new(self, name, file.id, Ok(log)).without_directory())
     }
 }
 

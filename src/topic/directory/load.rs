@@ -22,6 +22,7 @@ use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, L
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DiskEntry, SyncPoint, write_redundant_copy};
+use crate::topic::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
 use crate::topic::topic_name::parse_deleted_partition_dir;
@@ -267,7 +268,9 @@ impl<'a> TopicLoader<'a> {
                 }
                 let log = self.open_log(&partition, &file.config, exists, origin);
                 if log.is_err() && !file.has_partition_directory(number) {
-                    return Arc::new(self.layout.new_partition(&partition, file.id, log).with_unconfirmed_directory());
+                    return Arc::new(
+                        Partition::new(self.layout, &partition, file.id, log).with_unconfirmed_directory(),
+                    );
                 }
                 if origin == TopicOrigin::Native && log.is_ok() {
                     self.repair_partition_metadata(&partition, file.id);

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 
 use super::append_watch::{AppendWatch, wait_for_appends};
 use super::options::FetchOptions;
-use crate::config::IsolationLevel;
+use crate::config::{BrokerConfig, IsolationLevel};
 use crate::error::Result;
 use crate::log::{FetchBudget, FetchStopReason, Fetched};
 use crate::sync::{Arc, AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::types::Offset;
 use crate::wait::{Deadlines, Waiter};
 
 /// The settings and services that all fetches of a broker share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct FetchLimits {
     /// Maximum number of bytes that any fetch returns.
     pub(crate) bytes_max: usize,
@@ -33,6 +33,15 @@ pub(crate) struct FetchLimits {
 }
 
 impl FetchLimits {
+    /// Creates the limits that `config` sets, with no service that wakes a waiting fetch.
+    pub(crate) fn new(config: &BrokerConfig) -> Self {
+        FetchLimits {
+            bytes_max: config.get_fetch_max_bytes(),
+            may_span_segments: config.get_fetch_cross_segments(),
+            ..FetchLimits::default()
+        }
+    }
+
     /// Counts a consumer position that was reset because it was past the log end.
     pub(crate) fn count_position_reset_past_log_end(&self) {
         self.resets_past_log_end_count.fetch_add(1, Ordering::Relaxed);

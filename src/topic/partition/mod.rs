@@ -38,6 +38,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched, FollowingBatches, Log, LogCounts};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::sys::ForkGuard;
+use crate::topic::DirectoryLayout;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiters;
 pub(crate) use pending_write::PendingWrite;
@@ -87,29 +88,21 @@ pub struct Partition {
 }
 
 impl Partition {
-    pub(super) fn new(
-        name: TopicPartition,
-        topic_id: Uuid,
-        log: std::result::Result<Log, Error>,
-        flusher: Arc<Flusher>,
-        fetch_limits: Arc<FetchLimits>,
-        clock: Arc<dyn Clock>,
-        deletion_observer: SharedDeletionObserver,
-    ) -> Self {
+    pub(super) fn new(layout: &DirectoryLayout, name: &TopicPartition, topic_id: Uuid, log: Result<Log>) -> Self {
         let consumer_positions = ConsumerReadPositions::new(log.as_ref().map_or(0, Log::log_start));
         let is_owned = !log.as_ref().is_ok_and(Log::is_written_by_other_process);
         Partition {
-            name,
+            name: name.clone(),
             topic_id,
             log,
             waiters: Waiters::default(),
             fetch_waiters: Waiters::default(),
             consumer_positions,
-            fetch_limits,
-            flusher,
-            clock,
+            fetch_limits: Arc::clone(&layout.fetch_limits),
+            flusher: Arc::clone(&layout.flusher),
+            clock: Arc::clone(&layout.clock),
             flush_state: FlushState::new(),
-            deletion_observer,
+            deletion_observer: Arc::clone(&layout.deletion_observer),
             has_directory: AtomicBool::new(true),
             is_directory_unconfirmed: false,
             added_in_topic_map_version: AtomicU64::new(0),
