@@ -199,7 +199,9 @@ impl PeriodicTasks {
                 DueTasks { retention: true, producer_expiry: true, committed_offset_expiry, ..DueTasks::default() };
             self.run_tasks(due, deadline);
             for group in self.groups_without_topic.iter().take_while(|_| self.topics.is_before(deadline)) {
-                self.shares.delete_remains_of_queue(group, &|topic| self.delete_topic(topic));
+                self.panic_counter().catch("retention enforcement", || {
+                    self.shares.delete_remains_of_queue(group, &|topic| self.delete_topic(topic));
+                });
             }
             self.topics.roll_by_wall_clock(deadline);
             since_all = self.topics.is_before(deadline).then_some(Duration::ZERO);
