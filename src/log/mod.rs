@@ -100,7 +100,7 @@ pub use recovery::losses::PossibleLoss;
 pub(crate) use recovery::losses::{EMPTIED_LOG_MESSAGE, LossRecorder, append_loss_line};
 pub(crate) use recovery::missing_segments::MissingSegment;
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
-pub(crate) use recovery::recover::LastShutdown;
+pub(crate) use recovery::recover::{LastShutdown, take_empty_segments};
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::{SwapRecoveryPlan, is_segment_swap_temp_file};
 pub(crate) use recovery::torn_write::{

@@ -1,6 +1,7 @@
 //! Classification of the files in a partition directory by their names.
 
 use crate::entries::{EntryKind, PARTITION, Use};
+use crate::log::take_empty_segments;
 use crate::segment::SegmentFile;
 use crate::sys::DiskEntry;
 use crate::types::Offset;
@@ -19,9 +20,7 @@ pub(in crate::check) fn segments_and_empty_log_files(entries: &[DiskEntry]) -> (
         .filter_map(|entry| Some((SegmentFile::Log.parse_base_offset(&entry.name)?, entry.len)))
         .collect();
     all.sort_unstable();
-    let ends = [all.first(), all.last()].map(|segment| segment.map(|(base, _)| *base));
-    let strays = all.extract_if(.., |(base, len)| *len == 0 && !ends.contains(&Some(*base)));
-    let strays = strays.map(|(base, _)| base).collect();
+    let strays = take_empty_segments(&mut all);
     (all, strays)
 }
 

@@ -89,7 +89,7 @@ impl Log {
     ///
     /// `Io` if a system call fails, and `CorruptRecord` if nothing readable is left.
     pub(crate) fn open(context: LogContext, last_shutdown: LastShutdown) -> Result<(Self, PartitionRecovery)> {
-        Log::open_with_fallback_checkpoint(context, last_shutdown, None, || None)
+        Log::open_with_fallback_checkpoint(context, last_shutdown, None, &mut || None)
     }
 
     /// Like [`open`](Log::open), but if the log has no checkpoint file, calls `imported` to get one. It is built from
@@ -98,7 +98,7 @@ impl Log {
         mut context: LogContext,
         last_shutdown: LastShutdown,
         losses: Option<LossRecorder<'_>>,
-        imported: impl FnOnce() -> Option<Checkpoint>,
+        imported: &mut dyn FnMut() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
         let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
         let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
@@ -119,22 +119,8 @@ impl Log {
             .map_err(|error| io_error("read the leader epochs", error))?;
         context.offset_gaps_allowed_below =
             checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
-        let SegmentFiles { segments: mut found, stray_files: mut strays } = list_segments(&context, &names)?;
-        strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
-        if checkpoint.is_none() || damage.is_some() {
-            // Such a log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
-            let is_orphan = |name: &&String| {
-                let base =
-                    SegmentFile::OffsetIndex.parse_base_offset(name).or(SegmentFile::TimeIndex.parse_base_offset(name));
-                base.is_some_and(|base| found.binary_search_by_key(&base, |(base, _)| *base).is_err())
-            };
-            strays.extend(names.iter().filter(is_orphan).map(|name| context.dir.join(name)));
-        }
-        let below = DamageClassifier(checkpoint).count_segments_below_log_start(found.iter().map(|(base, _)| *base));
-        for (base, _) in found.drain(..below) {
-            let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];
-            strays.extend(files.map(|file| context.segment_context(base).path(file)));
-        }
+        let mut found = list_segments(&context, &names)?;
+        let mut strays = take_stray_files(&context, &names, &mut found, checkpoint, damage.is_some());
         let mut recovery = PartitionRecovery::new(&context.partition, found.len().max(1));
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
         recovery.damaged_files.extend(accepted);
@@ -148,17 +134,15 @@ impl Log {
         });
         let damaged_epochs = damaged_epochs.filter(|what| own.is_some() || what != EMPTY_EPOCHS);
         let has_epochs = damaged_epochs.is_none();
-        let of_epochs = damaged_epochs.map(|what| {
-            (
-                LEADER_EPOCH_FILE,
-                format!("{what}; the leader epoch file was rewritten with the leader epoch of the log's last batch"),
-            )
-        });
-        let damaged_files = damage.map(|what| (CHECKPOINT_FILE, what.to_owned())).into_iter().chain(of_epochs);
-        recovery.damaged_files.extend(damaged_files.map(|(name, what)| DamagedFile::new(context.dir.join(name), what)));
-        let Some((last, sealed)) = found.split_last() else {
+        recovery.damaged_files.extend(damage.map(|what| DamagedFile::new(context.dir.join(CHECKPOINT_FILE), what)));
+        if let Some(what) = damaged_epochs {
+            let what =
+                format!("{what}; the leader epoch file was rewritten with the leader epoch of the log's last batch");
+            recovery.damaged_files.push(DamagedFile::new(context.dir.join(LEADER_EPOCH_FILE), what));
+        }
+        if found.is_empty() {
             return create(context, checkpoint, epochs).map(|log| (log, recovery));
-        };
+        }
         let mut log_recovery = LogRecovery {
             context: &context,
             last_shutdown,
@@ -180,33 +164,10 @@ impl Log {
             let end = segment.end.unwrap_or(segment.base);
             log_recovery.record_damage(segment.base, end, &segment.path, 0, &segment.describe());
         }
-        let trusted = if was_closed { log_recovery.open_active_segment_if_checkpoint_matches(last)? } else { None };
-        if is_legacy && trusted.is_some() {
-            erase_stale_bytes_left_by_old_release(&context, last.0);
-        }
-        let (segments, unverified) = match (trusted, log_recovery.recover_from_page_cache(&found)?) {
-            (Some(active), _) => ((log_recovery.open_segments_without_scan(sealed, active.base()), active), Vec::new()),
-            (None, Some(cached)) => cached,
-            (None, None) => (log_recovery.scan_and_recover_segments(&found)?, Vec::new()),
-        };
-        // If the checkpoint names an active segment that no longer exists at the end of the log, it must be rewritten.
-        // Otherwise a crash could bring that segment's file back, and recovery would then treat the real active segment
-        // as sealed and not scan it.
-        log_recovery.is_checkpoint_stale |=
-            checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_segment_base_offset);
-        log_recovery.remove_snapshots_above(segments.1.written_end().offset)?;
-        if last_shutdown == LastShutdown::CrashWithDamagedJournal && log_recovery.damaged.is_empty() {
-            log_recovery.start_leader_epoch_at(segments.1.written_end().offset)?;
-        }
-        let start = log_recovery.recovered_state(&segments.0, &segments.1)?;
-        let LogRecovery {
-            mut recovery,
-            is_checkpoint_stale,
-            rebuilt_indexes,
-            outdated,
-            was_closed_cleanly: is_closed,
-            ..
-        } = log_recovery;
+        let (sealed, active, unverified) = log_recovery.recover_segments(&found, is_legacy)?;
+
+        let start = log_recovery.recovered_state(&sealed, &active)?;
+        let is_checkpoint_stale = log_recovery.is_checkpoint_stale;
         let is_damaged = !start.damaged_ranges.is_empty();
         // A power cut can empty the segment that the checkpoint names. Without its file, the next open would report it as missing.
         let named = checkpoint.filter(|_| is_checkpoint_stale).map(|it| it.active_segment_base_offset);
@@ -214,33 +175,15 @@ impl Log {
         let named_stray = strays.extract_if(.., |stray| Some(&*stray) == named.as_ref()).last();
         if !is_damaged {
             if own.is_some() {
-                // Repair the redundant copy of the checkpoint, which is not always synced and may have been torn by a
-                // crash. Do this only now that the primary checkpoint is known to match the segments.
-                let damaged_copy = Checkpoint::update_redundant_copy(&*context.disk, &context.dir);
-                recovery.damaged_files.extend(damaged_copy.filter(|_| last_shutdown == LastShutdown::Close));
+                log_recovery.repair_checkpoint_copy();
             }
-            for (segment, indexes) in &rebuilt_indexes {
-                segment.write_indexes(indexes);
-            }
-            for segment in &outdated {
-                segment.remove_indexes();
-            }
-            if !is_closed {
-                truncate_txn_indexes(&context, &names, segments.1.base(), segments.1.written_end().offset);
-            }
+            log_recovery.update_indexes(&names, &active);
             if !has_epochs {
                 let _ = start.epochs.store(&*context.disk, &context.dir); // retried by the next open
             }
-            for stray in &strays {
-                let _ = context.disk.remove_file(stray); // harmless if it stays
-            }
-            if own.is_none() && !strays.is_empty() {
-                // Beside the new checkpoint, an orphaned index would pass for a missing segment.
-                let synced = context.disk.sync_dir(&context.dir, SyncPoint::RecoveredNames);
-                synced.map_err(|error| Error::io("sync the directory", &context.dir, error))?;
-            }
+            remove_stray_files(&context, &strays, own.is_none())?;
         }
-        let (sealed, active) = segments;
+        let recovery = log_recovery.recovery;
         let mut log = Log::new(context.clone(), sealed, active, start);
         log.set_unverified_tail(unverified);
         if is_checkpoint_stale && !is_damaged {
@@ -299,17 +242,8 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
     Ok(log)
 }
 
-/// The segment files of a directory.
-struct SegmentFiles {
-    /// The base offset and length of each segment, sorted by base offset.
-    segments: Vec<(Offset, FilePos)>,
-    /// Files that recovery deletes because they are not part of the log. One example is an empty segment between two
-    /// others, which a failed roll left behind. If it were kept, reads would look in it for records that were actually
-    /// appended to the previous segment.
-    stray_files: Vec<PathBuf>,
-}
-
-fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles> {
+/// Returns the base offset and length of each segment file, sorted by base offset.
+fn list_segments(context: &LogContext, names: &[String]) -> Result<Vec<(Offset, FilePos)>> {
     let mut segments = Vec::new();
     for name in names {
         let Some(base) = SegmentFile::Log.parse_base_offset(name) else { continue };
@@ -332,14 +266,57 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles>
         segments.push((base, len));
     }
     segments.sort_unstable();
-    // An empty segment is a stray file, unless it is the first or the last one. An empty first segment may have lost
-    // its content in a power cut, and recovery must then end the log there.
+    Ok(segments)
+}
+
+/// Removes the empty segments between others from the sorted `segments`, and returns their base offsets.
+///
+/// A failed roll leaves such a file. If it were kept, reads would look in it for records that were appended to the previous segment.
+/// An empty first segment stays: it may have lost its content in a power cut, and recovery must then end the log there.
+pub(crate) fn take_empty_segments<Len: Default + PartialEq>(segments: &mut Vec<(Offset, Len)>) -> Vec<Offset> {
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
-    let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
-    let strays =
-        segments.extract_if(.., is_stray).map(|(base, _)| context.segment_context(base).path(SegmentFile::Log));
-    let strays = strays.collect();
-    Ok(SegmentFiles { segments, stray_files: strays })
+    let empty = segments.extract_if(.., |(base, len)| *len == Len::default() && !ends.contains(&Some(*base)));
+    empty.map(|(base, _)| base).collect()
+}
+
+/// Returns the files among `names` that are not part of the log, and removes those that are segments from `found`.
+fn take_stray_files(
+    context: &LogContext,
+    names: &[String],
+    found: &mut Vec<(Offset, FilePos)>,
+    checkpoint: Option<Checkpoint>,
+    is_checkpoint_damaged: bool,
+) -> Vec<PathBuf> {
+    let empty = take_empty_segments(found).into_iter();
+    let mut strays: Vec<_> = empty.map(|base| context.segment_context(base).path(SegmentFile::Log)).collect();
+    strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
+    if checkpoint.is_none() || is_checkpoint_damaged {
+        // Such a log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
+        let is_orphan = |name: &&String| {
+            let base =
+                SegmentFile::OffsetIndex.parse_base_offset(name).or(SegmentFile::TimeIndex.parse_base_offset(name));
+            base.is_some_and(|base| found.binary_search_by_key(&base, |(base, _)| *base).is_err())
+        };
+        strays.extend(names.iter().filter(is_orphan).map(|name| context.dir.join(name)));
+    }
+    let below = DamageClassifier(checkpoint).count_segments_below_log_start(found.iter().map(|(base, _)| *base));
+    for (base, _) in found.drain(..below) {
+        let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];
+        strays.extend(files.map(|file| context.segment_context(base).path(file)));
+    }
+    strays
+}
+
+fn remove_stray_files(context: &LogContext, strays: &[PathBuf], gets_new_checkpoint: bool) -> Result<()> {
+    for stray in strays {
+        let _ = context.disk.remove_file(stray); // harmless if it stays
+    }
+    if gets_new_checkpoint && !strays.is_empty() {
+        // Beside the new checkpoint, an orphaned index would pass for a missing segment.
+        let synced = context.disk.sync_dir(&context.dir, SyncPoint::RecoveredNames);
+        synced.map_err(|error| Error::io("sync the directory", &context.dir, error))?;
+    }
+    Ok(())
 }
 
 /// The state of the recovery of one log.
@@ -365,7 +342,55 @@ pub(in crate::log) struct LogRecovery<'a> {
     pub(in crate::log) is_checkpoint_stale: bool,
 }
 
+/// The sealed segments, the active one, and the ranges that may be only in the page cache.
+type RecoveredSegments = (Vec<Arc<Segment>>, Arc<Segment>, Vec<UnverifiedRange>);
+
 impl LogRecovery<'_> {
+    /// Finds the end of the log by the cheapest method that the last shutdown allows, and invalidates what refers to later offsets.
+    fn recover_segments(&mut self, found: &[(Offset, FilePos)], is_legacy: bool) -> Result<RecoveredSegments> {
+        let (last, sealed) = found.split_last().ok_or_else(|| Error::storage("no segment was found"))?;
+        let was_closed = self.last_shutdown == LastShutdown::Close;
+        let trusted = if was_closed { self.open_active_segment_if_checkpoint_matches(last)? } else { None };
+        if is_legacy && trusted.is_some() {
+            erase_stale_bytes_left_by_old_release(self.context, last.0);
+        }
+        let ((sealed, active), unverified) = match (trusted, self.recover_from_page_cache(found)?) {
+            (Some(active), _) => ((self.open_segments_without_scan(sealed, active.base()), active), Vec::new()),
+            (None, Some(cached)) => cached,
+            (None, None) => (self.scan_and_recover_segments(found)?, Vec::new()),
+        };
+        // If the checkpoint names an active segment that no longer exists at the end of the log, it must be rewritten.
+        // Otherwise a crash could bring that segment's file back, and recovery would then treat the real active segment
+        // as sealed and not scan it.
+        self.is_checkpoint_stale |=
+            self.checkpoint.is_some_and(|checkpoint| active.base() < checkpoint.active_segment_base_offset);
+        self.remove_snapshots_above(active.written_end().offset)?;
+        if self.last_shutdown == LastShutdown::CrashWithDamagedJournal && self.damaged.is_empty() {
+            self.start_leader_epoch_at(active.written_end().offset)?;
+        }
+        Ok((sealed, active, unverified))
+    }
+
+    /// Repairs the redundant copy of the checkpoint, which is not always synced and may have been torn by a crash. The primary
+    /// checkpoint must be known to match the segments.
+    fn repair_checkpoint_copy(&mut self) {
+        let damaged_copy = Checkpoint::update_redundant_copy(&*self.context.disk, &self.context.dir);
+        self.recovery.damaged_files.extend(damaged_copy.filter(|_| self.last_shutdown == LastShutdown::Close));
+    }
+
+    /// Makes the index files match the recovered segments. The log must have no unrepaired damage.
+    fn update_indexes(&self, names: &[String], active: &Segment) {
+        for (segment, indexes) in &self.rebuilt_indexes {
+            segment.write_indexes(indexes);
+        }
+        for segment in &self.outdated {
+            segment.remove_indexes();
+        }
+        if !self.was_closed_cleanly {
+            truncate_txn_indexes(self.context, names, active.base(), active.written_end().offset);
+        }
+    }
+
     /// Returns the active segment of a cleanly closed log if it matches the checkpoint in base offset, size and end
     /// offset, and its last batch has a valid checksum.
     fn open_active_segment_if_checkpoint_matches(&self, last: &(Offset, FilePos)) -> Result<Option<Arc<Segment>>> {

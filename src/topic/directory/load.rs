@@ -358,9 +358,10 @@ impl<'a> TopicLoader<'a> {
                 report,
                 ..
             } = self;
-            let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
+
             let losses = LossRecorder { disk: &**disk, dir, reserve, now: clock.now() };
-            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, Some(losses), || {
+            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, Some(losses), &mut || {
+                let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
                 kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
             })
         };
