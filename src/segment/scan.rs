@@ -7,8 +7,8 @@ use super::reader::{bad_offsets_error, has_expected_base_offset};
 use super::segment::SegmentContext;
 use crate::cap::Cap;
 use crate::record::{Batch, HEADER_LEN, Malformed};
-use crate::sys::DiskFile;
-use crate::types::{FilePos, Offset, resize_with_zeros};
+use crate::sys::{DiskFile, read_into};
+use crate::types::{FilePos, Offset};
 
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
 const READ_CHUNK_BYTES: Cap<usize> = Cap::new(256 * 1024, 512);
@@ -369,10 +369,7 @@ struct ChunkBuffer {
 
 impl ChunkBuffer {
     fn fill(&mut self, file: &dyn DiskFile, from: FilePos, len: FilePos) -> io::Result<()> {
-        resize_with_zeros(&mut self.bytes, len as usize);
-        let read = file.read_at(&mut self.bytes, u64::from(from))?;
-        self.bytes.truncate(read);
-        Ok(())
+        read_into(file, from.into(), len as usize, &mut self.bytes)
     }
 }
 

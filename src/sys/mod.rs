@@ -64,11 +64,11 @@ pub(crate) use file::pacer::IoPacer;
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::removal::remove_file_paced;
 pub(crate) use file::replace::{
-    copy as copy_file_content, create_temporary, replace_via_temporary, replace_with_copy, rewrite_in_place,
-    write_atomically, write_redundant_copy, write_via_temporary,
+    copy_range, create_temporary, replace_via_temporary, replace_with_copy, rewrite_in_place, write_atomically,
+    write_redundant_copy, write_via_temporary,
 };
 pub(crate) use file::small_files::{
-    describe_unparsable_file, if_exists, open_or_create, read_head, read_start, read_up_to,
+    describe_unparsable_file, if_exists, open_or_create, read_head, read_into, read_start, read_up_to,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::{ParallelParts, join, map_in_parallel};

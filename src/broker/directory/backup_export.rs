@@ -14,7 +14,7 @@ use crate::entries::{BACKUP_EXPORT, BACKUP_EXPORT_PREFIX, name_matches};
 use crate::error::{Error, Result};
 use crate::ipc::wire_struct;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint, copy_file_content, is_readable_by_owner_of};
+use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint, copy_range, is_readable_by_owner_of};
 use crate::topic::BackupReport;
 
 /// Removes an exported backup when it is dropped.
@@ -68,7 +68,7 @@ impl BackupExport {
                     return Err(io::Error::other("the source is not a file of the application"));
                 }
                 let copy = disk.open(&to, OpenMode::Create)?;
-                copy_file_content(&*file, &*copy, entry.len)?;
+                copy_range(&*file, 0..entry.len, &*copy, 0)?;
                 copy.sync(SyncPoint::Backup)
             };
             if entry.is_dir { disk.create_dir(&to) } else { copy() }

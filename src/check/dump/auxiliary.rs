@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
-use crate::check::inspect::index_check::{offset_entries, time_entries};
+use crate::check::inspect::index_check::{index_entries, index_entry_len};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::log::{ProducerEntry, parse_snapshot};
+use crate::segment::SegmentFile;
 use crate::types::Offset;
 
 /// Prints a text file line by line, and escapes unprintable bytes.
@@ -18,22 +19,16 @@ pub(super) fn dump_text(bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
     })
 }
 
-pub(super) fn dump_offset_index(bytes: &[u8], base: Offset, out: &mut dyn Write) -> io::Result<()> {
-    for (position, offset) in offset_entries(bytes, base) {
-        writeln!(out, "offset: {offset} position: {position}")?;
+pub(super) fn dump_index(index: SegmentFile, bytes: &[u8], base: Offset, out: &mut dyn Write) -> io::Result<()> {
+    for entry in index_entries(index, bytes) {
+        let (key, offset) = (entry.position_or_timestamp, base.saturating_add(entry.relative_offset));
+        match index {
+            SegmentFile::OffsetIndex => writeln!(out, "offset: {offset} position: {key}")?,
+            _ => writeln!(out, "timestamp: {key} offset: {offset}")?,
+        }
     }
-    dump_trailing_bytes(bytes.len() % 8, out)
-}
-
-pub(super) fn dump_time_index(bytes: &[u8], base: Offset, out: &mut dyn Write) -> io::Result<()> {
-    for (timestamp, offset) in time_entries(bytes, base) {
-        writeln!(out, "timestamp: {timestamp} offset: {offset}")?;
-    }
-    dump_trailing_bytes(bytes.len() % 12, out)
-}
-
-fn dump_trailing_bytes(bytes: usize, out: &mut dyn Write) -> io::Result<()> {
-    if bytes > 0 { writeln!(out, "damage: {bytes} bytes are left behind the last entry") } else { Ok(()) }
+    let left = bytes.len() % index_entry_len(index);
+    if left > 0 { writeln!(out, "damage: {left} bytes are left behind the last entry") } else { Ok(()) }
 }
 
 pub(super) fn dump_txn_index(bytes: &[u8], base: Offset, out: &mut dyn Write) -> io::Result<()> {

@@ -1,14 +1,15 @@
 //! The `dump` entry point, which selects the printer for each file.
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 
-use super::auxiliary::{dump_offset_index, dump_snapshot, dump_text, dump_time_index, dump_txn_index};
+use super::auxiliary::{dump_index, dump_snapshot, dump_text, dump_txn_index};
 use super::segment::dump_log;
 use crate::check::locked_directory::read_file;
 use crate::entries::{DATA_DIRECTORY, EntryKind, Format, PARTITION, leading_offset};
 use crate::error::{Error, ErrorKind, Result};
+use crate::segment::SegmentFile;
 use crate::sys::{Disk, OpenMode, RealDisk};
 
 /// Options for [`dump`].
@@ -103,8 +104,8 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     let quarantined_from = name.split('.').nth(2).and_then(|file_pos| file_pos.parse().ok());
     let printed = match format {
         Format::Batches => dump_log(&*file, base, quarantined_from.unwrap_or(0), options, out),
-        Format::OffsetIndex => dump_offset_index(&read_contents()?, base, out),
-        Format::TimeIndex => dump_time_index(&read_contents()?, base, out),
+        Format::OffsetIndex => dump_index(SegmentFile::OffsetIndex, &read_contents()?, base, out),
+        Format::TimeIndex => dump_index(SegmentFile::TimeIndex, &read_contents()?, base, out),
         Format::TxnIndex => dump_txn_index(&read_contents()?, base, out),
         Format::Snapshot => dump_snapshot(&read_contents()?, out),
         _ => dump_text(&read_contents()?, out),

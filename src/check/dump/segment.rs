@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 
 use super::file::{DisplayBytes, DumpOptions};
 use crate::record::{Batch, ControlType, Decompressor, EndTransaction, HEADER_LEN, Record};
-use crate::segment::{find_valid_batch_after_damage, has_nonzero_header, nonzero_data_end};
-use crate::sys::DiskFile;
-use crate::types::{FilePos, Offset, resize_with_zeros};
+use crate::segment::{declared_batch_size, find_valid_batch_after_damage, has_nonzero_header, nonzero_data_end};
+use crate::sys::{DiskFile, read_into};
+use crate::types::{FilePos, Offset};
 
 /// Prints every batch that can be found in `file`. The file's data starts at byte `start_pos` of the segment with base
 /// offset `base`.
@@ -78,12 +78,10 @@ impl LogDump<'_> {
     /// Reads the batch at `file_pos`. Returns its size, or the reason why no valid batch starts there.
     fn read_batch(&mut self, file_pos: FilePos, len: FilePos) -> io::Result<Result<FilePos, String>> {
         let remaining = (len - file_pos) as usize;
-        self.fill_buffer(file_pos, remaining.min(HEADER_LEN))?;
-        let announced =
-            self.bytes.get(8..12).and_then(|bytes| bytes.first_chunk()).map_or(0, |size| i32::from_be_bytes(*size));
-        let size = usize::try_from(announced).unwrap_or(0).saturating_add(12);
+        read_into(self.file, file_pos.into(), remaining.min(HEADER_LEN), &mut self.bytes)?;
+        let size = declared_batch_size(&self.bytes).unwrap_or(0);
         if self.bytes.len() < size && size <= remaining {
-            self.fill_buffer(file_pos, size)?;
+            read_into(self.file, file_pos.into(), size, &mut self.bytes)?;
         }
         let result = match Batch::parse_first(&self.bytes) {
             Ok(Some(batch)) => Ok(batch.size() as FilePos),
@@ -94,13 +92,6 @@ impl LogDump<'_> {
             self.bytes.clear();
         }
         Ok(result)
-    }
-
-    fn fill_buffer(&mut self, file_pos: FilePos, len: usize) -> io::Result<()> {
-        resize_with_zeros(&mut self.bytes, len);
-        let bytes_read = self.file.read_at(&mut self.bytes, u64::from(file_pos))?;
-        self.bytes.truncate(bytes_read);
-        Ok(())
     }
 
     fn print_corruption(&mut self, file_pos: FilePos, reason: &str) -> io::Result<()> {

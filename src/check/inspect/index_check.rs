@@ -24,39 +24,18 @@ pub(in crate::check) struct IndexCheck {
     max_timestamp: Timestamp,
 }
 
-/// An index entry. `key` is a file position or a timestamp, and `relative_offset` is relative to the segment's base
-/// offset.
+/// An index entry. Its offset is relative to the segment's base offset.
 #[derive(Clone, Copy, Debug)]
-struct RawIndexEntry {
-    position_or_timestamp: i64,
-    relative_offset: i64,
+pub(in crate::check) struct RawIndexEntry {
+    pub(in crate::check) position_or_timestamp: i64,
+    pub(in crate::check) relative_offset: i64,
 }
 
 impl IndexCheck {
     /// Reads the index files of the segment with base offset `base`, whose `.log` file has `log_len` bytes.
     pub(in crate::check) fn load(disk: &dyn Disk, dir: &Path, base: Offset, log_len: FilePos) -> Self {
-        let offsets = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::OffsetIndex), |bytes| {
-            let (entries, trailing_bytes) = read_offset_index(bytes);
-            let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
-                let follows = last.is_none_or(|last| {
-                    last.position_or_timestamp < entry.position_or_timestamp
-                        && last.relative_offset < entry.relative_offset
-                });
-                follows && 0 <= entry.relative_offset && (0..i64::from(log_len)).contains(&entry.position_or_timestamp)
-            };
-            (entries, trailing_bytes, is_valid)
-        });
-        let times = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::TimeIndex), |bytes| {
-            let (entries, trailing_bytes) = read_time_index(bytes);
-            let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
-                let follows = last.is_none_or(|last| {
-                    last.position_or_timestamp < entry.position_or_timestamp
-                        && last.relative_offset <= entry.relative_offset
-                });
-                follows && 0 <= entry.relative_offset
-            };
-            (entries, trailing_bytes, is_valid)
-        });
+        let load = |index| IndexFileCheck::load(disk, segment_path(dir, base, index), index, log_len);
+        let (offsets, times) = (load(SegmentFile::OffsetIndex), load(SegmentFile::TimeIndex));
         IndexCheck { base, offsets, times, max_timestamp: NO_TIMESTAMP }
     }
 
@@ -122,7 +101,7 @@ impl IndexCheck {
 
 /// The entries of one index file and the progress of their validation. The first `entries_checked` entries have been compared
 /// with the log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct IndexFileCheck {
     path: PathBuf,
     entry_len: u64,
@@ -143,24 +122,8 @@ struct IndexFileCheck {
 }
 
 impl IndexFileCheck {
-    fn load<F>(disk: &dyn Disk, path: PathBuf, read: impl FnOnce(&[u8]) -> (Vec<RawIndexEntry>, u64, F)) -> Self
-    where
-        F: Fn(Option<&RawIndexEntry>, &RawIndexEntry) -> bool,
-    {
-        let entry_len = if path.extension().is_some_and(|extension| extension == "index") { 8 } else { 12 };
-        let mut loaded = IndexFileCheck {
-            path,
-            entry_len,
-            entries: Vec::new(),
-            entries_checked: 0,
-            mismatches: 0,
-            first_mismatch: None,
-            mid_batch_entries: 0,
-            parse_error: None,
-            is_missing: false,
-            has_unwritten_sector: false,
-            may_end_unwritten: false,
-        };
+    fn load(disk: &dyn Disk, path: PathBuf, index: SegmentFile, log_len: FilePos) -> Self {
+        let mut loaded = IndexFileCheck { path, entry_len: index_entry_len(index) as u64, ..Self::default() };
         match read_file(disk, &loaded.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => loaded.is_missing = true,
             Err(error) => loaded.parse_error = Some((Severity::Error, None, format!("{READ_FAILURE}: {error}"))),
@@ -168,34 +131,39 @@ impl IndexFileCheck {
                 loaded.has_unwritten_sector =
                     bytes.chunks(SECTOR_BYTES as usize).any(|sector| is_blank(sector) || is_noise(sector));
                 loaded.may_end_unwritten = bytes.last() == Some(&0);
-                let (entries, trailing_bytes, is_valid) = read(&bytes);
-                loaded.store_leading_valid_entries(entries, trailing_bytes, is_valid);
+                if let Err(what) = loaded.store_leading_valid_entries(index, &bytes, log_len) {
+                    let file_pos = loaded.entries.len() as u64 * loaded.entry_len;
+                    loaded.parse_error =
+                        Some((Severity::Warning, Some(file_pos), what + "; the index will be rebuilt"));
+                }
             }
         }
         loaded
     }
 
-    /// Stores the leading index entries, up to the first one that `is_valid` rejects. `trailing_bytes` is the size of
-    /// an incomplete entry at the end of the index file.
+    /// Stores the entries up to the first invalid or incomplete one, which the error describes.
     fn store_leading_valid_entries(
         &mut self,
-        entries: Vec<RawIndexEntry>,
-        trailing_bytes: u64,
-        is_valid: impl Fn(Option<&RawIndexEntry>, &RawIndexEntry) -> bool,
-    ) {
-        let count = entries.len();
-        for entry in entries {
-            if !is_valid(self.entries.last(), &entry) {
-                let what = "an index entry is out of order or points outside the log; the index will be rebuilt";
-                let file_pos = self.entries.len() as u64 * self.entry_len;
-                self.parse_error = Some((Severity::Warning, Some(file_pos), what.to_owned()));
-                return;
+        index: SegmentFile,
+        bytes: &[u8],
+        log_len: FilePos,
+    ) -> Result<(), String> {
+        let is_time_index = index == SegmentFile::TimeIndex;
+        for entry in index_entries(index, bytes) {
+            // Only a time index may repeat an offset.
+            let follows = self.entries.last().is_none_or(|last| {
+                last.position_or_timestamp < entry.position_or_timestamp
+                    && last.relative_offset + i64::from(!is_time_index) <= entry.relative_offset
+            });
+            let is_in_log = is_time_index || (0..i64::from(log_len)).contains(&entry.position_or_timestamp);
+            if !follows || !is_in_log || entry.relative_offset < 0 {
+                return Err("an index entry is out of order or points outside the log".to_owned());
             }
             self.entries.push(entry);
         }
-        if trailing_bytes > 0 {
-            let what = format!("{trailing_bytes} trailing bytes after the last entry; the index will be rebuilt");
-            self.parse_error = Some((Severity::Warning, Some(count as u64 * self.entry_len), what));
+        match bytes.len() % index_entry_len(index) {
+            0 => Ok(()),
+            trailing_bytes => Err(format!("{trailing_bytes} trailing bytes after the last entry")),
         }
     }
 
@@ -250,40 +218,19 @@ impl IndexFileCheck {
     }
 }
 
-/// Parses an offset index. Returns its entries and the number of trailing bytes.
-fn read_offset_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
-    let (entries, trailing_bytes) = bytes.as_chunks::<8>();
-    let entry = |[a, b, c, d, e, f, g, h]: &[u8; 8]| RawIndexEntry {
-        position_or_timestamp: i64::from(i32::from_be_bytes([*e, *f, *g, *h])),
-        relative_offset: i64::from(i32::from_be_bytes([*a, *b, *c, *d])),
-    };
-    (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
+/// Returns the size of an entry in the offset index or the time index.
+pub(in crate::check) fn index_entry_len(index: SegmentFile) -> usize {
+    if index == SegmentFile::OffsetIndex { 8 } else { 12 }
 }
 
-/// Parses a time index. Returns its entries and the number of trailing bytes.
-fn read_time_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
-    let (entries, trailing_bytes) = bytes.as_chunks::<12>();
-    let entry = |entry: &[u8; 12]| {
-        let key = entry.first_chunk().map_or(0, |key| i64::from_be_bytes(*key));
-        let relative_offset =
-            entry.last_chunk().map_or(0, |relative_offset| i64::from(i32::from_be_bytes(*relative_offset)));
-        RawIndexEntry { position_or_timestamp: key, relative_offset }
-    };
-    (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
-}
-
-/// Returns the file position and absolute offset of each entry in an offset index.
-pub(in crate::check) fn offset_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (i64, Offset)> {
-    read_offset_index(bytes)
-        .0
-        .into_iter()
-        .map(move |entry| (entry.position_or_timestamp, base.saturating_add(entry.relative_offset)))
-}
-
-/// Returns the timestamp and absolute offset of each entry in a time index.
-pub(in crate::check) fn time_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (Timestamp, Offset)> {
-    read_time_index(bytes)
-        .0
-        .into_iter()
-        .map(move |entry| (entry.position_or_timestamp, base.saturating_add(entry.relative_offset)))
+/// Parses the whole entries of the offset index or the time index, without checking them.
+pub(in crate::check) fn index_entries(index: SegmentFile, bytes: &[u8]) -> impl Iterator<Item = RawIndexEntry> {
+    bytes.chunks_exact(index_entry_len(index)).filter_map(move |entry| {
+        let int = |bytes: &[u8; 4]| i64::from(i32::from_be_bytes(*bytes));
+        let (position_or_timestamp, relative_offset) = match index {
+            SegmentFile::OffsetIndex => (int(entry.last_chunk()?), int(entry.first_chunk()?)),
+            _ => (i64::from_be_bytes(*entry.first_chunk()?), int(entry.last_chunk()?)),
+        };
+        Some(RawIndexEntry { position_or_timestamp, relative_offset })
+    })
 }

@@ -1,5 +1,6 @@
 //! Parser for `.txnindex` files, in which Kafka lists the aborted transactions of a segment.
 
+use crate::primitive::{Malformed, Reader};
 use crate::types::Offset;
 
 /// Size of an index entry in bytes (Kafka's `AbortedTxn.json`).
@@ -22,43 +23,31 @@ pub(in crate::check) fn parse_txn_index(
     bytes: &[u8],
     base: Offset,
 ) -> (Vec<AbortedTransaction>, Option<(u64, String)>) {
-    let (chunks, remainder) = bytes.as_chunks::<ENTRY_LEN>();
     let mut entries: Vec<AbortedTransaction> = Vec::new();
-    for (index, chunk) in chunks.iter().enumerate() {
-        let file_pos = (index * ENTRY_LEN) as u64;
-        let Some(entry) = parse_entry(chunk) else { break };
-        if entry.version != 0 {
-            return (
-                entries,
-                Some((file_pos, format!("the transaction index entry has the unsupported version {}", entry.version))),
-            );
-        }
-        if entry.last_offset < base || entries.last().is_some_and(|last| entry.last_offset <= last.last_offset) {
-            let reason = format!(
-                "the abort marker at offset {} is out of order or below the segment's base offset",
-                entry.last_offset
-            );
-            return (entries, Some((file_pos, reason)));
-        }
-        entries.push(entry);
+    for (index, chunk) in bytes.chunks(ENTRY_LEN).enumerate() {
+        let is_in_order = |offset| base <= offset && entries.last().is_none_or(|last| last.last_offset < offset);
+        let reason = match parse_entry(Reader::new(chunk)) {
+            Ok(entry) if entry.version == 0 && is_in_order(entry.last_offset) => {
+                entries.push(entry);
+                continue;
+            }
+            Ok(AbortedTransaction { version: 0, last_offset, .. }) => {
+                format!("the abort marker at offset {last_offset} is out of order or below the segment's base offset")
+            }
+            Ok(entry) => format!("the transaction index entry has the unsupported version {}", entry.version),
+            Err(_) => "the last entry of the transaction index is incomplete".to_owned(),
+        };
+        return (entries, Some(((index * ENTRY_LEN) as u64, reason)));
     }
-    let torn = (!remainder.is_empty()).then(|| {
-        ((bytes.len() - remainder.len()) as u64, "the last entry of the transaction index is incomplete".to_owned())
-    });
-    (entries, torn)
+    (entries, None)
 }
 
-fn parse_entry(bytes: &[u8]) -> Option<AbortedTransaction> {
-    let (version, rest) = bytes.split_first_chunk()?;
-    let (producer_id, rest) = rest.split_first_chunk()?;
-    let (first_offset, rest) = rest.split_first_chunk()?;
-    let (last_offset, rest) = rest.split_first_chunk()?;
-    let (last_stable_offset, _) = rest.split_first_chunk()?;
-    Some(AbortedTransaction {
-        version: i16::from_be_bytes(*version),
-        producer_id: i64::from_be_bytes(*producer_id),
-        first_offset: i64::from_be_bytes(*first_offset),
-        last_offset: i64::from_be_bytes(*last_offset),
-        last_stable_offset: i64::from_be_bytes(*last_stable_offset),
+fn parse_entry(mut fields: Reader<'_>) -> Result<AbortedTransaction, Malformed> {
+    Ok(AbortedTransaction {
+        version: fields.i16()?,
+        producer_id: fields.i64()?,
+        first_offset: fields.i64()?,
+        last_offset: fields.i64()?,
+        last_stable_offset: fields.i64()?,
     })
 }

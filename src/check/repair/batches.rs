@@ -9,7 +9,7 @@ use super::log_dir::LogDir;
 use super::lost_markers::restore_transaction_markers;
 use super::salvage::SegmentSalvage;
 use super::segment::{RewritePolicy, SegmentRepair, UnreadableSegmentRange};
-use crate::check::inspect::index_check::offset_entries;
+use crate::check::inspect::index_check::index_entries;
 use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamageClassifier, is_explained_by_power_cut};
@@ -82,7 +82,9 @@ impl<'a> CorruptBatchRepair<'a> {
             self.segments.get(index + 1).map(|(next, _)| *next).or(unchanged.map(|checkpoint| checkpoint.log_end));
         let index =
             read_file(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
-        let index = offset_entries(&index, base).filter_map(|(at, offset)| Some((FilePos::try_from(at).ok()?, offset)));
+        let index = index_entries(SegmentFile::OffsetIndex, &index).filter_map(|entry| {
+            Some((FilePos::try_from(entry.position_or_timestamp).ok()?, base.saturating_add(entry.relative_offset)))
+        });
         Ok(SegmentSalvage {
             file,
             base,

@@ -19,11 +19,8 @@ use crate::entries::SEGMENT_COPY_TEMP_FILE_NAME;
 use crate::log::{DamageClassifier, LeaderEpochs, is_explained_by_power_cut, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
-use crate::sys::{DiskFile, OpenMode, SyncPoint};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, copy_range};
 use crate::types::{FilePos, Offset};
-
-/// Number of bytes copied per write.
-const CHUNK_LEN: FilePos = 256 * 1024;
 
 /// An unreadable range of a segment, which the repair replaces.
 #[derive(Debug)]
@@ -156,15 +153,16 @@ impl SegmentRepair {
     }
 
     fn write(&self, old: &dyn DiskFile, new: &dyn DiskFile, epochs: &LeaderEpochs) -> io::Result<SegmentEnd> {
+        let copy = |range: Range<FilePos>, at| copy_range(old, range.start.into()..range.end.into(), new, at);
         let (mut read, mut written) = (0, 0);
         for hole in &self.unreadable_ranges {
-            written = copy_range(old, read..hole.bytes.start, new, written)?;
+            written = copy(read..hole.bytes.start, written)?;
             let batches = hole.encode_replacement_batches(epochs)?;
             new.write_at(&batches, written)?;
             (read, written) = (hole.bytes.end, written + batches.len() as u64);
         }
-        let end = copy_range(old, read..self.end.file_pos, new, written)?;
-        if copy_range(old, self.end.file_pos..self.len, new, end)? > i32::MAX as u64 {
+        let end = copy(read..self.end.file_pos, written)?;
+        if copy(self.end.file_pos..self.len, end)? > i32::MAX as u64 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         Ok(SegmentEnd { offset: self.end.offset, file_pos: end as FilePos })
@@ -197,18 +195,4 @@ impl UnreadableSegmentRange {
         }
         Ok(bytes)
     }
-}
-
-/// Copies a range of `from` to position `at` of `to`, and returns the position after it.
-fn copy_range(from: &dyn DiskFile, range: Range<FilePos>, to: &dyn DiskFile, mut at: u64) -> io::Result<u64> {
-    let mut chunk = Vec::new();
-    for start in range.clone().step_by(CHUNK_LEN as usize) {
-        chunk.resize((range.end - start).min(CHUNK_LEN) as usize, 0);
-        if from.read_at(&mut chunk, u64::from(start))? < chunk.len() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        to.write_at(&chunk, at)?;
-        at += chunk.len() as u64;
-    }
-    Ok(at)
 }

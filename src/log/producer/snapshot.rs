@@ -22,6 +22,7 @@
 
 use super::state::{ProducerBatch, ProducerState, ProducerStates, RECENT_BATCHES_MAX};
 use crate::entries::{SNAPSHOT_FILE, offset_in_name};
+use crate::primitive::{Malformed, Reader};
 use crate::record::crc32c;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
@@ -108,42 +109,42 @@ fn write_producer_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerS
 
 /// Parses a snapshot written by thalweg or by a Kafka broker, or describes why it is invalid.
 pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String> {
-    let short = || "the producer snapshot is truncated: the file ends before the first producer entry".to_owned();
-    let mut fields = FieldReader(bytes);
-    let version = fields.i16().ok_or_else(short)?;
+    let short = |_| "the producer snapshot is truncated: the file ends before the first producer entry".to_owned();
+    let mut fields = Reader::new(bytes);
+    let version = fields.i16().map_err(short)?;
     if version != VERSION {
         return Err(format!("version {version} is not supported"));
     }
-    let stored = fields.i32().ok_or_else(short)? as u32;
-    let computed = crc32c(fields.0);
+    let stored = fields.i32().map_err(short)? as u32;
+    let computed = crc32c(bytes.get(CRC_END..).unwrap_or_default());
     if stored != computed {
         return Err(format!("the checksum is {computed:08x} but the file stores {stored:08x}"));
     }
-    let count = fields.i32().ok_or_else(short)?;
+    let count = fields.i32().map_err(short)?;
     let len = usize::try_from(count).ok().and_then(|count| count.checked_mul(ENTRY_LEN));
-    if len.is_none_or(|len| fields.0.len() < len) {
+    if len.is_none_or(|len| fields.remaining() < len) {
         return Err(format!(
             "the snapshot declares {count} producer entries, which do not fit into {} bytes",
-            fields.0.len()
+            fields.remaining()
         ));
     }
     let mut entries =
-        (0..count).map(|_| read_producer_entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(rest) = fields.0.strip_prefix(&THALWEG_SECTION_MAGIC) {
-        let mut fields = FieldReader(rest);
-        let read = entries.iter_mut().all(|entry| read_recent_batches(&mut fields, &mut entry.state).is_some());
-        if !read || !fields.0.is_empty() {
+        (0..count).map(|_| read_producer_entry(&mut fields).map_err(short)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(rest) = bytes[bytes.len() - fields.remaining()..].strip_prefix(&THALWEG_SECTION_MAGIC) {
+        let mut fields = Reader::new(rest);
+        let read = entries.iter_mut().all(|entry| read_recent_batches(&mut fields, &mut entry.state).is_ok());
+        if !read || 0 < fields.remaining() {
             return Err(
                 "the lists of each producer's recent batches at the end of the snapshot are malformed".to_owned()
             );
         }
-    } else if !fields.0.is_empty() {
-        return Err(format!("{} unexpected bytes follow the {count} producer entries", fields.0.len()));
+    } else if 0 < fields.remaining() {
+        return Err(format!("{} unexpected bytes follow the {count} producer entries", fields.remaining()));
     }
     Ok(entries)
 }
 
-fn read_producer_entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
+fn read_producer_entry(fields: &mut Reader<'_>) -> Result<ProducerEntry, Malformed> {
     let (producer_id, epoch, last_sequence) = (fields.i64()?, fields.i16()?, fields.i32()?);
     let (last_offset, offset_delta, timestamp) = (fields.i64()?, fields.i32()?, fields.i64()?);
     let (coordinator_epoch, transaction_start) = (fields.i32()?, fields.i64()?);
@@ -154,13 +155,14 @@ fn read_producer_entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
     if 0 <= last_offset {
         state.push(ProducerBatch { last_sequence, offset_delta: offset_delta.max(0), last_offset, timestamp });
     }
-    Some(ProducerEntry { producer_id, state })
+    Ok(ProducerEntry { producer_id, state })
 }
 
 /// Reads a producer's recent batches from thalweg's extension of the snapshot file into `state`.
-fn read_recent_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) -> Option<()> {
+fn read_recent_batches(fields: &mut Reader<'_>, state: &mut ProducerState) -> Result<(), Malformed> {
     let seen: Timestamp = fields.i64()?;
-    let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= RECENT_BATCHES_MAX)?;
+    let count = usize::try_from(fields.i8()?).ok().filter(|count| *count <= RECENT_BATCHES_MAX);
+    let count = count.ok_or(Malformed::BadValue { what: "number of batches" })?;
     let mut with_batches = ProducerState::new(state.epoch, seen);
     with_batches.last_timestamp = state.last_timestamp;
     with_batches.coordinator_epoch = state.coordinator_epoch;
@@ -171,30 +173,7 @@ fn read_recent_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) 
         with_batches.push(ProducerBatch { last_sequence, offset_delta, last_offset, timestamp });
     }
     *state = with_batches;
-    Some(())
-}
-
-/// A reader of big-endian fields over the remaining bytes.
-struct FieldReader<'a>(&'a [u8]);
-
-impl FieldReader<'_> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (field, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*field)
-    }
-
-    fn i16(&mut self) -> Option<i16> {
-        self.take().map(i16::from_be_bytes)
-    }
-
-    fn i32(&mut self) -> Option<i32> {
-        self.take().map(i32::from_be_bytes)
-    }
-
-    fn i64(&mut self) -> Option<i64> {
-        self.take().map(i64::from_be_bytes)
-    }
+    Ok(())
 }
 
 #[cfg(test)]

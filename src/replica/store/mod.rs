@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::ipc::Wire;
 use crate::random::random_u64;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
-use crate::sys::{Disk, if_exists, read_start};
+use crate::sys::{Disk, if_exists};
 
 /// The end of the name of an object that only its creator needs, and only for a moment.
 const TEMPORARY_SUFFIX: &str = ".tmp";

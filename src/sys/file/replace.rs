@@ -1,6 +1,7 @@
 //! Atomic replacement of files.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME};
@@ -8,6 +9,7 @@ use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::sys::{if_exists, open_or_create};
+use crate::types::resize_with_zeros;
 
 /// Creates an empty file under a temporary name.
 ///
@@ -80,7 +82,7 @@ pub(crate) fn replace_via_temporary(
     let dir = path.parent().unwrap_or(Path::new("."));
     let temporary = dir.join(temporary);
     let (file, copied) = (disk.open(path, OpenMode::Read)?, create_temporary(disk, &temporary)?);
-    let written = copy(&*file, &*copied, len).and_then(|()| copied.sync(point));
+    let written = copy_range(&*file, 0..len, &*copied, 0).and_then(|_| copied.sync(point));
     drop((file, copied)); // not every platform can replace an open file
     written.and_then(|()| disk.rename(&temporary, path)).inspect_err(|_| {
         let _ = disk.remove_file(&temporary); // free the disk space
@@ -89,23 +91,22 @@ pub(crate) fn replace_via_temporary(
 
 /// Rewrites the first `len` bytes of a file in place.
 pub(crate) fn rewrite_in_place(file: &dyn DiskFile, len: u64) -> io::Result<()> {
-    copy(file, file, len)
+    copy_range(file, 0..len, file, 0).map(drop)
 }
 
-/// Copies the first `len` bytes of one file to another, or to itself.
-pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
-    const CHUNK_LEN: u64 = 256 * 1024;
-    let (mut buffer, mut position) = (vec![0; CHUNK_LEN as usize], 0);
-    while position < len {
-        let Some(chunk) = buffer.get_mut(..(len - position).min(CHUNK_LEN) as usize) else { break };
-        let read = from.read_at(chunk, position)?;
-        let Some(bytes) = chunk.get(..read).filter(|bytes| !bytes.is_empty()) else {
+/// Copies a range of `from` to position `at` of `to`, which may be the same place. Returns the position after it.
+pub(crate) fn copy_range(from: &dyn DiskFile, range: Range<u64>, to: &dyn DiskFile, mut at: u64) -> io::Result<u64> {
+    const CHUNK_LEN: usize = 256 * 1024;
+    let mut chunk = Vec::new();
+    for start in range.clone().step_by(CHUNK_LEN) {
+        resize_with_zeros(&mut chunk, CHUNK_LEN.min((range.end - start) as usize));
+        if from.read_at(&mut chunk, start)? < chunk.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
-        };
-        to.write_at(bytes, position)?;
-        position += read as u64;
+        }
+        to.write_at(&chunk, at)?;
+        at += chunk.len() as u64;
     }
-    Ok(())
+    Ok(at)
 }
 
 #[cfg(test)]

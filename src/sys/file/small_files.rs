@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
+use crate::types::resize_with_zeros;
 
 /// Turns the error for a missing file into `None`.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -32,9 +33,7 @@ pub(crate) fn read_head(disk: &dyn Disk, path: &Path, len_max: usize) -> io::Res
 
 fn read_prefix(file: &dyn DiskFile, len_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; len_max];
-    let len = file.read_at(&mut bytes, 0)?;
-    bytes.truncate(len);
-    Ok(bytes)
+    read_into(file, 0, len_max, &mut bytes).map(|()| bytes)
 }
 
 /// Returns the likely reason why the small file at `path` cannot be parsed, for an error message: it is empty or
@@ -49,4 +48,12 @@ pub(crate) fn describe_unparsable_file(disk: &dyn Disk, path: &Path) -> &'static
 pub(crate) fn read_start(disk: &dyn Disk, path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
     // A FIFO has the length 0, and opening it would block.
     if disk.entry(path)?.len == 0 { Ok(Vec::new()) } else { read_up_to(disk, path, len_max) }
+}
+
+/// Replaces the content of `buffer` with `len` bytes from `pos`, or with fewer at the end of the file.
+pub(crate) fn read_into(file: &dyn DiskFile, pos: u64, len: usize, buffer: &mut Vec<u8>) -> io::Result<()> {
+    resize_with_zeros(buffer, len);
+    let read = file.read_at(buffer, pos)?;
+    buffer.truncate(read);
+    Ok(())
 }
