@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use super::ReadOnlyBroker;
-use super::directory::data_directory::check_is_data_directory;
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::jobs::keep_losses_for_jobs;
 use crate::log::PossibleLoss;
 use crate::sys::RealDisk;
+use crate::topic::list_data_directory;
 
 /// Returns the possible losses that are on record in a data directory, oldest first. A broker may have it open.
 ///
@@ -19,7 +19,7 @@ use crate::sys::RealDisk;
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), or the error from listing the directory.
 pub fn possible_losses(directory: impl AsRef<Path>) -> Result<Vec<PossibleLoss>> {
     let (disk, path) = (RealDisk::default(), directory.as_ref());
-    check_is_data_directory(path, &disk)?;
+    list_data_directory(&disk, path)?;
     Ok(PossibleLoss::read_all(&disk, path))
 }
 
@@ -44,7 +44,7 @@ pub fn possible_losses(directory: impl AsRef<Path>) -> Result<Vec<PossibleLoss>>
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), or an error of the operating system.
 pub fn clear_possible_losses(directory: impl AsRef<Path>) -> Result<Vec<PossibleLoss>> {
     let (disk, path) = (RealDisk::default(), directory.as_ref());
-    check_is_data_directory(path, &disk)?;
+    list_data_directory(&disk, path)?;
     keep_losses_for_jobs(&disk, path, SystemClock.now())?;
     PossibleLoss::clear_all(&disk, path)
 }

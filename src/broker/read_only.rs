@@ -5,7 +5,6 @@ use std::path::Path;
 use super::admin::groups::OffsetReset;
 use super::admin::share_groups::add_overdue_records_to_backlog;
 use super::append_watch::OwnerWatch;
-use super::directory::data_directory::check_is_data_directory;
 use super::idle_readers::IdleReaders;
 use crate::clock::SystemClock;
 use crate::config::BrokerConfig;
@@ -17,7 +16,7 @@ use crate::schedule::read_overdue_counts;
 use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles, RealDisk};
-use crate::topic::{DirectoryLayout, FetchLimits, JournaledEnds, Partition, TopicDescription};
+use crate::topic::{DirectoryLayout, FetchLimits, JournaledEnds, Partition, TopicDescription, list_data_directory};
 use crate::types::{Offset, TopicPartition};
 
 /// Read-only access to a data directory, even while a broker in this or another process has it open.
@@ -90,7 +89,7 @@ impl ReadOnlyBroker {
         config.check()?;
         let path = std::path::absolute(path)
             .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
-        check_is_data_directory(&path, &*disk)?;
+        list_data_directory(&*disk, &path)?;
         let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let journaled_ends = Arc::new(JournaledEnds::read(&disk, &path)?);

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::clock::{Clock, SystemClock};
-use crate::entries::{CLEAN_SHUTDOWN, identifies_data_directory};
+use crate::entries::CLEAN_SHUTDOWN;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::OnMissingFiles;
 use crate::sync::Arc;
 use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, RunningMarker, read_up_to};
-use crate::topic::{DataDirectoryLock, JournalReplay, reject_incomplete_backup, replay_journals};
+use crate::topic::{DataDirectoryLock, JournalReplay, list_data_directory, replay_journals};
 
 /// A data directory that no broker has open. A repair locks it, and an application that starts waits for that. A preview lets the
 /// application start, and [fails](LockedDirectory::check_still_closed) instead.
@@ -96,17 +96,6 @@ impl LockedDirectory {
 
 fn modification_time(path: &Path) -> Option<SystemTime> {
     path.metadata().and_then(|metadata| metadata.modified()).ok()
-}
-
-/// Lists the data directory at `path`. Fails with `NotADataDirectory` or an I/O error.
-pub(super) fn list_data_directory(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskEntry>> {
-    reject_incomplete_backup(disk, path)?;
-    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
-    if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
-        let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
-        return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
-    }
-    Ok(entries)
 }
 
 /// Returns whether a data directory with these entries has the clean-shutdown marker.

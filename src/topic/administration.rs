@@ -295,7 +295,7 @@ impl Topics {
         &self,
         admin: &mut TopicAdminState,
         name: &str,
-        delete_state: &impl Fn(&str) -> Result<()>,
+        delete_state: &dyn Fn(&str) -> Result<()>,
     ) -> Result<Vec<String>> {
         let Some(deletion) = admin.deletions.get_mut(name) else { return Ok(Vec::new()) };
         self.on_demand_creation.lock().reserve_name(name); // also covers a deletion that the open resumes
@@ -354,8 +354,7 @@ pub(super) fn check_partition_count(count: i32, min: i32) -> Result<()> {
 fn validate_new_topic(name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
     check_topic_name(name)?;
     check_partition_count(partitions, 1)?;
-    config.check()?;
-    config.check_codec()
+    check_settings(config)
 }
 
 #[cfg(test)]

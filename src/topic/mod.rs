@@ -38,10 +38,11 @@ pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};
 pub(crate) use directory::backup::{create_partition_copy, reject_incomplete_backup};
 pub(crate) use directory::expected_topics::ExpectedTopic;
 pub(crate) use directory::image::{ChangeMark, DirectoryImage, ImageTopics, SmallFiles};
+pub(crate) use directory::import::partition_directories;
 pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};
 pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
-pub(crate) use directory::lock::DataDirectoryLock;
+pub(crate) use directory::lock::{DataDirectoryLock, list_data_directory};
 pub use directory::report::{BackupReport, RecoveryReport};
 pub(crate) use directory::restores::{
     CORRUPT_RESTORES_MESSAGE, GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid,
@@ -49,7 +50,7 @@ pub(crate) use directory::restores::{
 pub(crate) use directory::settings_file::{load_settings, store_settings};
 pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{
-    TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, is_meta_properties,
+    TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, is_meta_properties, topic_id_in,
 };
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 pub(crate) use fetch::append_watch::AppendWatch;

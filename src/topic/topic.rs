@@ -109,12 +109,7 @@ impl Topic {
 
     /// Returns the public description of the topic.
     pub(crate) fn describe(&self) -> TopicDescription {
-        TopicDescription {
-            name: Arc::clone(&self.name),
-            id: self.id,
-            partitions: self.partition_count(),
-            config: TopicConfig::clone(&self.config),
-        }
+        TopicDescription::new(Arc::clone(&self.name), self.id, self.partition_count(), self.config().clone())
     }
 }
 

@@ -211,17 +211,6 @@ fn list_entry_names(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
     Ok(entries.into_iter().map(|entry| entry.name).collect())
 }
 
-/// Fails unless `path` is an initialized data directory. An empty directory also fails.
-pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
-    reject_incomplete_backup(disk, path)?;
-    let names = list_entry_names(path, disk)?;
-    if names.iter().any(|name| identifies_data_directory(name)) {
-        return Ok(());
-    }
-    let found = names.into_iter().next().unwrap_or_else(|| "nothing".to_owned());
-    Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }))
-}
-
 /// Fails if the directory has unrelated content and no file that identifies it as a data directory.
 fn reject_unrelated_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
     reject_incomplete_backup(disk, path)?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::entries::{KAFKA_CLEANER_CHECKPOINT, topic_file_name};
 use crate::log::{Checkpoint, MissingSegment};
 use crate::sys::Disk;
-use crate::topic::{TopicFile, read_text};
+use crate::topic::TopicFile;
 use crate::types::Offset;
 
 /// Returns whether records are missing in `gap`, the offsets between two segments in the compacted part of the log in `dir`.
@@ -23,10 +23,8 @@ pub(in crate::check) fn is_compacted_segment_missing(
     let Some(checkpoint) = checkpoint.filter(|_| !gap.is_empty()) else { return false };
     let found = disk.names(dir).and_then(|names| MissingSegment::find_all(disk, dir, &names, Some(checkpoint), true));
     let is_found_by_open = found.map_or(true, |found| found.iter().any(|segment| gap.contains(&segment.base)));
-    let is_queue = || {
-        let text = read_text(disk, &dir.with_file_name(topic_file_name(topic)));
-        text.is_ok_and(|text| TopicFile::from_text(&text).is_ok_and(|file| file.config.get_retention_share_hold()))
-    };
+    let topic_file = || TopicFile::read(disk, &dir.with_file_name(topic_file_name(topic)));
+    let is_queue = || topic_file().is_some_and(|file| file.config.get_retention_share_hold());
     let was_compacted_here = checkpoint.cleaner_offset > 0 || topic == crate::topic::SCHEDULE_TOPIC || is_queue();
     is_found_by_open || was_compacted_here && disk.entry(&dir.with_file_name(KAFKA_CLEANER_CHECKPOINT)).is_err()
 }

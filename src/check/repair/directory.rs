@@ -17,7 +17,7 @@ use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RealDisk, SyncPoint};
-use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid, read_text};
+use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -293,8 +293,7 @@ impl RepairContext<'_> {
     }
 
     pub(super) fn read_topic_file(&self, topic: &str) -> Option<TopicFile> {
-        let path = self.directory.path.join(topic_file_name(topic));
-        TopicFile::from_text(&read_text(&*self.directory.disk, &path).ok()?).ok()
+        TopicFile::read(&*self.directory.disk, &self.directory.path.join(topic_file_name(topic)))
     }
 
     /// Adds a problem that stays unrepaired to the report.

@@ -6,13 +6,13 @@ use uuid::Uuid;
 
 use super::directory::RepairContext;
 use crate::check::locked_directory::{LockedDirectory, read_file};
-use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
+use crate::entries::topic_file_name;
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
-    ExpectedTopic, MAX_PARTITIONS, TopicFile, TopicState, id_in_partition_metadata, imported_topic_config,
-    infer_partition_count, read_text, read_topic_file_copy,
+    ExpectedTopic, MAX_PARTITIONS, TopicFile, TopicState, imported_topic_config, infer_partition_count,
+    read_topic_file_copy, topic_id_in,
 };
 use crate::types::TopicPartition;
 
@@ -93,8 +93,7 @@ pub(super) fn report_missing_partitions(
 ) {
     let LockedDirectory { path, disk, .. } = context.directory;
     // `rebuild_topic_file` has reported a topic file that cannot be used.
-    let text = read_text(&**disk, &path.join(topic_file_name(topic))).unwrap_or_default();
-    let file = TopicFile::from_text(&text).ok().or_else(|| read_topic_file_copy(&**disk, path, topic));
+    let file = context.read_topic_file(topic).or_else(|| read_topic_file_copy(&**disk, path, topic));
     let Some(file) = file.filter(|file| file.state == TopicState::Live) else { return };
     for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
         let name = TopicPartition::new(topic, number);
@@ -126,10 +125,7 @@ fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) 
 }
 
 fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) -> Uuid {
-    let id_of = |partition: &&TopicPartition| {
-        let path = directory.path.join(partition.to_string()).join(PARTITION_METADATA_FILE);
-        id_in_partition_metadata(&read_text(&*directory.disk, &path).ok()?)
-    };
+    let id_of = |name: &&TopicPartition| topic_id_in(&*directory.disk, &directory.path.join(name.to_string()));
     partitions.iter().find_map(id_of).unwrap_or_else(random_uuid)
 }
 

@@ -1,6 +1,5 @@
 //! The `verify` entry point, and the checks of the data directory's top level.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
@@ -10,7 +9,7 @@ use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_un
 use crate::entries::{
     BACKUP_EXPORT, CLEAN_SHUTDOWN, DATA_DIRECTORY, DROPPED_JOBS_FILE, EntryKind, Format, LOSSES_FILE, META_PROPERTIES,
     PARTITION_DIRECTORY, PRODUCER_IDS, QUARANTINED_JOURNAL, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE,
-    SETTINGS, Use, WALL_CLOCK_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
+    SETTINGS, Use, WALL_CLOCK_FILE, topic_file_name, topic_name_from_file_name,
 };
 use crate::error::Result;
 use crate::log::{JournalDirectory, OnMissingFiles, PossibleLoss};
@@ -19,7 +18,7 @@ use crate::sys::{Disk, DiskEntry, RealDisk};
 use crate::topic::{
     CORRUPT_RESTORES_MESSAGE, ExpectedTopic, LOST_JOURNAL_MESSAGE, RecoveredEnds, TopicFile, TopicState, is_internal,
     is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid,
-    load_settings, read_text, read_topic_file_copy,
+    load_settings, partition_directories, read_text, read_topic_file_copy,
 };
 use crate::types::TopicPartition;
 
@@ -235,12 +234,7 @@ impl<'a> DirectoryCheck<'a> {
         for missing in ExpectedTopic::missing_from(self.entries) {
             self.report(Severity::Error, &topic_file_name(missing.name), missing.describe_absence());
         }
-        let mut partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for entry in self.entries.iter().filter(|entry| entry.is_dir) {
-            if let Some((topic, number)) = parse_partition_dir(&entry.name) {
-                partitions.entry(topic).or_default().push(number);
-            }
-        }
+        let mut partitions = partition_directories(self.entries);
         for numbers in partitions.values_mut() {
             numbers.sort_unstable();
         }

@@ -10,12 +10,11 @@ use super::directory::DirectoryCheck;
 use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::locked_directory::list_data_directory;
 use crate::entries::topic_file_name;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RealDisk};
-use crate::topic::{TopicFile, TopicState, read_text};
+use crate::topic::{TopicFile, TopicState, list_data_directory, read_text};
 use crate::types::Offset;
 
 /// Maximum number of attempts to check a directory whose files keep changing.

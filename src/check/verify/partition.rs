@@ -150,21 +150,11 @@ impl PartitionCheck<'_> {
         let entries = self.complete_segment_swaps(entries)?;
         let (mut segments, strays) = segments_and_empty_log_files(&entries);
         for base in strays {
-            let path = segment_path(&self.context.dir, base, SegmentFile::Log);
-            self.report(Finding::new(
-                Severity::Note,
-                path,
-                "this segment is empty and lies between other segments, so it is ignored",
-            ));
+            self.note_ignored_segment(base, "this segment is empty and lies between other segments, so it is ignored");
         }
         let below = self.damage_classifier().count_segments_below_log_start(segments.iter().map(|(base, _)| *base));
         for (base, _) in segments.drain(..below) {
-            let path = segment_path(&self.context.dir, base, SegmentFile::Log);
-            self.report(Finding::new(
-                Severity::Note,
-                path,
-                "the segment is below the log start; the next open removes it",
-            ));
+            self.note_ignored_segment(base, "the segment is below the log start; the next open removes it");
         }
         let end = self.check_segments(&segments);
         self.verification.log_ends.extend(end.as_ref().map(|end| (self.context.name.clone(), end.offset)));
@@ -211,10 +201,7 @@ impl PartitionCheck<'_> {
 
     fn check_leader_epoch_file(&mut self, exists: bool) {
         let path = self.path(LEADER_EPOCH_FILE);
-        if !exists {
-            return self.report(Finding::new(Severity::Note, path, "missing"));
-        }
-        let Some(text) = self.read(&path, read_text) else { return };
+        let Some(text) = self.read_optional_text(&path, exists) else { return };
         match LeaderEpochs::from_text(&text) {
             Ok(epochs) => self.epochs = epochs,
             Err(what) => self.report(Finding::new(Severity::Warning, path, what)),
@@ -223,21 +210,25 @@ impl PartitionCheck<'_> {
 
     fn check_partition_metadata_file(&mut self, exists: bool) {
         let path = self.path(PARTITION_METADATA_FILE);
+        let Some(text) = self.read_optional_text(&path, exists) else { return };
+        let what = match id_in_partition_metadata(&text) {
+            Some(id) if self.context.topic_id.is_none_or(|topic_id| topic_id == id) => return,
+            Some(_) => "the topic id differs from the id in the topic file",
+            None => "the file contains no topic id",
+        };
+        self.report(Finding::new(Severity::Warning, path, what));
+    }
+
+    /// Reads one of Kafka's text files, or reports that it is missing or unreadable.
+    fn read_optional_text(&mut self, path: &Path, exists: bool) -> Option<String> {
         if !exists {
-            return self.report(Finding::new(Severity::Note, path, "missing"));
+            self.report(Finding::new(Severity::Note, path, "missing"));
         }
-        let Some(text) = self.read(&path, read_text) else { return };
-        match id_in_partition_metadata(&text) {
-            Some(id) if self.context.topic_id.is_none_or(|topic_id| topic_id == id) => {}
-            Some(_) => {
-                self.report(Finding::new(
-                    Severity::Warning,
-                    path,
-                    "the topic id differs from the id in the topic file",
-                ));
-            }
-            None => self.report(Finding::new(Severity::Warning, path, "the file contains no topic id")),
-        }
+        exists.then(|| self.read(path, read_text))?
+    }
+
+    fn note_ignored_segment(&mut self, base: Offset, why: &str) {
+        self.report(Finding::new(Severity::Note, segment_path(&self.context.dir, base, SegmentFile::Log), why));
     }
 
     /// Reads a file with `read`, or reports that it is unreadable.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::layout::DirectoryLayout;
-use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
+use super::layout::{DirectoryLayout, is_partially_created_partition_dir};
+use super::topic_file::{TopicFile, TopicState, topic_id_in};
 use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
-use crate::entries::{CHECKPOINT_FILE, PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
+use crate::entries::{CHECKPOINT_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::segment::SegmentFile;
@@ -42,10 +42,7 @@ impl DirectoryLayout {
         if count > MAX_PARTITIONS {
             return Err(Error::new(ErrorKind::InvalidPartitions { requested: count }));
         }
-        let id_of = |number: &i32| {
-            let dir = self.partition_dir(&TopicPartition::new(name, *number));
-            id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
-        };
+        let id_of = |number: &i32| topic_id_in(&*self.disk, &self.partition_dir(&TopicPartition::new(name, *number)));
         let id = existing.iter().find_map(id_of).unwrap_or_else(random_uuid);
         // Kafka does not store topic settings in the log directory. Limits of retention are never inferred, because the copy
         // may be outdated, or may have come with old records from another data directory.
@@ -91,7 +88,8 @@ impl DirectoryLayout {
             // finish.
             name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_FILE_REDUNDANT_COPY) == 1
         };
-        matches_creation && dirs().all(|dir| self.is_partially_created_partition_dir(&dir, None).unwrap_or(false))
+        matches_creation
+            && dirs().all(|dir| is_partially_created_partition_dir(&*self.disk, &dir, None).unwrap_or(false))
     }
 }
 
@@ -102,7 +100,7 @@ pub(in crate::topic) fn is_partition_created_before_topic_file(name: &str) -> bo
 }
 
 /// Returns the numbers of the partition directories in `entries`, grouped by topic.
-pub(in crate::topic) fn partition_directories(entries: &[DiskEntry]) -> BTreeMap<&str, Vec<i32>> {
+pub(crate) fn partition_directories(entries: &[DiskEntry]) -> BTreeMap<&str, Vec<i32>> {
     let mut directories: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, number) in
         entries.iter().filter(|entry| entry.is_dir).filter_map(|entry| parse_partition_dir(&entry.name))

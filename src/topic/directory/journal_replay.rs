@@ -164,10 +164,7 @@ impl Replayer<'_> {
         let (scope, mut topic_ids) = (journal.scope(), HashMap::<&str, Option<Uuid>>::default());
         let names = self.disk.names(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         for (topic, number) in names.iter().filter_map(|name| parse_partition_dir(name)) {
-            let read_id = || {
-                let text = read_text(self.disk, &topic_file_path(self.dir, topic)).ok()?;
-                Some(TopicFile::from_text(&text).ok()?.id)
-            };
+            let read_id = || Some(TopicFile::read(self.disk, &self.dir.join(topic_file_name(topic)))?.id);
             if topic_ids.entry(topic).or_insert_with(read_id).is_none_or(|id| scope.contains((id, number))) {
                 let name = TopicPartition::new(topic, number);
                 self.result.deferred.insert(name.clone(), error.clone().in_partition(&name));
@@ -185,10 +182,6 @@ fn describe_loss(problems: Vec<String>) -> Option<String> {
     (!shown.is_empty()).then(|| format!("{}; {advice}", shown.join("; ")))
 }
 
-fn topic_file_path(dir: &Path, topic: &str) -> PathBuf {
-    dir.join(topic_file_name(topic))
-}
-
 /// Returns the directory of a journaled log, or `None` if its topic was deleted. The name may then belong to a new topic.
 fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Option<PathBuf>> {
     let topic = log.partition.topic();
@@ -197,7 +190,7 @@ fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Opt
     }
     let read = |path: PathBuf| if_exists(read_text(disk, &path));
     let partition_dir = dir.join(log.partition.to_string());
-    let text = read(topic_file_path(dir, topic))?;
+    let text = read(dir.join(topic_file_name(topic)))?;
     let file = text
         .as_ref()
         .and_then(|text| TopicFile::from_text(text).ok().or_else(|| read_topic_file_copy(disk, dir, topic)));

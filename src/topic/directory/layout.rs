@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::journaled_ends::JournaledEnds;
 use super::small_file::read_text;
-use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
+use super::topic_file::{TopicFile, TopicState, topic_id_in};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
 use crate::config::TopicConfig;
@@ -101,9 +101,8 @@ impl DirectoryLayout {
     /// redundant copy if so.
     pub(super) fn topic_file_copy_with_conflicting_id(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
         let path = topic_file_copy_path(&self.dir, name, file)?;
-        let copy = TopicFile::from_text(&self.read_text(&path).ok()?).ok().filter(|copy| copy.id != file.id)?;
-        let metadata = self.read_text(&path.with_file_name(PARTITION_METADATA_FILE)).ok()?;
-        (id_in_partition_metadata(&metadata) == Some(copy.id)).then_some(copy)
+        let copy = TopicFile::read(&*self.disk, &path).filter(|copy| copy.id != file.id)?;
+        (topic_id_in(&*self.disk, path.parent()?) == Some(copy.id)).then_some(copy)
     }
 
     /// Writes `file` to the redundant copy of the topic file. The copy is not synced, because the original is already
@@ -180,7 +179,7 @@ impl DirectoryLayout {
                 continue;
             };
             if !entry.is_dir
-                || !self.is_partially_created_partition_dir(&dir, id).map_err(|error| io_error(&dir, error))?
+                || !is_partially_created_partition_dir(&*self.disk, &dir, id).map_err(|error| io_error(&dir, error))?
             {
                 return Err(io_error(&dir, io::ErrorKind::AlreadyExists.into()));
             }
@@ -194,16 +193,6 @@ impl DirectoryLayout {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
         let found = if_exists(self.disk.entry(&dir)).map_err(|error| Error::io("check for", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
-    }
-
-    /// Returns whether `dir` contains only files that an interrupted partition creation can leave. If `id` is given,
-    /// the result is false for a directory whose `partition.metadata` has a different topic id.
-    pub(in crate::topic) fn is_partially_created_partition_dir(
-        &self,
-        dir: &Path,
-        id: Option<Uuid>,
-    ) -> io::Result<bool> {
-        is_partially_created_partition_dir(&*self.disk, dir, id)
     }
 
     /// Removes directories recursively.
@@ -264,7 +253,7 @@ impl DirectoryLayout {
         for number in (0..file.partitions).chain(strays.range(file.partitions..).copied()) {
             let Some(from) = self.find_partition_dir(name, number)? else { continue };
             if number < file.partitions
-                || self.is_partially_created_partition_dir(&from, Some(file.id)).unwrap_or(false)
+                || is_partially_created_partition_dir(&*self.disk, &from, Some(file.id)).unwrap_or(false)
             {
                 let partition = TopicPartition::new(name, number);
                 let to = self.dir.join(deleted_dir_name(&partition, random_uuid()));
@@ -319,7 +308,7 @@ impl DirectoryLayout {
             let io_error = |error| Error::io("check for other logs in", &dir, error);
             let names = self.disk.names(&dir).map_err(io_error)?;
             let is_log = names.iter().any(|name| SegmentFile::Log.parse_base_offset(name).is_some());
-            if is_log && !self.is_partially_created_partition_dir(&dir, Some(file.id)).map_err(io_error)? {
+            if is_log && !is_partially_created_partition_dir(&*self.disk, &dir, Some(file.id)).map_err(io_error)? {
                 logs.push(TopicPartition::new(name, *number).to_string());
             }
         }
@@ -362,8 +351,7 @@ pub(crate) fn is_partially_created_partition_dir(disk: &dyn Disk, dir: &Path, id
     if !disk.list(dir)?.iter().all(is_written_by_partition_creation) {
         return Ok(false);
     }
-    let found = read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok();
-    let found = found.and_then(|text| id_in_partition_metadata(&text));
+    let found = topic_id_in(disk, dir);
     Ok(id.is_none() || found.is_none() || found == id)
 }
 

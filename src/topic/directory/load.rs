@@ -1,7 +1,6 @@
 //! Loading of the topics in a data directory, which also completes or rolls back interrupted topic changes.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use uuid::Uuid;
 
@@ -9,9 +8,11 @@ use super::expected_topics::ExpectedTopic;
 use super::import::partition_directories;
 use super::journal_replay::JournalReplay;
 use super::kafka_checkpoints::KafkaCheckpoints;
-use super::layout::DirectoryLayout;
+use super::layout::{DirectoryLayout, is_partially_created_partition_dir};
 use super::report::RecoveryReport;
-use super::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata};
+use super::topic_file::{
+    TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
+};
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::entries::{
@@ -164,10 +165,10 @@ impl<'a> TopicLoader<'a> {
     fn holds_only_copy_of_live_partition(&self, name: &str, entries: &[DiskEntry]) -> bool {
         let Some((prefix, number)) = parse_deleted_partition_dir(name) else { return false };
         let dir = self.layout.dir.join(name);
-        if self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
+        if is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
             return false;
         }
-        let id = self.topic_id_in(&dir);
+        let id = topic_id_in(&*self.layout.disk, &dir);
         // The directory name may contain only a prefix of a long topic name, so consider every topic that starts with
         // `prefix`.
         let topics = entries.iter().filter_map(|entry| topic_name_from_file_name(&entry.name));
@@ -180,18 +181,13 @@ impl<'a> TopicLoader<'a> {
         })
     }
 
-    /// Reads the topic id from the `partition.metadata` in `dir`.
-    fn topic_id_in(&self, dir: &Path) -> Option<Uuid> {
-        id_in_partition_metadata(&self.layout.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
-    }
-
     /// Checks that it is safe to finish deleting the topic that `file` describes. Fails if one of its partition
     /// directories holds a log with a different topic id, because the deletion would destroy that log.
     fn check_deletion_affects_no_other_topic(&self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<()> {
         for number in existing.iter().filter(|number| **number < file.partitions) {
             let dir = self.layout.partition_dir(&TopicPartition::new(name, *number));
-            let is_foreign = self.topic_id_in(&dir).is_some_and(|id| id != file.id);
-            if is_foreign && !self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
+            let is_foreign = topic_id_in(&*self.layout.disk, &dir).is_some_and(|id| id != file.id);
+            if is_foreign && !is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
                 let reason = format!(
                     "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
                      to keep that log, or remove the directory to finish the deletion",
@@ -290,7 +286,7 @@ impl<'a> TopicLoader<'a> {
     /// partition fail later.
     fn has_externally_added_log(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.layout.partition_dir(partition);
-        if self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
+        if is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
             if self.layout.disk.remove_dir(&dir).is_ok() {
                 self.report.removed.push(partition.to_string());
             }
@@ -326,7 +322,7 @@ impl<'a> TopicLoader<'a> {
     /// partitions left it, and ignored otherwise.
     fn handle_stray_directory(&mut self, partition: &TopicPartition, id: Uuid) {
         let dir = self.layout.partition_dir(partition);
-        let is_leftover = self.layout.is_partially_created_partition_dir(&dir, Some(id)).unwrap_or(false);
+        let is_leftover = is_partially_created_partition_dir(&*self.layout.disk, &dir, Some(id)).unwrap_or(false);
         if is_leftover && self.layout.disk.remove_dir(&dir).is_ok() {
             self.report.removed.push(partition.to_string());
         } else {

@@ -1,12 +1,13 @@
-//! Exclusive locking of a data directory.
+//! Recognition and exclusive locking of a data directory.
 
 use std::io;
 use std::path::Path;
 
-use crate::entries::{LOCK, META_PROPERTIES};
+use super::backup::reject_incomplete_backup;
+use crate::entries::{LOCK, META_PROPERTIES, identifies_data_directory};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory, SharedLock};
+use crate::sys::{Disk, DiskEntry, LockFailure, LockFiles, PinnedDirectory, SharedLock};
 
 /// An open handle to a data directory, through which the directory can be locked. The handle keeps referring to the
 /// same directory even if that directory is renamed or another one takes its path.
@@ -63,4 +64,15 @@ impl Drop for DataDirectoryLock {
     fn drop(&mut self) {
         self.release();
     }
+}
+
+/// Lists the data directory at `path`. Fails with `NotADataDirectory`, also if it is empty, or with an I/O error.
+pub(crate) fn list_data_directory(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskEntry>> {
+    reject_incomplete_backup(disk, path)?;
+    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
+        let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
+        return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
+    }
+    Ok(entries)
 }

@@ -25,11 +25,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::path::Path;
 
 use uuid::Uuid;
 
+use super::small_file::read_text;
 use crate::config::TopicConfig;
-use crate::entries::ChecksummedText;
+use crate::entries::{ChecksummedText, PARTITION_METADATA_FILE};
+use crate::sys::Disk;
 use crate::topic::topics::MAX_PARTITIONS;
 
 /// The parsed content of a topic file.
@@ -56,6 +59,11 @@ pub(crate) enum TopicState {
 }
 
 impl TopicFile {
+    /// Reads the topic file at `path`. Returns `None` if it is missing, unreadable or invalid.
+    pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Option<Self> {
+        TopicFile::from_text(&read_text(disk, path).ok()?).ok()
+    }
+
     /// Returns whether `partition` exists in this topic and its directory has been created. If so, a missing directory
     /// means that its records are lost.
     pub(crate) fn has_partition_directory(&self, partition: i32) -> bool {
@@ -201,6 +209,11 @@ pub(crate) fn id_in_partition_metadata(text: &str) -> Option<Uuid> {
 /// Returns whether `text` is a plausible `meta.properties`. That file has no checksum, so only its version is checked.
 pub(crate) fn is_meta_properties(text: &str) -> bool {
     text.lines().any(|line| ["version=1", "version=0"].contains(&line.trim_end()))
+}
+
+/// Reads the topic id from the `partition.metadata` in `dir`.
+pub(crate) fn topic_id_in(disk: &dyn Disk, dir: &Path) -> Option<Uuid> {
+    id_in_partition_metadata(&read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok()?)
 }
 
 #[cfg(test)]

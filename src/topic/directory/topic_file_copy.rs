@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::layout::is_partially_created_partition_dir;
-use super::small_file::read_text;
-use super::topic_file::{TopicFile, id_in_partition_metadata};
-use crate::entries::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
+use super::topic_file::{TopicFile, topic_id_in};
+use crate::entries::{TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::sys::Disk;
 use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal};
 use crate::topic::topics::MAX_PARTITIONS;
@@ -26,14 +25,11 @@ pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &st
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
     let numbers: BTreeSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
-    let read = |number: &i32| {
-        TopicFile::from_text(&read_text(disk, &copy_path_in_partition(directory, topic, *number)).ok()?).ok()
-    };
+    let read = |number: &i32| TopicFile::read(disk, &copy_path_in_partition(directory, topic, *number));
     let mut file = numbers.iter().find_map(read)?;
     for number in numbers {
         let dir = directory.join(TopicPartition::new(topic, number).to_string());
-        let id =
-            read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok().and_then(|text| id_in_partition_metadata(&text));
+        let id = topic_id_in(disk, &dir);
         if !file.has_partition_directory(number)
             && id == Some(file.id)
             && is_partially_created_partition_dir(disk, &dir, None)
