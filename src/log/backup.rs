@@ -49,7 +49,7 @@ impl Log {
     pub(crate) fn write_backup(&self, cut: &LogCut, target: &Path) -> Result<BackupStats> {
         let _ = self.seal_rolled_segments(); // unsealed segments are copied instead of linked
         let (disk, checkpoint, mut stats) = (&*self.context.disk, cut.checkpoint(), BackupStats::default());
-        let io_error = |operation, path: &Path, error| Error::io(operation, path, error).in_partition(self.partition());
+        let io_error = |operation, path: &Path, error| self.context.io_error(operation, path, error);
         for (segment, content) in cut.open_segments() {
             let content = content.map_err(|error| io_error("read the segment", &segment.path(), error))?;
             let to = segment_path(target, segment.base(), SegmentFile::Log);

@@ -214,7 +214,7 @@ impl Log {
     /// Returns whether the log has state for this producer.
     #[cfg(feature = "server")]
     pub(crate) fn has_producer(&self, producer_id: i64, now: Timestamp) -> Result<bool> {
-        self.writer.lock().producers().has_producer(self, producer_id, now)
+        self.writer.lock().producers().with_loaded_states(self, now, |states| states.contains(producer_id))
     }
 
     /// Adds the producers of the newest snapshot to the directory's number of producer states, unless they are counted.
@@ -225,13 +225,15 @@ impl Log {
 
     /// Returns the batch with this stamp, even if it has been deleted since. It must be the last of its producer id.
     pub(crate) fn find_stamped(&self, stamp: BatchStamp, now: Timestamp) -> Result<Option<ProducerBatch>> {
-        self.writer.lock().producers().find_stamped(self, stamp, now)
+        self.writer.lock().producers().with_loaded_states(self, now, |states| states.find_stamped(stamp))
     }
 
     /// Returns the state of every known producer, sorted by producer id.
     #[inline]
     pub(crate) fn producers(&self, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
-        self.writer.lock().producers().producers(self, now)
+        self.writer.lock().producers().with_loaded_states(self, now, |states| {
+            states.sorted_by_id().into_iter().map(|(id, state)| (id, *state)).collect()
+        })
     }
 
     /// Returns the state of all producers, in the form in which a producer snapshot file stores it.

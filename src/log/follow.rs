@@ -348,8 +348,7 @@ impl DirectoryScan<'_> {
             }
             let file = disk.open(&path, OpenMode::Read)?;
             // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
-            let checkpoint = self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base);
-            let from = checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position());
+            let from = self.checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base));
             let start = SegmentEnd { offset: base, file_pos: 0 };
             let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
             let scan = |from: SegmentEnd| {
@@ -391,11 +390,7 @@ fn catch_up_with_writer(
     checkpoint: Option<Checkpoint>,
 ) -> Result<()> {
     let base = follower.segment().base();
-    follower.set_durable_end(
-        checkpoint
-            .filter(|checkpoint| checkpoint.active_segment_base_offset == base)
-            .and_then(|checkpoint| checkpoint.recovery_point_position()),
-    );
+    follower.set_durable_end(checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base)));
     follower
         .catch_up_with_writer(exposes_only_durable_records(context))
         .map_err(|error| read_error(context, base, error))
@@ -407,7 +402,7 @@ fn exposes_only_durable_records(context: &LogContext) -> bool {
 
 fn read_error(context: &LogContext, base: Offset, error: io::Error) -> Error {
     let path = context.segment_context(base).path(SegmentFile::Log);
-    Error::io("read the segment", &path, error).in_partition(&context.partition)
+    context.io_error("read the segment", &path, error)
 }
 
 fn read_checkpoint(context: &LogContext) -> Result<Option<Checkpoint>> {
@@ -485,7 +480,7 @@ fn check_partition_metadata_unchanged(context: &LogContext, identity: &[u8]) -> 
 fn directory_error(context: &LogContext, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => unknown_partition(context),
-        _ => Error::io("read the directory of the partition", &context.dir, error).in_partition(&context.partition),
+        _ => context.io_error("read the directory of the partition", &context.dir, error),
     }
 }
 

@@ -325,7 +325,7 @@ impl Log {
     /// appends, unless the process merely ran out of file descriptors.
     pub(super) fn on_sync_error(&self, segment: &Segment, error: io::Error) -> Error {
         if is_out_of_handles(&error) {
-            return Error::io("sync", &segment.path(), error).in_partition(self.partition());
+            return self.context.io_error("sync", &segment.path(), error);
         }
         self.mark_failed(sync_failure_error(&segment.path(), error))
     }
@@ -337,6 +337,12 @@ impl Log {
 }
 
 impl LogContext {
+    /// Creates the error for a failed system call on a file of this log.
+    #[cold]
+    pub(crate) fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
+        Error::io(operation, path, error).in_partition(&self.partition)
+    }
+
     /// Returns the location and settings of the segment with base offset `base`.
     pub(super) fn segment_context(&self, base: Offset) -> SegmentContext {
         let min_interval = self.disk_usage.limit_bytes().map_or(0, |_| MIN_INDEX_INTERVAL_UNDER_SIZE_LIMIT);

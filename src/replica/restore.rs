@@ -313,7 +313,7 @@ impl Replica {
         let (offsets, mut is_old) = (ExpectedOffsets::new(*base, i64::MAX), false);
         // The verification that follows reports an error.
         let _ = disk.open(&segment_path(dir, *base, SegmentFile::Log), OpenMode::Read).and_then(|file| {
-            scan_until(&*file, 0..segment.end.len, offsets, |_, batch| {
+            scan_until(&*file, 0..segment.end.len, offsets, &mut |_, batch| {
                 is_old = batch.max_timestamp() < limit;
                 std::ops::ControlFlow::Break(())
             })

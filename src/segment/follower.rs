@@ -156,8 +156,7 @@ impl SegmentFollower {
                     && batch.next_offset() <= end.offset
             }) {
                 self.indexer.index_batch(context.base, file_pos, batch, indexes);
-                self.indexed_end =
-                    SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                self.indexed_end = SegmentEnd::after(file_pos, batch);
                 continue;
             }
             let stored =

@@ -52,7 +52,7 @@ pub(crate) fn scan_headers(
         if !has_expected_base_offset(batch, next.offset, context.offset_gaps_allowed_below) {
             break;
         }
-        let end = SegmentEnd { offset: batch.next_offset(), file_pos: next.file_pos + batch.size() as FilePos };
+        let end = SegmentEnd::after(next.file_pos, batch);
         if let Some(batch) = last.replace(*batch) {
             result.index_batch(context, result.last_batch_start.file_pos, &batch);
         }

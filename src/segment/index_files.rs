@@ -167,7 +167,7 @@ pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Resul
     while let Some(batch) = treat_corruption_as_none(headers.header_at(end.file_pos))?
         && has_expected_base_offset(batch, end.offset, Offset::MAX)
     {
-        end = SegmentEnd { offset: batch.next_offset(), file_pos: end.file_pos + batch.size() as FilePos };
+        end = SegmentEnd::after(end.file_pos, batch);
     }
     Ok((end.file_pos == len).then_some(end.offset))
 }

@@ -58,8 +58,8 @@ pub(crate) use names::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, segment_path, w
 pub(crate) use reader::{ReaderLivenessToken, SegmentReader, bad_offsets_error, has_expected_base_offset};
 pub(crate) use replacement::ReplacementSegment;
 pub(crate) use scan::{
-    Damage, ExpectedOffsets, MAPPED_APPEND_BYTES_MAX, ScanResult, declared_batch_size, find_valid_batch_after_damage,
-    has_nonzero_header, has_valid_batch_after_damage, nonzero_data_end, scan, scan_bytes, scan_until,
-    scan_valid_prefix,
+    Damage, ExpectedOffsets, MAPPED_APPEND_BYTES_MAX, ScanResult, declared_batch_size, find_valid_batch,
+    find_valid_batch_after_damage, has_nonzero_header, has_valid_batch_after_damage, nonzero_data_end, scan,
+    scan_bytes, scan_until, scan_valid_prefix,
 };
 pub(crate) use segment::{AppendOptions, Segment, SegmentContext, SegmentWriter};

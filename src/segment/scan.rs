@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, Range};
 use super::reader::{bad_offsets_error, has_expected_base_offset};
 use super::segment::SegmentContext;
 use crate::cap::Cap;
-use crate::record::{Batch, HEADER_LEN, Malformed};
+use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::{DiskFile, read_into};
 use crate::types::{FilePos, Offset};
 
@@ -119,7 +119,7 @@ pub(crate) fn scan_valid_prefix(
     offsets: ExpectedOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<ScanResult> {
-    scan_until(file, range, offsets, |file_pos, batch| {
+    scan_until(file, range, offsets, &mut |file_pos, batch| {
         visit(file_pos, batch);
         ControlFlow::Continue(())
     })
@@ -131,7 +131,7 @@ pub(crate) fn scan_until(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     offsets: ExpectedOffsets,
-    mut visit: impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> io::Result<ScanResult> {
     let Range { start: from, end } = range;
     let mut result = ScanResult {
@@ -154,7 +154,7 @@ pub(crate) fn scan_until(
             chunk.fill(file, result.valid_end, size as FilePos)?;
             bytes = chunk.bytes.as_slice();
         }
-        let outcome = scan_chunk(bytes, offsets, &mut result, &mut visit);
+        let outcome = scan_chunk(bytes, offsets, &mut result, visit);
         if let ControlFlow::Break(damage) = outcome {
             result.damage = damage;
             break;
@@ -184,7 +184,7 @@ fn scan_chunk(
     mut bytes: &[u8],
     offsets: ExpectedOffsets,
     result: &mut ScanResult,
-    visit: &mut impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<Option<Damage>> {
     let before = result.batch_count;
     while !bytes.is_empty() {
@@ -371,6 +371,22 @@ impl ChunkBuffer {
     fn fill(&mut self, file: &dyn DiskFile, from: FilePos, len: FilePos) -> io::Result<()> {
         read_into(file, from.into(), len as usize, &mut self.bytes)
     }
+}
+
+/// Returns the position and header of the first valid batch in `range` that `is_wanted`, unless damage precedes it.
+pub(crate) fn find_valid_batch(
+    file: &dyn DiskFile,
+    range: Range<FilePos>,
+    offsets: ExpectedOffsets,
+    is_wanted: &dyn Fn(FilePos, &BatchHeader) -> bool,
+) -> io::Result<Option<(FilePos, BatchHeader)>> {
+    let mut found = None;
+    scan_until(file, range, offsets, &mut |file_pos, batch| {
+        let header: &BatchHeader = batch;
+        found = is_wanted(file_pos, header).then_some((file_pos, *header));
+        if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(found)
 }
 
 #[cfg(test)]

@@ -444,7 +444,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, |file_pos, batch| {
             if batch.next_offset() <= offset {
-                end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                end = SegmentEnd::after(file_pos, batch);
             }
         })?;
         Ok(end)

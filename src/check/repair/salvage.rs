@@ -14,7 +14,9 @@ use std::ops::{ControlFlow, Range};
 
 use super::embedded::end_of_record_containing_batch;
 use crate::record::{BatchHeader, Compression, Decompressor, HEADER_LEN, Malformed};
-use crate::segment::{ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, nonzero_data_end, scan_until};
+use crate::segment::{
+    ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, nonzero_data_end, scan_until, scan_valid_prefix,
+};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
 
@@ -125,7 +127,7 @@ impl SegmentSalvage<'_> {
             return Ok(None);
         };
         let offsets = ExpectedOffsets::new(self.base, 0).starting_at(end.offset);
-        let found = scan_until(self.file, end.file_pos..self.len, offsets, |_, _| ControlFlow::Break(()))?;
+        let found = scan_until(self.file, end.file_pos..self.len, offsets, &mut |_, _| ControlFlow::Break(()))?;
         Ok((found.batch_count > 0).then_some(end.file_pos))
     }
 
@@ -143,13 +145,13 @@ impl SegmentSalvage<'_> {
             // another scan that expects the base offset in that batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
             let offsets = ExpectedOffsets::new(from, Offset::MAX);
-            let found = scan_until(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
+            let found = scan_valid_prefix(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
                 let is_indexed = self.offset_index.get(&file_pos) == Some(&batch.last_offset());
                 chain.is_known_not_inside_record |= is_indexed;
                 let records = batch.for_each_record(&mut decompressor, |_| ControlFlow::<()>::Continue(()));
                 if matches!(records, Ok(_) | Err(Malformed::UnsupportedCompression(_))) {
                     let start = SegmentEnd { offset: batch.base_offset(), file_pos };
-                    let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                    let end = SegmentEnd::after(file_pos, batch);
                     // Batches beyond the end of the segment are dropped, and must not take the earlier ones with them.
                     let passes_end =
                         self.known_end_offset.is_some_and(|limit| (start.offset..end.offset).contains(&limit));
@@ -162,7 +164,6 @@ impl SegmentSalvage<'_> {
                         }),
                     }
                 }
-                ControlFlow::Continue(())
             })?;
             if found.batch_count == 0 {
                 chain.is_known_not_inside_record |= chain.bytes.end == self.len;
@@ -277,9 +278,8 @@ impl SegmentSalvage<'_> {
     fn max_records_in(&self, bytes: Range<FilePos>) -> io::Result<Offset> {
         let offsets = ExpectedOffsets::new(self.base, Offset::MAX);
         let mut is_compressed = false;
-        let intact = scan_until(self.file, 0..bytes.start, offsets, |_, batch| {
+        let intact = scan_valid_prefix(self.file, 0..bytes.start, offsets, |_, batch| {
             is_compressed |= batch.compression() != Ok(Compression::None);
-            ControlFlow::Continue(())
         })?;
         let record_bytes = if is_compressed || intact.batch_count == 0 { 1 } else { RECORD_BYTES_MIN };
         Ok(bytes.len().saturating_sub(HEADER_LEN).div_ceil(record_bytes).max(1) as Offset)

@@ -130,7 +130,7 @@ impl OpenSegment<'_> {
         // The broker has finished the batch by now, so a second read decides.
         let offsets = ExpectedOffsets::new(self.base, 0).starting_at(scan.next_offset);
         let len = FilePos::try_from(self.file.len()?).unwrap_or(self.len);
-        Ok(scan_until(self.file, scan.valid_end..len, offsets, |_, _| ControlFlow::Break(()))?.batch_count > 0)
+        Ok(scan_until(self.file, scan.valid_end..len, offsets, &mut |_, _| ControlFlow::Break(()))?.batch_count > 0)
     }
 }
 

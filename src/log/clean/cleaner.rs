@@ -223,7 +223,7 @@ impl<'a> Cleaner<'a> {
         let end = segment.written_end().file_pos;
         let offsets = ExpectedOffsets::new(segment.base(), self.log.offset_gaps_allowed_below());
         let mut abort = None;
-        let scan = scan_until(file, 0..end, offsets, |file_pos, batch| {
+        let scan = scan_until(file, 0..end, offsets, &mut |file_pos, batch| {
             // The open file would keep the space of a deleted segment.
             if !self.should_continue(throttle, batch.size()) || self.is_deleted(segment) {
                 abort = Some(CleanerAbort::Cancelled);

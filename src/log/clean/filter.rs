@@ -11,7 +11,7 @@ use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
 use crate::collections::{FastState, HashMap, HashSet};
 use crate::log::producer::aborted_txns::{BatchCompactionDisposition, read_marker};
-use crate::log::producer::manager::LastProducerBatch;
+use crate::log::producer::state::{LastProducerBatch, ProducerStates};
 use crate::log::retention::delete_segments::largest_timestamp;
 use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
 use crate::segment::{Segment, bad_offsets_error, has_expected_base_offset};
@@ -175,7 +175,8 @@ impl Cleaner<'_> {
     ) -> Result<CompactionRecordFilter, CleanerAbort> {
         let retained_offsets = key_scan.offset_map.sorted_relative_offsets();
         let delete_horizon = now.saturating_add(duration_to_millis(self.log.config().get_delete_retention()));
-        let producers = self.log.writer.lock().producers().last_batches(self.log, now)?;
+        let producers =
+            self.log.writer.lock().producers().with_loaded_states(self.log, now, ProducerStates::last_batches)?;
         let (producers_in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
         Ok(CompactionRecordFilter {
             key_scan,

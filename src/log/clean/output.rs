@@ -141,7 +141,5 @@ impl Drop for CleanerOutput<'_> {
 
 fn write_error(log: &Log, base: Offset, error: io::Error) -> CleanerAbort {
     let path = log.context.segment_context(base).path(SegmentFile::Log);
-    CleanerAbort::Failed(
-        crate::error::Error::io("write the compacted copy of", &path, error).in_partition(log.partition()),
-    )
+    CleanerAbort::Failed(log.context.io_error("write the compacted copy of", &path, error))
 }

@@ -105,6 +105,11 @@ impl Checkpoint {
             .then_some(end)
     }
 
+    /// Returns the position of the recovery point, if it is known and in the segment with this base offset.
+    pub(in crate::log) fn recovery_point_position_in(&self, base: Offset) -> Option<SegmentEnd> {
+        self.recovery_point_position().filter(|_| self.active_segment_base_offset == base)
+    }
+
     /// Returns the index in `bases` of the first segment that may have changed since this checkpoint was written. That
     /// is the segment that was active at the time.
     ///

@@ -5,12 +5,11 @@
 //! lacks those, and is compared with the segment files instead.
 
 use std::io;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::checkpoint::Checkpoint;
 use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
-use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, scan_until, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, end_offset, find_valid_batch, segment_path};
 use crate::sys::{Disk, OpenMode, if_exists, read_head};
 use crate::types::{FilePos, Offset};
 
@@ -121,15 +120,10 @@ fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Pa
     if is_confirmed {
         return Ok(false);
     }
-    let mut reached = None;
+
     let offsets = ExpectedOffsets::new(base, checkpoint.offset_gaps_allowed_below);
-    scan_until(&*file, 0..len, offsets, |file_pos, batch| {
-        let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
-        if end.0 < position.offset && end.1 < position.file_pos {
-            return ControlFlow::Continue(());
-        }
-        reached = Some(end);
-        ControlFlow::Break(())
+    let reached = find_valid_batch(&*file, 0..len, offsets, &|file_pos, batch| {
+        position.offset <= batch.next_offset() || position.file_pos <= file_pos + batch.size() as FilePos
     })?;
-    Ok(reached.is_some_and(|end| end != (position.offset, position.file_pos)))
+    Ok(reached.is_some_and(|(file_pos, batch)| SegmentEnd::after(file_pos, &batch) != position))
 }

@@ -263,7 +263,7 @@ fn trim_preallocated_tail(log: &Log, segment: &Segment) -> Result<()> {
     log.context
         .disk_space_reserve
         .retry_io_releasing_up_to_half(|| segment.trim_preallocated_tail()) // some file systems need space to truncate
-        .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(log.partition()))
+        .map_err(|error| log.context.io_error("trim the segment", &segment.path(), error))
 }
 
 /// Returns the checkpoint of `log`, whose active segment starts at `active_base` and ends at `end`.
@@ -307,7 +307,7 @@ fn store_checkpoint(log: &Log, checkpoint: Checkpoint) -> Result<()> {
 /// Converts the I/O error from writing a checkpoint into an `Error`, and marks the log as failed unless it is retriable.
 pub(super) fn on_checkpoint_error(log: &Log, error: std::io::Error) -> Error {
     let dir = &log.context.dir;
-    let io_error = Error::io("write the checkpoint", dir, error).in_partition(log.partition());
+    let io_error = log.context.io_error("write the checkpoint", dir, error);
     if io_error.is_retriable() {
         return io_error;
     }

@@ -31,15 +31,14 @@
 use std::io;
 
 use super::aborted_txns::read_marker;
-use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name, snapshot_offset};
-pub(in crate::log) use super::state::LastProducerBatch;
+use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name};
 use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
-use crate::collections::{FastState, HashMap};
+use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
 use crate::log::view::SegmentList;
-use crate::record::{Batch, BatchHeader, BatchStamp, ControlType, EndTransaction, RecordIter};
+use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint, if_exists, is_disk_full_error, read_up_to};
@@ -124,11 +123,6 @@ impl ProducerStateManager {
         {
             self.set_count(log, states.len());
         }
-    }
-
-    #[cfg(feature = "server")]
-    pub(in crate::log) fn has_producer(&mut self, log: &Log, producer_id: i64, now: Timestamp) -> Result<bool> {
-        self.with_loaded_states(log, now, |states| states.contains(producer_id))
     }
 
     /// Updates the state after `batch` has been appended.
@@ -281,7 +275,7 @@ impl ProducerStateManager {
         }
     }
 
-    fn with_loaded_states<T: Default>(
+    pub(in crate::log) fn with_loaded_states<T: Default>(
         &mut self,
         log: &Log,
         now: Timestamp,
@@ -333,31 +327,6 @@ impl ProducerStateManager {
         }
     }
 
-    pub(in crate::log) fn find_stamped(
-        &mut self,
-        log: &Log,
-        stamp: BatchStamp,
-        now: Timestamp,
-    ) -> Result<Option<ProducerBatch>> {
-        self.with_loaded_states(log, now, |states| states.find_stamped(stamp))
-    }
-
-    /// Returns the last batch of every known producer.
-    pub(in crate::log) fn last_batches(
-        &mut self,
-        log: &Log,
-        now: Timestamp,
-    ) -> Result<HashMap<i64, LastProducerBatch, FastState>> {
-        self.with_loaded_states(log, now, ProducerStates::last_batches)
-    }
-
-    /// Returns the state of every known producer, sorted by producer id.
-    pub(in crate::log) fn producers(&mut self, log: &Log, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
-        self.with_loaded_states(log, now, |states| {
-            states.sorted_by_id().into_iter().map(|(id, state)| (id, *state)).collect()
-        })
-    }
-
     /// Drops the producers that have been idle for at least `idle_ms` milliseconds, and returns their number.
     ///
     /// Follows Kafka's `ProducerStateManager.removeExpiredProducers`, but uses the time of the last append instead of
@@ -374,7 +343,7 @@ impl ProducerStateManager {
 
 /// Returns the offsets of the snapshot files among the file names of a partition's directory.
 pub(in crate::log) fn list_snapshots(names: &[String]) -> Vec<Offset> {
-    names.iter().filter_map(|name| snapshot_offset(name)).collect()
+    names.iter().filter_map(|name| offset_in_name(SNAPSHOT_FILE, name)).collect()
 }
 
 impl Log {
@@ -455,7 +424,7 @@ fn replay_producers(
     now: Timestamp,
 ) -> Result<()> {
     for segment in segments.iter().filter(|segment| from < segment.written_end().offset) {
-        let io_error = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
+        let io_error = |error| log.context.io_error("read the segment", &segment.path(), error);
         match replay_segment(segment, from, states, now) {
             Ok(()) => {}
             Err(ReadFailure::Io(error)) => return Err(io_error(error)),
@@ -523,7 +492,7 @@ fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Of
     let offset = existing.as_ref().map_or(first_base, |(offset, _)| *offset);
     let LogContext { disk, dir, .. } = &log.context;
     let path = dir.join(snapshot_name(offset));
-    let io_error = |error| Error::io("write the producer snapshot", &path, error).in_partition(log.partition());
+    let io_error = |error| log.context.io_error("write the producer snapshot", &path, error);
     if existing.is_none() {
         let states = pending.map_or_else(|| states_after(log, deleted, &offsets, now), Ok)?;
         if states.is_empty() && offsets.is_empty() && log.writer.lock().producers().states.is_none() {

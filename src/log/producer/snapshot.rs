@@ -21,7 +21,6 @@
 //! retention has deleted.
 
 use super::state::{ProducerBatch, ProducerState, ProducerStates, RECENT_BATCHES_MAX};
-use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::primitive::{Malformed, Reader};
 use crate::record::crc32c;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -56,11 +55,6 @@ pub(crate) struct ProducerEntry {
 /// Returns the file name of the snapshot of the state before `offset`.
 pub(crate) fn snapshot_name(offset: Offset) -> String {
     format!("{offset:020}{SNAPSHOT_FILE_EXTENSION}")
-}
-
-/// Returns the offset in the file name of a snapshot, or `None` for any other file name.
-pub(crate) fn snapshot_offset(name: &str) -> Option<Offset> {
-    offset_in_name(SNAPSHOT_FILE, name)
 }
 
 /// Serializes the producer state as the content of a snapshot file.
@@ -179,6 +173,7 @@ fn read_recent_batches(fields: &mut Reader<'_>, state: &mut ProducerState) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 
     fn sample() -> ProducerStates {
         let mut states = ProducerStates::default();
@@ -261,9 +256,9 @@ mod tests {
     #[test]
     fn snapshot_file_names_match_kafka() {
         assert_eq!(snapshot_name(4711), "00000000000000004711.snapshot");
-        assert_eq!(snapshot_offset("00000000000000004711.snapshot"), Some(4711));
+        assert_eq!(offset_in_name(SNAPSHOT_FILE, "00000000000000004711.snapshot"), Some(4711));
         for other in ["4711.snapshot", "0000000000000000471x.snapshot", "00000000000000004711.log", ".snapshot"] {
-            assert_eq!(snapshot_offset(other), None);
+            assert_eq!(offset_in_name(SNAPSHOT_FILE, other), None);
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::types::{Durability, FilePos, Offset};
 
 /// The result of recovering a log after a process kill: its sealed segments and its active segment, followed by the
 /// ranges of those segments that may be only in the page cache.
-pub(in crate::log) type PageCacheRecoveryResult = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<UnverifiedRange>);
+pub(in crate::log) type RecoveredSegments = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<UnverifiedRange>);
 
 /// A segment whose batch headers have been scanned.
 struct HeaderScannedSegment {
@@ -37,7 +37,7 @@ impl LogRecovery<'_> {
     pub(in crate::log) fn recover_from_page_cache(
         &mut self,
         segments: &[(Offset, FilePos)],
-    ) -> Result<Option<PageCacheRecoveryResult>> {
+    ) -> Result<Option<RecoveredSegments>> {
         let shows_durable_only = self.context.config.get_durability() == Durability::Fsync;
         let is_whole = !self.is_checkpoint_stale && self.recovery.leftovers == 0;
         let checkpoint =
@@ -84,7 +84,7 @@ impl LogRecovery<'_> {
             let truncated =
                 file.map_or(Ok(()), |file| self.context.disk_space_reserve.truncate(&*file, u64::from(len)));
             truncated.map_err(|error| {
-                self.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)
+                self.context.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)
             })?;
             skim.write_indexes(&segment_context, len);
         }
@@ -99,7 +99,7 @@ impl LogRecovery<'_> {
         next_base: Option<Offset>,
     ) -> Result<Option<HeaderScannedSegment>> {
         let path = segment_context.path(SegmentFile::Log);
-        let io_error = |error| self.io_error("read the segment", &path, error);
+        let io_error = |error| self.context.io_error("read the segment", &path, error);
         let from = self
             .recovery_point_position(segment_context.base)
             .unwrap_or(SegmentEnd { offset: segment_context.base, file_pos: 0 });

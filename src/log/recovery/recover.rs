@@ -42,9 +42,9 @@
 //! The sync before the scan is not for this process's writes. A sync that failed before the crash can have left pages
 //! in the cache that never reached the device, so reading such a page proves nothing.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
+use super::after_kill::RecoveredSegments;
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
 use super::losses::{EMPTIED_LOG_MESSAGE, LossRecorder};
 use super::missing_segments::{MissingSegment, apply_policy_to_missing_segments};
@@ -100,7 +100,7 @@ impl Log {
         losses: Option<LossRecorder<'_>>,
         imported: &mut dyn FnMut() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
-        let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
+        let io_error = |what, error| context.io_error(what, &context.dir, error);
         let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy_format(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the checkpoint", error))?;
@@ -164,7 +164,7 @@ impl Log {
             let end = segment.end.unwrap_or(segment.base);
             log_recovery.record_damage(segment.base, end, &segment.path, 0, &segment.describe());
         }
-        let (sealed, active, unverified) = log_recovery.recover_segments(&found, is_legacy)?;
+        let ((sealed, active), unverified) = log_recovery.recover_segments(&found, is_legacy)?;
 
         let start = log_recovery.recovered_state(&sealed, &active)?;
         let is_checkpoint_stale = log_recovery.is_checkpoint_stale;
@@ -225,18 +225,9 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
     // Preallocate only on the first append, because a topic may have many partitions that are never used.
     let options = AppendOptions { capacity: context.segment_bytes(), preallocate: false, requires_sync: true };
     let (segment, _) = Segment::create(context.segment_context(0), options)
-        .map_err(|error| Error::io("create the log", &context.dir, error).in_partition(&context.partition))?;
+        .map_err(|error| context.io_error("create the log", &context.dir, error))?;
     let epochs = if epochs == LeaderEpochs::default() { LeaderEpochs::starting_at(0, 0) } else { epochs };
-    let (damaged, producers) = (Vec::new(), ProducerStateManager::empty());
-    let start = RecoveredState {
-        log_start: 0,
-        recovery_point: 0,
-        cleaner_offset: 0,
-        recovery_point_position: None,
-        epochs,
-        damaged_ranges: damaged,
-        producers,
-    };
+    let start = RecoveredState { epochs, ..RecoveredState::empty() };
     let log = Log::new(context, Vec::new(), segment, start);
     log.checkpointer.seal_and_checkpoint(&log, SegmentSealScope::All)?; // syncs the segment's name before writing the checkpoint
     Ok(log)
@@ -249,8 +240,7 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<Vec<(Offset, 
         let Some(base) = SegmentFile::Log.parse_base_offset(name) else { continue };
         let path = context.dir.join(name);
         let entry = context.disk.entry(&path);
-        let entry =
-            entry.map_err(|error| Error::io("read the metadata of", &path, error).in_partition(&context.partition))?;
+        let entry = entry.map_err(|error| context.io_error("read the metadata of", &path, error))?;
         if entry.is_dir {
             continue;
         }
@@ -342,9 +332,6 @@ pub(in crate::log) struct LogRecovery<'a> {
     pub(in crate::log) is_checkpoint_stale: bool,
 }
 
-/// The sealed segments, the active one, and the ranges that may be only in the page cache.
-type RecoveredSegments = (Vec<Arc<Segment>>, Arc<Segment>, Vec<UnverifiedRange>);
-
 impl LogRecovery<'_> {
     /// Finds the end of the log by the cheapest method that the last shutdown allows, and invalidates what refers to later offsets.
     fn recover_segments(&mut self, found: &[(Offset, FilePos)], is_legacy: bool) -> Result<RecoveredSegments> {
@@ -368,7 +355,7 @@ impl LogRecovery<'_> {
         if self.last_shutdown == LastShutdown::CrashWithDamagedJournal && self.damaged.is_empty() {
             self.start_leader_epoch_at(active.written_end().offset)?;
         }
-        Ok((sealed, active, unverified))
+        Ok(((sealed, active), unverified))
     }
 
     /// Repairs the redundant copy of the checkpoint, which is not always synced and may have been torn by a crash. The primary
@@ -406,7 +393,7 @@ impl LogRecovery<'_> {
             0 => end.offset == last.0,
             _ => {
                 let checked = segment.reader().and_then(|reader| reader.has_valid_last_batch(end));
-                checked.map_err(|error| self.io_error("read the segment", &segment.path(), error))?
+                checked.map_err(|error| self.context.io_error("read the segment", &segment.path(), error))?
             }
         };
         Ok(holds.then_some(segment))
@@ -492,7 +479,8 @@ impl LogRecovery<'_> {
         }
         for offset in self.snapshots.extract_if(.., |offset| end < *offset).collect::<Vec<_>>() {
             let removed = self.context.remove_snapshot(offset);
-            removed.map_err(|error| self.io_error("remove a producer snapshot from", &self.context.dir, error))?;
+            removed
+                .map_err(|error| self.context.io_error("remove a producer snapshot from", &self.context.dir, error))?;
         }
         self.was_closed_cleanly = false;
         self.sync_dir(SyncPoint::RecoveredNames)
@@ -608,7 +596,7 @@ impl LogRecovery<'_> {
         let path = scanned.segment_context.path(SegmentFile::Log);
         let file = self.context.disk.open(&path, OpenMode::Read);
         file.and_then(|file| is_explained_by_power_cut(&*file, scanned.end()))
-            .map_err(|error| self.io_error("read the segment", &path, error))
+            .map_err(|error| self.context.io_error("read the segment", &path, error))
     }
 
     fn record_loss(&self, file: &Path, what: &str) -> Result<()> {
@@ -621,7 +609,7 @@ impl LogRecovery<'_> {
         self.epochs = self.epochs.after_truncation(offset);
         let LogContext { disk, dir, disk_space_reserve: reserve, .. } = self.context;
         let stored = reserve.retry_io_releasing_space(|| self.epochs.store(&**disk, dir));
-        stored.map_err(|error| self.io_error("write the leader epochs of", dir, error))
+        stored.map_err(|error| self.context.io_error("write the leader epochs of", dir, error))
     }
 
     /// Records that the offsets `from..to` are damaged and will not be repaired. Fetches of these offsets, and all
@@ -692,7 +680,7 @@ impl LogRecovery<'_> {
         if active.written_end().file_pos == 0 {
             return Ok(LeaderEpochs::starting_at(0, 0));
         }
-        let io_error = |error| self.io_error("read the segment", &active.path(), error);
+        let io_error = |error| self.context.io_error("read the segment", &active.path(), error);
         let last = match active.reader().map_err(io_error)?.last_batch(active.written_end()) {
             Ok(last) => last.map(|(_, batch)| (batch.leader_epoch(), batch.base_offset())),
             Err(ReadFailure::Damage(_)) => None,
@@ -704,16 +692,12 @@ impl LogRecovery<'_> {
 
     /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
     pub(in crate::log) fn recovery_point_position(&self, base: Offset) -> Option<SegmentEnd> {
-        self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base)?.recovery_point_position()
+        self.checkpoint?.recovery_point_position_in(base)
     }
 
     pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {
         let LogContext { disk, dir, .. } = self.context;
-        disk.sync_dir(dir, point).map_err(|error| self.io_error("sync the directory", dir, error))
-    }
-
-    pub(in crate::log) fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
-        Error::io(operation, path, error).in_partition(&self.context.partition)
+        disk.sync_dir(dir, point).map_err(|error| self.context.io_error("sync the directory", dir, error))
     }
 }
 

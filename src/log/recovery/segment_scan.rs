@@ -43,13 +43,14 @@ impl LogRecovery<'_> {
         let path = context.path(SegmentFile::Log);
         let file = self
             .open_with_cache_matching_disk(&context, &path, len)
-            .map_err(|error| self.io_error("verify the on-disk content of", &path, error))?;
+            .map_err(|error| self.context.io_error("verify the on-disk content of", &path, error))?;
         let beginning = SegmentEnd { offset: context.base, file_pos: 0 };
         let from = self.verified_recovery_point_position(&context, len)?.unwrap_or(beginning);
         let mut scanned = self.scan_batches(&context, &*file, from, len)?;
         let nothing_follows = from != beginning && scanned.0.valid_end == from.file_pos;
-        let ends_there =
-            |end| is_batch_boundary(&context, end).map_err(|error| self.io_error("read the segment", &path, error));
+        let ends_there = |end| {
+            is_batch_boundary(&context, end).map_err(|error| self.context.io_error("read the segment", &path, error))
+        };
         let is_preallocated = scanned.0.damage == Some(Damage::Zeros) && ends_there(from)?;
         if nothing_follows && scanned.0.damage.is_some() && !is_preallocated {
             // No valid batch follows the checkpoint's file position, so that position may itself be wrong. Scan the
@@ -92,7 +93,7 @@ impl LogRecovery<'_> {
         let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
             indexer.index_batch(context.base, file_pos, batch, &indexes);
         })
-        .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+        .map_err(|error| self.context.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
         indexer.add_time_entry(&indexes);
         self.recovery.scanned_bytes += u64::from(self.len_without_preallocated_tail(&found, len) - from.file_pos);
         Ok((found, (from.file_pos == 0).then_some(indexes)))
@@ -110,7 +111,7 @@ impl LogRecovery<'_> {
             // No batch follows the checkpoint's file position, so confirm the position by checking that a valid batch
             // ends there.
             let holds = is_batch_boundary(context, recovery_position)
-                .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+                .map_err(|error| self.context.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
             return Ok(holds.then_some(recovery_position));
         }
         Ok((recovery_position.file_pos <= len).then_some(recovery_position))
@@ -122,7 +123,7 @@ impl LogRecovery<'_> {
         ScannedSegment { segment_context: context, file_len, scan: found, .. }: &ScannedSegment,
     ) -> Result<bool> {
         let path = context.path(SegmentFile::Log);
-        let io_error = |error| self.io_error("read the segment", &path, error);
+        let io_error = |error| self.context.io_error("read the segment", &path, error);
         let file = context.disk.open(&path, OpenMode::Read).map_err(io_error)?;
         has_valid_batch_after_damage(&*file, found.valid_end..*file_len, context.base, found.next_offset)
             .map_err(io_error)

@@ -45,7 +45,7 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
     let offsets = ExpectedOffsets::new(start.offset, 0);
     let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
-    let damage = scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage;
+    let damage = scan_until(file, range, offsets, &mut |_, _| ControlFlow::Break(()))?.damage;
     let (suspect, is_one_byte) = match damage {
         Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => {
             let batch = first..first + size;

@@ -50,7 +50,8 @@ impl LogRecovery<'_> {
             let kept = self.context.disk_space_reserve.retry_io_releasing_space(|| {
                 quarantine_range(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone())
             });
-            kept_in.push(kept.map_err(|error| self.io_error("quarantine the end of the segment", &path, error))?);
+            kept_in
+                .push(kept.map_err(|error| self.context.io_error("quarantine the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
             // The truncation is synced before any append, so that the truncated bytes cannot reappear after new
@@ -82,13 +83,13 @@ impl LogRecovery<'_> {
             Err(error) if is_disk_full_error(&error) && disk.entry(path).is_ok_and(|entry| entry.names == 1) => {
                 self.truncate_in_place(path, end)
             }
-            replaced => replaced.map_err(|error| self.io_error("truncate the segment", path, error)),
+            replaced => replaced.map_err(|error| self.context.io_error("truncate the segment", path, error)),
         }
     }
 
     /// Truncates a file in place at `end` and syncs it. No reader may have accessed the bytes after `end`.
     pub(in crate::log) fn truncate_in_place(&self, path: &Path, end: SegmentEnd) -> Result<()> {
-        let io_error = |error| self.io_error("truncate the segment", path, error);
+        let io_error = |error| self.context.io_error("truncate the segment", path, error);
         let file = self.context.disk.open(path, OpenMode::Write).map_err(io_error)?;
         self.context.disk_space_reserve.truncate(&*file, u64::from(end.file_pos)).map_err(io_error)?;
         file.sync(SyncPoint::CutSegment)
@@ -103,7 +104,8 @@ impl LogRecovery<'_> {
             QuarantineScope::Nothing => disk.remove_file(&path).map(|()| None),
             _ => quarantine_file(disk, &path, u64::from(len)),
         };
-        let kept_in = kept_in.map_err(|error| self.io_error("delete or quarantine the segment", &path, error))?;
+        let kept_in =
+            kept_in.map_err(|error| self.context.io_error("delete or quarantine the segment", &path, error))?;
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
             let _ = disk.remove_file(&segment_context.path(index)); // usually absent, and validated before use
         }

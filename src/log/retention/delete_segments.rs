@@ -435,9 +435,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
     let mut removed = RetentionStats::default();
     for segment in deleted {
         remove_txn_index(&log.context, segment.base());
-        segment
-            .remove_files()
-            .map_err(|error| Error::io("remove the segment", &segment.path(), error).in_partition(log.partition()))?;
+        segment.remove_files().map_err(|error| log.context.io_error("remove the segment", &segment.path(), error))?;
         removed.segments += 1;
         removed.bytes += u64::from(segment.written_end().file_pos);
     }
@@ -445,7 +443,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
     // offset, so the next open deletes it.
     let LogContext { disk, dir, .. } = &log.context;
     disk.sync_dir(dir, SyncPoint::RemovedSegment)
-        .map_err(|error| Error::io("sync the directory", dir, error).in_partition(log.partition()))?;
+        .map_err(|error| log.context.io_error("sync the directory", dir, error))?;
     Ok(removed)
 }
 

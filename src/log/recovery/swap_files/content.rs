@@ -26,7 +26,7 @@ impl SegmentFileScan {
         let file = disk.open(path, OpenMode::Read)?;
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
         let mut records = 0;
-        let found = scan(&*file, 0..len, scan_offsets_allowing_gaps(base, base), |_, batch| {
+        let found = scan(&*file, 0..len, ExpectedOffsets::new(base, Offset::MAX), |_, batch| {
             if log_start < batch.next_offset() {
                 records += u64::from(batch.record_count().unsigned_abs());
             }
@@ -56,7 +56,8 @@ pub(super) fn first_stored_offset_in_ranges(
     let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
     let (mut from, mut limit, mut first) = (SegmentEnd { offset: base, file_pos: 0 }, Offset::MAX, None);
     loop {
-        let found = scan(&*file, from.file_pos..len, scan_offsets_allowing_gaps(base, from.offset), |_, batch| {
+        let offsets = ExpectedOffsets::new(base, Offset::MAX).starting_at(from.offset);
+        let found = scan(&*file, from.file_pos..len, offsets, |_, batch| {
             let end = batch.next_offset().min(limit);
             let shared = |range: &Range<Offset>| (range.start.max(batch.base_offset())..range.end.min(end)).next();
             first = first.or_else(|| ranges.iter().find_map(shared));
@@ -83,8 +84,4 @@ pub(super) fn subtract_ranges(range: Range<Offset>, mut covered: Vec<Range<Offse
     gaps.push(from..range.end);
     gaps.retain(|gap| !gap.is_empty());
     gaps
-}
-
-pub(super) fn scan_offsets_allowing_gaps(base: Offset, from: Offset) -> ExpectedOffsets {
-    ExpectedOffsets::new(base, Offset::MAX).starting_at(from)
 }

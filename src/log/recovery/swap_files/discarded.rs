@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use crate::log::{Checkpoint, DamageClassifier, LeaderEpochs};
-use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
 
@@ -70,12 +69,9 @@ fn stored_epoch_at(
 ) -> io::Result<Option<i32>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let expected = ExpectedOffsets::new(base, offset_gaps_allowed_below);
-    let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
-    scan_until(&*file, 0..len, expected, |_, batch| {
-        found = (offset < batch.next_offset()).then(|| batch.leader_epoch());
-        if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    Ok(found)
+    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let found = find_valid_batch(&*file, 0..len, expected, &|_, batch| offset < batch.next_offset())?;
+    Ok(found.map(|(_, batch)| batch.leader_epoch()))
 }
 
 #[cfg(test)]

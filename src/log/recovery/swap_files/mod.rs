@@ -33,7 +33,7 @@ use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
 use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, offset_in_name};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
 use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile};
@@ -64,7 +64,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     last_shutdown: LastShutdown,
     losses: Option<LossRecorder<'_>>,
 ) -> Result<SwapRecoveryOutcome> {
-    let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
+    let io_error = |what, error| context.io_error(what, &context.dir, error);
     // A power cut can bring back old segments that compaction had replaced and deleted, if the deletion was not yet
     // durable. Searching for such segments costs one read per compacted segment. Skip the search after a process kill,
     // which cannot bring deleted files back.

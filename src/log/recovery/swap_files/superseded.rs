@@ -5,12 +5,11 @@
 //! would read the old file instead of the merged segment.
 
 use std::io;
-use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::content::{SegmentFileScan, scan_offsets_allowing_gaps};
+use super::content::SegmentFileScan;
 use crate::record::BatchHeader;
-use crate::segment::{SegmentFile, end_offset, scan_until, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, find_valid_batch, segment_path};
 use crate::sys::{Disk, OpenMode, is_out_of_handles};
 use crate::types::{FilePos, Offset};
 
@@ -69,16 +68,9 @@ fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_b
 /// Returns the header of the batch that ends at `end`, if it and all batches before it in the segment are valid.
 fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io::Result<Option<BatchHeader>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
-    let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
-    scan_until(&*file, 0..len, scan_offsets_allowing_gaps(base, base), |_, batch| {
-        if batch.next_offset() != end {
-            return ControlFlow::Continue(());
-        }
-        let header: &BatchHeader = batch;
-        found = Some(*header);
-        ControlFlow::Break(())
-    })?;
-    Ok(found)
+    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let offsets = ExpectedOffsets::new(base, Offset::MAX);
+    Ok(find_valid_batch(&*file, 0..len, offsets, &|_, batch| batch.next_offset() == end)?.map(|(_, batch)| batch))
 }
 
 #[cfg(test)]
