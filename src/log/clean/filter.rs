@@ -302,7 +302,38 @@ impl Cleaner<'_> {
         Ok(count)
     }
 
-    pub(super) fn clean_segment(
+    /// Replaces `group` with the records that `filter` retains, unless `is_current` becomes false. Returns the freed bytes, or `None`
+    /// if the group stays as it is.
+    pub(super) fn rewrite_group(
+        &self,
+        group: &SegmentGroup,
+        filter: &mut CompactionRecordFilter,
+        is_current: &CleanerThrottle<'_>,
+    ) -> Result<Option<u64>, CleanerAbort> {
+        let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(None) };
+        let mut output = CleanerOutput::new(self, first, is_current);
+        for segment in &group.segments {
+            if !Arc::ptr_eq(segment, first) {
+                output.drop_batch()?; // only a single segment can be left unchanged
+            }
+            let is_last = Arc::ptr_eq(segment, last);
+            self.clean_segment(segment, is_last, filter, &mut output, &mut CleanerStats::default(), is_current)?;
+        }
+        let replacements = output.finish(last)?;
+        if replacements.is_empty() {
+            return Ok(None);
+        }
+        if !is_current(0) {
+            for replacement in replacements {
+                replacement.discard();
+            }
+            return Err(CleanerAbort::Cancelled);
+        }
+        let (before, after) = self.replace_segments(group, replacements, filter.now)?;
+        Ok(Some(before.saturating_sub(after)))
+    }
+
+    fn clean_segment(
         &self,
         segment: &Arc<Segment>,
         is_last: bool,

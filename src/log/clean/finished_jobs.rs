@@ -7,9 +7,8 @@
 use std::ops::{ControlFlow, Range};
 
 use super::cleanable::durable_segments_below_lso;
-use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
+use super::cleaner::{Cleaner, CleanerAbort};
 use super::filter::CompactionRecordFilter;
-use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
 use crate::cap::Cap;
 use crate::collections::HashMap;
@@ -386,37 +385,11 @@ impl FinishedJobRemoval<'_> {
         filter: &mut CompactionRecordFilter,
     ) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
-        let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
+
         // A share group that starts or is reset during the rewrite may need records that the rewrite treats as
         // finished. This closure detects that case, so that the rewrite can be cancelled.
         let is_current = |_| log.share_group_reset_count() == self.unfinished.share_group_reset_count;
-        let mut output = CleanerOutput::new(self.cleaner, first, &is_current);
-        for segment in &group.segments {
-            if !Arc::ptr_eq(segment, first) {
-                output.drop_batch()?; // only a single segment can be left unchanged
-            }
-            let is_last = Arc::ptr_eq(segment, last);
-            self.cleaner.clean_segment(
-                segment,
-                is_last,
-                filter,
-                &mut output,
-                &mut CleanerStats::default(),
-                &is_current,
-            )?;
-        }
-        let replacements = output.finish(last)?;
-        if replacements.is_empty() {
-            return Ok(());
-        }
-        if !is_current(0) {
-            for replacement in replacements {
-                replacement.discard();
-            }
-            return Err(CleanerAbort::Cancelled);
-        }
-        let (before, after) = self.cleaner.replace_segments(group, replacements, self.now)?;
-        self.freed_bytes += before.saturating_sub(after);
+        self.freed_bytes += self.cleaner.rewrite_group(group, filter, &is_current)?.unwrap_or(0);
         Ok(())
     }
 }

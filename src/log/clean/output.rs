@@ -77,11 +77,11 @@ impl<'a> CleanerOutput<'a> {
                 self.cleaner.log.new_segment_context(base),
                 &self.cleaner.log.context.disk_space_reserve,
             );
-            self.replacements.push(replacement.map_err(|error| self.write_error(base, error))?);
+            self.replacements.push(replacement.map_err(|error| write_error(self.cleaner.log, base, error))?);
         }
         let Some(replacement) = self.replacements.last_mut() else { return Ok(()) };
         let base = replacement.base();
-        replacement.push(batch).map_err(|error| self.write_error(base, error))?;
+        replacement.push(batch).map_err(|error| write_error(self.cleaner.log, base, error))?;
         self.end_offset = batch.next_offset();
         if self.cleaner.should_continue(self.throttle, batch.size()) { Ok(()) } else { Err(CleanerAbort::Cancelled) }
     }
@@ -123,10 +123,6 @@ impl<'a> CleanerOutput<'a> {
             finished.map_err(|error| write_error(self.cleaner.log, base, error))?;
         }
         Ok(std::mem::take(&mut self.replacements))
-    }
-
-    fn write_error(&self, base: Offset, error: io::Error) -> CleanerAbort {
-        write_error(self.cleaner.log, base, error)
     }
 }
 

@@ -6,9 +6,8 @@
 use std::ops::ControlFlow;
 
 use super::cleanable::durable_segments_below_lso;
-use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
+use super::cleaner::{Cleaner, CleanerAbort};
 use super::finished_jobs::UnfinishedJobOffsets;
-use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
 use crate::error::Result;
 use crate::log::log::Log;
@@ -115,14 +114,9 @@ impl Cleaner<'_> {
         let kept = UnfinishedJobOffsets::new(std::iter::once(start..Offset::MAX).collect(), 0);
         let mut filter = self.finished_jobs_filter(&kept, next_base, now)?;
         filter.keep_all_markers(); // the empty last batch of a producer can stay, and needs its marker
-        let mut output = CleanerOutput::new(self, segment, &|_| true);
-        self.clean_segment(segment, true, &mut filter, &mut output, &mut CleanerStats::default(), &|_| true)?;
-        let replacements = output.finish(segment)?;
-        if replacements.is_empty() {
-            return Ok(0);
-        }
-        crate::sync::count_rare_path("a segment is trimmed", || true);
         let group = SegmentGroup { segments: vec![Arc::clone(segment)], next_segment_base_offset: next_base };
-        self.replace_segments(&group, replacements, now).map(|(before, after)| before.saturating_sub(after))
+        let freed = self.rewrite_group(&group, &mut filter, &|_| true)?;
+        crate::sync::count_rare_path("a segment is trimmed", || freed.is_some());
+        Ok(freed.unwrap_or(0))
     }
 }
