@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use super::read::SegmentReadError;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
-use crate::record::{Batch, BatchHeader, Decompressor, Malformed};
+use crate::record::{Batch, BatchHeader, Decompressor, Malformed, Record};
 use crate::segment::{
     LocatedCorruption, ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets_error, has_expected_base_offset,
 };
@@ -130,16 +130,12 @@ impl Log {
     ) -> Result<Option<TimestampOffset>> {
         self.search_segment(
             segment,
-            |reader| reader.scan_start_for_timestamp(timestamp, log_start, end),
+            &|reader| reader.scan_start_for_timestamp(timestamp, log_start, end),
             end,
-            |batch| timestamp <= batch.max_timestamp() && log_start <= batch.last_offset(),
-            |batch, decompressor| {
-                batch.verify_crc()?;
-                batch.for_each_record(decompressor, |record| {
-                    let found = TimestampOffset { timestamp: record.timestamp(), offset: record.offset() };
-                    let is_match = log_start <= found.offset && timestamp <= found.timestamp;
-                    if is_match { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
-                })
+            &|batch| timestamp <= batch.max_timestamp() && log_start <= batch.last_offset(),
+            &|found| {
+                let is_match = log_start <= found.offset && timestamp <= found.timestamp;
+                if is_match { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
             },
         )
     }
@@ -155,36 +151,32 @@ impl Log {
         let known = || newest.get().map_or(-1, |newest| newest.timestamp);
         self.search_segment(
             segment,
-            |_| Ok(0),
+            &|_| Ok(0),
             end,
-            |batch| known() < batch.max_timestamp() && log_start <= batch.last_offset(),
-            |batch, decompressor| {
-                batch.verify_crc()?;
-                batch.for_each_record(decompressor, |record| {
-                    let found = TimestampOffset { timestamp: record.timestamp(), offset: record.offset() };
-                    if log_start <= found.offset && known() < found.timestamp {
-                        newest.set(Some(found));
-                    }
-                    ControlFlow::<TimestampOffset>::Continue(())
-                })
+            &|batch| known() < batch.max_timestamp() && log_start <= batch.last_offset(),
+            &|found| {
+                if log_start <= found.offset && known() < found.timestamp {
+                    newest.set(Some(found));
+                }
+                ControlFlow::Continue(())
             },
         )?;
         Ok(newest.get())
     }
 
-    /// Calls `visit` with each data batch of `segment` whose header passes `filter`. Stops as soon as `visit` returns
-    /// `Some`, and returns that value. `find_start` chooses the file position at which the scan starts.
-    fn search_segment<T>(
+    /// Calls `visit` with the records of each data batch of `segment` whose header passes `filter`, until it breaks
+    /// with the result. `find_start` chooses the file position at which the scan starts.
+    fn search_segment(
         &self,
         segment: &Arc<Segment>,
-        find_start: impl FnOnce(&SegmentReader) -> std::result::Result<FilePos, ReadFailure>,
+        find_start: &dyn Fn(&SegmentReader) -> std::result::Result<FilePos, ReadFailure>,
         end: SegmentEnd,
-        filter: impl Fn(&BatchHeader) -> bool,
-        mut visit: impl FnMut(&Batch<'_>, &mut Decompressor) -> std::result::Result<Option<T>, Malformed>,
-    ) -> Result<Option<T>> {
+        filter: &dyn Fn(&BatchHeader) -> bool,
+        visit: &dyn Fn(TimestampOffset) -> ControlFlow<TimestampOffset>,
+    ) -> Result<Option<TimestampOffset>> {
         let failed =
             |offset, failure: ReadFailure| self.lookup_error(segment, SegmentReadError::from_failure(failure, offset));
-        let corrupt = |offset, damage: LocatedCorruption| failed(offset, damage.into());
+        let corrupt = |offset, file_pos, malformed| failed(offset, LocatedCorruption { file_pos, malformed }.into());
         let reader = segment.reader().map_err(|error| failed(segment.base(), error.into()))?;
         let mut decompressor = Decompressor::default();
         let mut position = find_start(&reader).map_err(|failure| failed(segment.base(), failure))?;
@@ -194,29 +186,23 @@ impl Log {
         let (mut next, mut is_known) = (segment.base(), position == 0);
         while let Some(header) = headers.header_at(position).map_err(|failure| failed(next, failure))? {
             if is_known && !has_expected_base_offset(header, next, self.offset_gaps_allowed_below()) {
-                return Err(corrupt(
-                    next,
-                    LocatedCorruption { file_pos: position, malformed: bad_offsets_error(header) },
-                ));
+                return Err(corrupt(next, position, bad_offsets_error(header)));
             }
             next = header.base_offset();
             if !header.is_control() && filter(header) {
                 let bytes = reader.batch_bytes(position, header).map_err(|error| failed(next, error.into()))?;
-                let batch = Batch::parse_first(&bytes);
-                let batch =
-                    batch.map_err(|malformed| corrupt(next, LocatedCorruption { file_pos: position, malformed }))?;
-                let Some(batch) = batch else {
-                    return Err(corrupt(
-                        next,
-                        LocatedCorruption { file_pos: position, malformed: Malformed::SizeBeyondEnd },
-                    ));
+                let batch = Batch::parse_first(&bytes).and_then(|batch| batch.ok_or(Malformed::SizeBeyondEnd));
+                let batch = batch.map_err(|malformed| corrupt(next, position, malformed))?;
+                let visit = |record: &Record<'_>| {
+                    visit(TimestampOffset { timestamp: record.timestamp(), offset: record.offset() })
                 };
-                let found = visit(&batch, &mut decompressor).map_err(|malformed| match malformed {
+                let found = batch.verify_crc().and_then(|()| batch.for_each_record(&mut decompressor, visit));
+                let found = found.map_err(|malformed| match malformed {
                     Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec })
                         .in_partition(self.partition())
                         .at_file(&segment.path())
                         .at_file_pos(u64::from(position)),
-                    malformed => corrupt(next, LocatedCorruption { file_pos: position, malformed }),
+                    malformed => corrupt(next, position, malformed),
                 })?;
                 if found.is_some() {
                     return Ok(found);
