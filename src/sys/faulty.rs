@@ -110,20 +110,8 @@ impl Faults {
     }
 
     fn count_mutation_or_fail(&self) -> io::Result<()> {
-        let mut left = self.mutations_until_failure.lock();
-        match &mut *left {
-            Some(0) => {
-                if !self.keeps_failing.load(Ordering::SeqCst) {
-                    *left = None;
-                }
-                Err(io::ErrorKind::Other.into())
-            }
-            Some(left) => {
-                *left -= 1;
-                Ok(())
-            }
-            None => Ok(()),
-        }
+        let is_due = count_down(&self.mutations_until_failure, self.keeps_failing.load(Ordering::SeqCst));
+        if is_due { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
     }
 
     pub(crate) fn unblock_all(&self) {
@@ -206,16 +194,9 @@ impl Disk for FaultyDisk {
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
         const EMFILE: i32 = 24;
-        let mut left = self.0.dir_syncs_until_failure.lock();
-        match &mut *left {
-            Some(0) => {
-                *left = None;
-                return Err(crate::sys::error_from_errno(EMFILE));
-            }
-            Some(left) => *left -= 1,
-            None => {}
+        if count_down(&self.0.dir_syncs_until_failure, false) {
+            return Err(crate::sys::error_from_errno(EMFILE));
         }
-        drop(left);
         self.0.count_mutation_or_fail()?;
         if self.0.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { RealDisk::default().sync_dir(dir, point) }
     }
@@ -243,16 +224,9 @@ impl DiskFile for FaultyFile {
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         const EIO: i32 = 5;
-        let mut left = self.faults.reads_until_failure.lock();
-        match &mut *left {
-            Some(0) => {
-                *left = None;
-                return Err(crate::sys::error_from_errno(EIO));
-            }
-            Some(left) => *left -= 1,
-            None => {}
+        if count_down(&self.faults.reads_until_failure, false) {
+            return Err(crate::sys::error_from_errno(EIO));
         }
-        drop(left);
         self.file.read_at(buffer, pos)
     }
 
@@ -311,4 +285,12 @@ impl DiskFile for FaultyFile {
     fn as_file(&self) -> &File {
         self.file.as_file()
     }
+}
+
+/// Counts an operation, and returns whether it must fail. Unless the fault `repeats`, it then ends.
+fn count_down(until_failure: &Mutex<Option<usize>>, repeats: bool) -> bool {
+    let mut left = until_failure.lock();
+    let is_due = *left == Some(0);
+    *left = left.and_then(|left| left.checked_sub(1).or(repeats.then_some(0)));
+    is_due
 }
