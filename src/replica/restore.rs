@@ -19,7 +19,7 @@ use crate::entries::{META_PROPERTIES, REPLICA_STATE_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::encode;
 use crate::log::create_segment_copy;
-use crate::segment::{ExpectedOffsets, SegmentFile, scan_until, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_path};
 use crate::sync::{Arc, thread};
 use crate::sys::{Disk, OpenMode, SyncPoint, map_in_parallel};
 use crate::topic::{ImageTopics, create_partition_copy, is_internal};
@@ -310,15 +310,11 @@ impl Replica {
             return false;
         };
         let limit = self.host.clock.now().saturating_sub(retention.as_millis().try_into().unwrap_or(i64::MAX));
-        let (offsets, mut is_old) = (ExpectedOffsets::new(*base, i64::MAX), false);
+        let offsets = ExpectedOffsets::new(*base, i64::MAX);
+        let file = disk.open(&segment_path(dir, *base, SegmentFile::Log), OpenMode::Read);
+        let first = file.and_then(|file| find_valid_batch(&*file, 0..segment.end.len, offsets, &|_, _| true));
         // The verification that follows reports an error.
-        let _ = disk.open(&segment_path(dir, *base, SegmentFile::Log), OpenMode::Read).and_then(|file| {
-            scan_until(&*file, 0..segment.end.len, offsets, &mut |_, batch| {
-                is_old = batch.max_timestamp() < limit;
-                std::ops::ControlFlow::Break(())
-            })
-        });
-        is_old
+        matches!(first, Ok(Some((_, batch))) if batch.max_timestamp() < limit)
     }
 
     /// Opens the directory without background work, so that nothing expires and no scheduled record is sent.

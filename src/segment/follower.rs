@@ -161,14 +161,7 @@ impl SegmentFollower {
             }
             let stored =
                 load_offset_index(context, end.file_pos).and_then(|index| index.entry_at_or_after(file_pos + 1));
-            let indexed = match stored {
-                Some(entry) => treat_corruption_as_none(headers.header_at(entry.file_pos))?
-                    .filter(|batch| {
-                        batch.last_offset() == context.base.saturating_add(Offset::from(entry.relative_offset))
-                    })
-                    .map(|batch| SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos }),
-                None => None,
-            };
+            let indexed = headers.verify_index_entry(context.base, stored)?;
             let known = indexed.into_iter().chain(self.durable_end);
             self.indexed_end =
                 known.filter(|known| file_pos < known.file_pos).min_by_key(|known| known.file_pos).unwrap_or(end);

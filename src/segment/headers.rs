@@ -3,6 +3,7 @@
 use std::io;
 
 use super::end::SegmentEnd;
+use super::offset_index::IndexEntry;
 use crate::cap::Cap;
 use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::FileBytes;
@@ -92,6 +93,22 @@ impl<'a> HeaderReader<'a> {
             HeaderSource::Read(HeaderBuffer { file: bytes, start_position: 0, bytes: Vec::new(), last_read_len: 0 })
         };
         HeaderReader { source, end }
+    }
+
+    /// Checks an offset index entry against the batch header that it points to, because the index file may be wrong.
+    /// Returns the base offset and file position of that batch if its last offset matches the entry, and `None`
+    /// otherwise.
+    #[inline]
+    pub(super) fn verify_index_entry(
+        &mut self,
+        base: Offset,
+        entry: Option<IndexEntry>,
+    ) -> io::Result<Option<SegmentEnd>> {
+        let Some(entry) = entry else { return Ok(None) };
+        let batch = treat_corruption_as_none(self.header_at(entry.file_pos))?;
+        let indexed_offset = base.saturating_add(Offset::from(entry.relative_offset));
+        let batch = batch.filter(|batch| batch.last_offset() == indexed_offset);
+        Ok(batch.map(|batch| SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos }))
     }
 
     /// Quickly skips the batches from `boundary` on that end before `offset`. Stops early at an offset gap or an

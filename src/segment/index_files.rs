@@ -131,10 +131,7 @@ pub(super) fn resume_from_last_indexed_batch(
     if !span.max_timestamp_matches_entry(largest, context.base, headers)? {
         return Ok(None);
     }
-    let found = treat_corruption_as_none(headers.header_at(last.file_pos))?;
-    let indexed_offset = context.base.saturating_add(Offset::from(last.relative_offset));
-    let Some(batch) = found.filter(|batch| batch.last_offset() == indexed_offset) else { return Ok(None) };
-    let from = SegmentEnd { offset: batch.base_offset(), file_pos: last.file_pos };
+    let Some(from) = headers.verify_index_entry(context.base, Some(last))? else { return Ok(None) };
     let indexer = Indexer::resume(context.index_interval, &indexes, last.file_pos);
     let in_memory = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
     let in_files = EntryCounts {
@@ -157,13 +154,8 @@ pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Resul
     let bytes = FileBytes::with_fixed_len(ReadMode::Pread, file, len)?;
     let mut headers = HeaderReader::new(&bytes, SegmentEnd { offset: base, file_pos: len });
     let tail = read_tail(disk, &segment_path(dir, base, SegmentFile::OffsetIndex), offset_index::ENTRY_LEN, 1);
-    let mut end = SegmentEnd { offset: base, file_pos: 0 };
-    if let Some(entry) = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last())
-        && let Some(batch) = treat_corruption_as_none(headers.header_at(entry.file_pos))?
-        && batch.last_offset() == base.saturating_add(Offset::from(entry.relative_offset))
-    {
-        end = SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos };
-    }
+    let entry = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last());
+    let mut end = headers.verify_index_entry(base, entry)?.unwrap_or(SegmentEnd { offset: base, file_pos: 0 });
     while let Some(batch) = treat_corruption_as_none(headers.header_at(end.file_pos))?
         && has_expected_base_offset(batch, end.offset, Offset::MAX)
     {

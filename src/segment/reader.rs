@@ -215,7 +215,7 @@ impl SegmentReader {
         let entry = below.filter(|entry| entry.file_pos < end.file_pos);
         let entry = entry.or_else(|| index.entry_at_or_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
-        let start = self.verify_index_entry(entry, &mut headers)?.unwrap_or(self.start_boundary());
+        let start = headers.verify_index_entry(self.base(), entry)?.unwrap_or(self.start_boundary());
         let (start, mut previous_pos) = headers.skip_to(start, offset);
         let (mut file_pos, mut expected) = (start.file_pos, start.offset);
         let mut first_mismatch = None;
@@ -315,7 +315,7 @@ impl SegmentReader {
         let mut headers = self.headers(end);
         let entry =
             self.indexes()?.offsets.entry_at_or_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
-        let mut position = self.verify_index_entry(entry, &mut headers)?.unwrap_or(first_end);
+        let mut position = headers.verify_index_entry(self.base(), entry)?.unwrap_or(first_end);
         while let Some(batch) = treat_corruption_as_none(headers.header_at(position.file_pos))? {
             let next = position.file_pos + batch.size() as FilePos;
             if next > target {
@@ -383,22 +383,6 @@ impl SegmentReader {
         SegmentEnd { offset: self.base(), file_pos: 0 }
     }
 
-    /// Checks an offset index entry against the batch header that it points to, because the index file may be wrong.
-    /// Returns the base offset and file position of that batch if its last offset matches the entry, and `None`
-    /// otherwise.
-    #[inline]
-    fn verify_index_entry(
-        &self,
-        entry: Option<IndexEntry>,
-        headers: &mut HeaderReader<'_>,
-    ) -> io::Result<Option<SegmentEnd>> {
-        let Some(entry) = entry else { return Ok(None) };
-        let batch = treat_corruption_as_none(headers.header_at(entry.file_pos))?;
-        let indexed_offset = self.base().saturating_add(Offset::from(entry.relative_offset));
-        let batch = batch.filter(|batch| batch.last_offset() == indexed_offset);
-        Ok(batch.map(|batch| SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos }))
-    }
-
     /// Returns the maximum timestamp of the first batch, or `None` if it has none or cannot be read. The value is
     /// cached, because every append asks for it.
     pub(crate) fn first_timestamp(&self, end: SegmentEnd) -> Option<Timestamp> {
@@ -441,7 +425,7 @@ impl SegmentReader {
         let indexes = self.indexes()?;
         let mut entry = indexes.times.lookup(timestamp);
         if let Some(found) = entry
-            && !self.time_index_entry_matches_log(&indexes.offsets, found, end)?
+            && self.verify_time_index_entry(&indexes.offsets, found, end)?.is_none()
         {
             entry = None;
         }
@@ -457,13 +441,7 @@ impl SegmentReader {
         entry: (Timestamp, u32),
         end: SegmentEnd,
     ) -> io::Result<bool> {
-        let offset = self.base() + Offset::from(entry.1);
-        if !self.time_index_entry_matches_log(index, entry, end)? {
-            return Ok(false);
-        }
-        let Some((mut position, _)) = treat_corruption_as_none(self.find_batch_using_index(index, offset, end))? else {
-            return Ok(false);
-        };
+        let Some(mut position) = self.verify_time_index_entry(index, entry, end)? else { return Ok(false) };
         let mut headers = self.headers(end);
         while let Some(batch) = treat_corruption_as_none(headers.header_at(position))? {
             if batch.max_timestamp() > entry.0 {
@@ -474,24 +452,24 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// Returns whether the log has a batch with the timestamp and offset of a time index entry. Index entries are only
-    /// hints and must be verified.
-    fn time_index_entry_matches_log(
+    /// Returns the position of the batch with the timestamp and offset of a time index entry, if the log has one. Index
+    /// entries are only hints and must be verified.
+    fn verify_time_index_entry(
         &self,
         index: &OffsetIndex,
-        entry: (Timestamp, u32),
+        (timestamp, relative): (Timestamp, u32),
         end: SegmentEnd,
-    ) -> io::Result<bool> {
-        let (timestamp, relative) = entry;
+    ) -> io::Result<Option<FilePos>> {
         let offset = self.base() + Offset::from(relative);
         let found = treat_corruption_as_none(self.find_batch_using_index(index, offset, end))?;
-        Ok(found.is_some_and(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp))
+        let found = found.filter(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp);
+        Ok(found.map(|(position, _)| position))
     }
 
     /// Returns the position and header of the last batch before `end`.
     pub(crate) fn last_batch(&self, end: SegmentEnd) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let mut headers = self.headers(end);
-        let entry = self.verify_index_entry(self.indexes()?.offsets.last(), &mut headers)?;
+        let entry = headers.verify_index_entry(self.base(), self.indexes()?.offsets.last())?;
         let (mut position, mut last) = (entry.map_or(0, |entry| entry.file_pos), None);
         while let Some(batch) = headers.header_at(position)? {
             last = Some((position, *batch));
@@ -550,7 +528,7 @@ impl SegmentReader {
         let Some(indexes) = self.read_indexes() else { return Ok(None) };
         let mut headers = self.headers(end);
         let mut file_pos = match indexes.offsets.last() {
-            Some(entry) => match self.verify_index_entry(Some(entry), &mut headers)? {
+            Some(entry) => match headers.verify_index_entry(self.base(), Some(entry))? {
                 Some(entry) => entry.file_pos,
                 None => return Ok(None),
             },
@@ -637,7 +615,7 @@ impl SegmentReader {
     ) -> io::Result<Option<SegmentEnd>> {
         let mut file_pos = after.file_pos;
         while let Some(entry) = index.entry_at_or_after(file_pos.saturating_add(1)) {
-            match self.verify_index_entry(Some(entry), headers)? {
+            match headers.verify_index_entry(self.base(), Some(entry))? {
                 Some(start) if after.offset <= start.offset => return Ok(Some(start)),
                 _ => file_pos = entry.file_pos,
             }

@@ -6,7 +6,7 @@ use super::*;
 use crate::record::{Batch, BatchBuilder, Compression};
 use crate::scheduler::{Simulation, thread};
 use crate::segment::{AppendOptions, Segment};
-use crate::sys::{Disk, OpenFiles, RealDisk};
+use crate::sys::{Disk, OpenFiles, OpenMode, RealDisk};
 use crate::types::ReadMode;
 
 /// Creates a segment of `count` batches, each with two records that total `len` bytes.

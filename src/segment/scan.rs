@@ -141,18 +141,18 @@ pub(crate) fn scan_until(
         damage: None,
         nonzero_data_end: end,
     };
-    let mut chunk = ChunkBuffer::default();
+    let mut chunk = Vec::new();
     while result.valid_end < end {
         let left = end - result.valid_end;
-        chunk.fill(file, result.valid_end, left.min(READ_CHUNK_BYTES.get() as FilePos))?;
-        let mut bytes = chunk.bytes.as_slice();
+        read_chunk(file, result.valid_end, left.min(READ_CHUNK_BYTES.get() as FilePos), &mut chunk)?;
+        let mut bytes = chunk.as_slice();
         if bytes.is_empty() {
             result.damage = Some(Damage::Torn); // the file has shrunk
             break;
         }
         if let Some(size) = declared_batch_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
-            chunk.fill(file, result.valid_end, size as FilePos)?;
-            bytes = chunk.bytes.as_slice();
+            read_chunk(file, result.valid_end, size as FilePos, &mut chunk)?;
+            bytes = chunk.as_slice();
         }
         let outcome = scan_chunk(bytes, offsets, &mut result, visit);
         if let ControlFlow::Break(damage) = outcome {
@@ -256,11 +256,11 @@ fn search_for_valid_batch(
     bytes_max: u64,
 ) -> io::Result<BatchSearchResult> {
     let Range { start: from, end } = range;
-    let (mut chunk, mut candidate) = (ChunkBuffer::default(), ChunkBuffer::default());
+    let (mut chunk, mut candidate) = (Vec::new(), Vec::new());
     let (mut position, mut bytes_left) = (from + 1, bytes_max);
     while position < end {
-        chunk.fill(file, position, (end - position).min(READ_CHUNK_BYTES.get() as FilePos))?;
-        for (ahead, header) in chunk.bytes.windows(HEADER_LEN).enumerate() {
+        read_chunk(file, position, (end - position).min(READ_CHUNK_BYTES.get() as FilePos), &mut chunk)?;
+        for (ahead, header) in chunk.windows(HEADER_LEN).enumerate() {
             let start = position + ahead as FilePos;
             let Some(size) = batch_size_if_header_plausible(header, base, expected).filter(|size| *size <= end - start)
             else {
@@ -268,13 +268,13 @@ fn search_for_valid_batch(
             };
             let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(BatchSearchResult::GaveUp) };
             bytes_left = left;
-            candidate.fill(file, start, size)?;
+            read_chunk(file, start, size, &mut candidate)?;
             let offsets = ExpectedOffsets::new(base, Offset::MAX);
-            if matches!(parse_and_verify_batch(&candidate.bytes, offsets, expected), Ok(Some(_))) {
+            if matches!(parse_and_verify_batch(&candidate, offsets, expected), Ok(Some(_))) {
                 return Ok(BatchSearchResult::Found(start));
             }
         }
-        let Some(walked) = chunk.bytes.len().checked_sub(HEADER_LEN - 1).filter(|walked| *walked > 0) else { break };
+        let Some(walked) = chunk.len().checked_sub(HEADER_LEN - 1).filter(|walked| *walked > 0) else { break };
         position += walked as FilePos;
     }
     Ok(BatchSearchResult::Nothing)
@@ -322,20 +322,20 @@ pub(crate) fn declared_batch_size(bytes: &[u8]) -> Option<usize> {
 
 /// Returns whether a batch may have been written at `position`, which means that the header there is not all zeros.
 pub(crate) fn has_nonzero_header(file: &dyn DiskFile, position: FilePos) -> io::Result<bool> {
-    let mut chunk = ChunkBuffer::default();
-    chunk.fill(file, position, HEADER_LEN as FilePos)?;
-    Ok(chunk.bytes.iter().any(|byte| *byte != 0))
+    let mut chunk = Vec::new();
+    read_chunk(file, position, HEADER_LEN as FilePos, &mut chunk)?;
+    Ok(chunk.iter().any(|byte| *byte != 0))
 }
 
 /// Returns the position after the last nonzero byte in `from..end`, or `from` if there is none. Reads backward from the
 /// end.
 pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::Result<FilePos> {
-    let mut chunk = ChunkBuffer::default();
+    let mut chunk = Vec::new();
     let mut position = end;
     while from < position {
         let start = position.saturating_sub(READ_CHUNK_BYTES.get() as FilePos).max(from);
-        chunk.fill(file, start, position - start)?;
-        if let Some(last) = chunk.bytes.iter().rposition(|byte| *byte != 0) {
+        read_chunk(file, start, position - start, &mut chunk)?;
+        if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as FilePos + 1);
         }
         position = start;
@@ -347,9 +347,9 @@ pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos)
 /// That is the case if the file holds only zeros from some sector boundary inside the batch onward, because a device
 /// writes whole sectors. A fully written but corrupt batch is unlikely to look like that.
 fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Result<bool> {
-    let mut header = ChunkBuffer::default();
-    header.fill(file, result.valid_end, HEADER_LEN as FilePos)?;
-    let size = declared_batch_size(&header.bytes).unwrap_or(0).max(HEADER_LEN) as u64;
+    let mut header = Vec::new();
+    read_chunk(file, result.valid_end, HEADER_LEN as FilePos, &mut header)?;
+    let size = declared_batch_size(&header).unwrap_or(0).max(HEADER_LEN) as u64;
     let written_end = u64::from(result.nonzero_data_end).next_multiple_of(SECTOR_BYTES);
     Ok(written_end + TORN_WRITE_ZERO_BYTES_MIN <= u64::from(result.valid_end) + size)
 }
@@ -361,16 +361,9 @@ const SECTOR_BYTES: u64 = 512;
 /// record without headers ends in one zero byte, and an integer value can end in seven.
 const TORN_WRITE_ZERO_BYTES_MIN: u64 = 8;
 
-/// A reusable buffer for a part of the file.
-#[derive(Default)]
-struct ChunkBuffer {
-    bytes: Vec<u8>,
-}
-
-impl ChunkBuffer {
-    fn fill(&mut self, file: &dyn DiskFile, from: FilePos, len: FilePos) -> io::Result<()> {
-        read_into(file, from.into(), len as usize, &mut self.bytes)
-    }
+/// Replaces the content of `buffer` with at most `len` bytes of a segment.
+fn read_chunk(file: &dyn DiskFile, from: FilePos, len: FilePos, buffer: &mut Vec<u8>) -> io::Result<()> {
+    read_into(file, from.into(), len as usize, buffer)
 }
 
 /// Returns the position and header of the first valid batch in `range` that `is_wanted`, unless damage precedes it.

@@ -168,17 +168,8 @@ impl Segment {
         segment.files.get_mut().shared_removed_flag = retired;
         segment.is_dir_entry_synced.store(false, Ordering::Relaxed);
         let segment = Arc::new(segment);
-        let written = segment.activate(&mut segment.files.lock(), file, bytes, Arc::default());
-        segment.register_active_reader_for_eviction(&written);
-        let (index_files, write_map) = (IndexFiles::default(), None);
-        let writer = SegmentWriter {
-            active: written,
-            indexer,
-            first_timestamp: None,
-            needs_preallocation: false,
-            index_files,
-            write_map,
-        };
+        let writer = segment.activate(&mut segment.files.lock(), file, bytes, Arc::default(), indexer);
+        segment.register_active_reader_for_eviction(&writer.active);
         Ok((segment, writer))
     }
 
@@ -386,11 +377,13 @@ impl Segment {
         file: AppendFile,
         bytes: Arc<FileBytes>,
         indexes: Arc<Indexes>,
-    ) -> Arc<ActiveFile> {
+        indexer: Indexer,
+    ) -> SegmentWriter {
         let active = Arc::new(ActiveFile { file, indexes, segment: Arc::downgrade(self) });
         files.active = Some(Arc::clone(&active));
         self.open_active_reader(files, &active, bytes);
-        active
+        let (index_files, write_map) = (IndexFiles::default(), None);
+        SegmentWriter { active, indexer, first_timestamp: None, needs_preallocation: false, index_files, write_map }
     }
 
     /// Opens an active segment for reading.
@@ -426,12 +419,11 @@ impl Segment {
         let reader = SegmentReader::new(self.context.clone(), files.reader_token(), Arc::clone(&bytes), end, None);
         let (indexes, first_timestamp) = (Arc::clone(reader.indexes()?), reader.first_timestamp(end));
         let indexer = Indexer::resume(self.context.index_interval, &indexes, end.file_pos);
-        let written = self.activate(&mut files, opened, bytes, indexes);
+        let writer = self.activate(&mut files, opened, bytes, indexes, indexer);
         files.largest_timestamp = None;
         drop(files);
-        self.register_active_reader_for_eviction(&written);
-        let (needs_preallocation, index_files, write_map) = (options.preallocate, IndexFiles::default(), None);
-        Ok(SegmentWriter { active: written, indexer, first_timestamp, needs_preallocation, index_files, write_map })
+        self.register_active_reader_for_eviction(&writer.active);
+        Ok(SegmentWriter { first_timestamp, needs_preallocation: options.preallocate, ..writer })
     }
 
     /// Appends a finished batch and the batches that follow it, with one system call if possible. After a failure,

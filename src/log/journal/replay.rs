@@ -206,12 +206,9 @@ impl SegmentReplay<'_> {
 
     /// Returns the end of the valid batches that follow `from` in the first `len` bytes of `file`.
     fn scan(&self, file: &dyn DiskFile, from: SegmentEnd, len: FilePos) -> io::Result<SegmentEnd> {
-        let offsets = ExpectedOffsets {
-            segment_base_offset: self.base,
-            first_batch_offset: from.offset,
-            // An imported log can have offset gaps, but none at or after a journal entry.
-            offset_gaps_allowed_below: self.entries.first().map_or(0, |entry| entry.location.start.offset),
-        };
+        // An imported log can have offset gaps, but none at or after a journal entry.
+        let gaps_below = self.entries.first().map_or(0, |entry| entry.location.start.offset);
+        let offsets = ExpectedOffsets::new(self.base, gaps_below).starting_at(from.offset);
         let found = scan_valid_prefix(file, from.file_pos..len.max(from.file_pos), offsets, |_, _| {})?;
         Ok(SegmentEnd { offset: found.next_offset, file_pos: found.valid_end })
     }
