@@ -381,10 +381,7 @@ impl Broker {
         if !self.recovery.are_partitions_whole() || self.engine.topics.lacks_producer_snapshot() {
             return replicated;
         }
-        reserve.retry_releasing_space(
-            || directory.write_clean_shutdown_marker(),
-            |error| *error.kind() == ErrorKind::StorageFull,
-        )?;
+        reserve.retry_releasing_space(|| directory.write_clean_shutdown_marker())?;
         replicated
     }
 }

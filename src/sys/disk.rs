@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use super::PinnedDirectory;
 use super::sync::sync_many::SyncMethod;
@@ -127,7 +128,9 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
 /// An open file.
 pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Returns the file's length in bytes.
-    fn len(&self) -> io::Result<u64>;
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.as_file().metadata()?.len())
+    }
 
     /// Returns the inode number, which distinguishes this file from one that later replaces it at the same path.
     fn inode(&self) -> io::Result<u64> {
@@ -135,7 +138,10 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// Returns the modification time.
-    fn modified(&self) -> io::Result<Timestamp>;
+    fn modified(&self) -> io::Result<Timestamp> {
+        let since_epoch = self.as_file().metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok(Timestamp::try_from(since_epoch.as_millis()).unwrap_or(Timestamp::MAX))
+    }
 
     /// Sets the modification time. The next write updates it again.
     fn set_modified(&self, at: Timestamp) -> io::Result<()>;

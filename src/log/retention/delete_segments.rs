@@ -356,10 +356,7 @@ fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usiz
 /// Rolls the log so that the current active segment can be deleted. On a full disk, creating the new segment file may
 /// use the disk space reserve, because it must happen before the deletion frees any space.
 fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
-    log.context.disk_space_reserve.retry_releasing_space(
-        || log.roll_without_preallocation(writer),
-        |error| *error.kind() == ErrorKind::StorageFull,
-    )
+    log.context.disk_space_reserve.retry_releasing_space(|| log.roll_without_preallocation(writer))
 }
 
 /// Raises the log start offset to `to`, first on disk and then for readers. Then deletes all segments that lie entirely

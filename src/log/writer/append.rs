@@ -114,10 +114,9 @@ impl Log {
     ) -> Result<AppendInfo> {
         let reserve = &self.context.disk_space_reserve;
         if self.context.may_use_disk_space_reserve || is_transaction_marker(batch) {
-            return reserve.retry_releasing_space(
-                || self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit),
-                is_disk_full,
-            );
+            return reserve.retry_releasing_space(|| {
+                self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit)
+            });
         }
         // If the disk space reserve was used up while the disk was full, refill it first. An ordinary append fails
         // until that succeeds.
@@ -136,10 +135,9 @@ impl Log {
             }
             return appended;
         }
-        let appended = reserve.run_job_append_with_workspace(
-            || self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit),
-            is_disk_full,
-        )?;
+        let appended = reserve.run_job_append_with_workspace(|| {
+            self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit)
+        })?;
         self.grow_disk_workspace(batch.len());
         Ok(appended)
     }

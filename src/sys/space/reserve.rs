@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::spare_files::SpareInodeFiles;
 use crate::entries::RESERVE_FILE;
+use crate::error::{Error, ErrorKind};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 
@@ -97,12 +98,8 @@ impl DiskSpaceReserve {
 
     /// Runs `work`. Whenever it fails for lack of space, releases part of the disk space reserve and retries, until the
     /// reserve is used up.
-    pub(crate) fn retry_releasing_space<T, E>(
-        &self,
-        work: impl FnMut() -> Result<T, E>,
-        is_out_of_space: impl Fn(&E) -> bool,
-    ) -> Result<T, E> {
-        self.retry_within_allowance(DiskReserveAllowance::All, work, is_out_of_space)
+    pub(crate) fn retry_releasing_space<T>(&self, work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        self.retry_within_allowance(DiskReserveAllowance::All, work, |error| *error.kind() == ErrorKind::StorageFull)
     }
 
     /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), for work that returns an `io::Result`.
@@ -147,12 +144,8 @@ impl DiskSpaceReserve {
     ///
     /// The first append that finds the disk full therefore still succeeds. It also sets `is_disk_full`, which tells the
     /// next append to reclaim disk space first.
-    pub(crate) fn run_job_append_with_workspace<T, E>(
-        &self,
-        work: impl FnMut() -> Result<T, E>,
-        is_out_of_space: impl Fn(&E) -> bool,
-    ) -> Result<T, E> {
-        self.retry_within_allowance(DiskReserveAllowance::Push, work, is_out_of_space)
+    pub(crate) fn run_job_append_with_workspace<T>(&self, work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        self.retry_within_allowance(DiskReserveAllowance::Push, work, |error| *error.kind() == ErrorKind::StorageFull)
     }
 
     fn retry_within_allowance<T, E>(

@@ -32,7 +32,7 @@ use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::sys::sync::sync_pool::SyncFileFn;
-use crate::sys::{WriteMap, WriteMapKind};
+use crate::sys::{WriteMap, WriteMapKind, if_exists};
 use crate::types::{FilePos, ReadMode, Timestamp};
 
 /// The real file system.
@@ -305,10 +305,7 @@ fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let opened = retry_on_intr(|| openat(start, name, flags, Mode::empty()));
     let dir = File::from(opened.map_err(|error| if error == Errno::NOTDIR { unlink_error } else { error })?);
     for inner in names(&dir)? {
-        match remove_all(dir.as_fd(), Path::new(&inner)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // removed concurrently
-            removed => removed?,
-        }
+        if_exists(remove_all(dir.as_fd(), Path::new(&inner)))?; // it may be removed concurrently
     }
     Ok(unlinkat(start, name, AtFlags::REMOVEDIR)?)
 }
@@ -337,15 +334,6 @@ impl RealFile {
 }
 
 impl DiskFile for RealFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn modified(&self) -> io::Result<Timestamp> {
-        let since_epoch = self.file.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(Timestamp::try_from(since_epoch.as_millis()).unwrap_or(Timestamp::MAX))
-    }
-
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
         self.file.set_modified(UNIX_EPOCH + Duration::from_millis(u64::try_from(at).unwrap_or(0)))

@@ -13,7 +13,7 @@ use std::path::Path;
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, encode_topic_id, partition_metadata};
 use crate::entries::{CHECKPOINT_FILE, LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::log::{Checkpoint, LeaderEpochs, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
@@ -72,11 +72,11 @@ impl DirectoryLayout {
                 Err((_, error)) if parts.count() > 1 && is_out_of_handles(&error) => create(logs),
                 created => created,
             };
-            created.map_err(|(log, error)| creation_error(log, error))?;
+            created.map_err(|(log, error)| log.io_error("create the partition", &log.dir, error))?;
         }
         let dirs: Vec<_> = logs.iter().map(|log| &*log.dir).collect();
         for (log, synced) in logs.iter().zip(self.disk.sync_dirs_together(&dirs, SyncPoint::PartitionFileName)) {
-            synced.map_err(|error| creation_error(log, error))?;
+            synced.map_err(|error| log.io_error("create the partition", &log.dir, error))?;
         }
         self.sync(SyncPoint::PartitionName)
     }
@@ -130,8 +130,4 @@ impl DirectoryLayout {
         partitions.clear();
         Ok(())
     }
-}
-
-fn creation_error(log: &LogContext, error: io::Error) -> Error {
-    Error::io("create the partition", &log.dir, error).in_partition(&log.partition)
 }
