@@ -4,9 +4,7 @@
 
 use std::ops::Range;
 
-use super::clean::{
-    self, CleanableRange, Cleaner, CleanerOptions, CleanerOutcome, SpaceReclaimUrgency, UnfinishedJobOffsets,
-};
+use super::clean::{Cleaner, CleanerOptions, CleanerOutcome, UnfinishedJobOffsets};
 use super::flush::group_commit::SyncLeader;
 use super::log::Log;
 use super::producer::state::{ProducerBatch, ProducerState};
@@ -154,12 +152,6 @@ impl Log {
         self.retention.share_group_reset_count()
     }
 
-    /// Returns the range that compaction may clean at `now`, or `None` if the log is not compacted or not writable.
-    #[inline]
-    pub(crate) fn cleanable_range(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
-        clean::cleanable_range(self, now)
-    }
-
     /// Makes the cleaner's next round compact all present records. The caller must wake the partition's waiters.
     pub(crate) fn request_compaction(&self) -> Result<()> {
         self.cleaner_state.request_below(self.roll_now()?);
@@ -177,10 +169,10 @@ impl Log {
     #[cfg(test)]
     pub(crate) fn clean(
         &self,
-        memory: clean::CleanerMemoryLimit,
+        memory: super::clean::CleanerMemoryLimit,
         now: Timestamp,
-        throttle: &clean::CleanerThrottle<'_>,
-    ) -> Result<clean::CleanerStats> {
+        throttle: &super::clean::CleanerThrottle<'_>,
+    ) -> Result<super::clean::CleanerStats> {
         let never = &|| false;
         let options = CleanerOptions {
             memory,
@@ -190,19 +182,6 @@ impl Log {
             throttle,
         };
         self.clean_with(options, now).map(|outcome| outcome.stats)
-    }
-
-    /// Rewrites a queue's segments without their finished jobs, and returns the bytes freed.
-    ///
-    /// See [`clean::remove_finished_jobs`].
-    #[inline]
-    pub(crate) fn remove_finished_jobs(
-        &self,
-        unfinished: &UnfinishedJobOffsets,
-        urgency: SpaceReclaimUrgency,
-        now: Timestamp,
-    ) -> Result<u64> {
-        clean::remove_finished_jobs(self, unfinished, urgency, now)
     }
 
     /// Drops the state of producers that have been idle for at least `idle_ms` milliseconds, and returns their number.

@@ -125,6 +125,7 @@ struct OngoingTransaction {
 }
 
 /// The state of a log's transactions, rebuilt by replaying its batches in offset order up to each unreadable range.
+#[derive(Default)]
 struct TransactionReplay {
     batches: Vec<TransactionalBatch>,
     /// The number of `batches` that have been replayed.
@@ -144,12 +145,7 @@ pub(super) fn restore_transaction_markers(
     segments: &[(Offset, u64)],
     repairs: &mut [SegmentRepair],
 ) -> io::Result<Option<Offset>> {
-    let mut replay = TransactionReplay {
-        batches: Vec::new(),
-        replayed_batch_count: 0,
-        ongoing_by_producer_id: BTreeMap::new(),
-        aborted_indexes_by_segment: BTreeMap::new(),
-    };
+    let mut replay = TransactionReplay::default();
     for (base, len) in segments {
         let repair = repairs.iter().find(|repair| repair.base == *base);
         replay.read_segment(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;

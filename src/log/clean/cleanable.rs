@@ -39,58 +39,59 @@ impl CleanableRange {
     }
 }
 
-/// Returns the range that may be compacted at `now`, or `None` if the log is not compacted or not writable.
-///
-/// Follows Kafka's `LogCleanerManager.cleanableOffsets`.
-///
-/// # Errors
-///
-/// An I/O error if a segment cannot be opened to read its timestamps.
-pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Option<CleanableRange>> {
-    let is_writable = log.fatal_error.get().is_none() && log.view.damaged_ranges().is_empty();
-    if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaner_state.is_stopped() {
-        return Ok(None);
-    }
-    let view = log.view.load_full();
-    let first_dirty = first_dirty_offset(log, &view);
-    if log.config().get_retention_share_hold() && log.retention.deletable_end_offset(log) < first_dirty {
-        return Ok(None); // a compaction also rewrites the clean part, which a reset can have revived
-    }
-    let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
-    let (mut oldest, deletable_end) = (Timestamp::MAX, log.retention.deletable_end_offset(log));
-    for (segment, next_base) in durable_segments_below_lso(log, &view) {
-        let bytes = u64::from(segment.written_end().file_pos);
-        if next_base <= first_dirty {
-            clean_bytes += bytes;
-            continue;
-        }
-        if deletable_end < next_base || is_within_min_compaction_lag(log, segment, now)? {
-            break;
-        }
-        (end, dirty_bytes) = (next_base, dirty_bytes + bytes);
-        if let Some(first) = first_timestamp(log, segment)? {
-            oldest = oldest.min(first);
-        }
-    }
-    let lag_max = log.config().get_max_compaction_lag();
-    let (progress, expiry_time) = (CompactionProgress::of(log, now), log.context.disk_usage.retention_clock_time(now));
-    // The dirty ratio alone would never remove a deleted key from a large and quiet log.
-    let pause_max = log.config().get_segment_age().max(log.config().get_delete_retention());
-    let is_overdue = dirty_bytes > 0
-        && (first_dirty < log.cleaner_state.requested_end()
-            || oldest < now.saturating_sub(duration_to_millis(lag_max))
-            || duration_to_millis(pause_max) < expiry_time.saturating_sub(progress.compacted_at));
-    Ok(Some(CleanableRange {
-        first_dirty_offset: first_dirty,
-        first_uncleanable_offset: end,
-        clean_bytes,
-        dirty_bytes,
-        is_overdue,
-        has_work_in_clean_part: progress.unfinished_run.is_some() || progress.tombstones_expire_at <= expiry_time,
-    }))
-}
-
 impl Log {
+    /// Returns the range that may be compacted at `now`, or `None` if the log is not compacted or not writable.
+    ///
+    /// Follows Kafka's `LogCleanerManager.cleanableOffsets`.
+    ///
+    /// # Errors
+    ///
+    /// An I/O error if a segment cannot be opened to read its timestamps.
+    pub(crate) fn cleanable_range(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
+        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
+        if !self.config().get_cleanup_policy().compacts() || !is_writable || self.cleaner_state.is_stopped() {
+            return Ok(None);
+        }
+        let view = self.view.load_full();
+        let first_dirty = first_dirty_offset(self, &view);
+        if self.config().get_retention_share_hold() && self.retention.deletable_end_offset(self) < first_dirty {
+            return Ok(None); // a compaction also rewrites the clean part, which a reset can have revived
+        }
+        let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
+        let (mut oldest, deletable_end) = (Timestamp::MAX, self.retention.deletable_end_offset(self));
+        for (segment, next_base) in durable_segments_below_lso(self, &view) {
+            let bytes = u64::from(segment.written_end().file_pos);
+            if next_base <= first_dirty {
+                clean_bytes += bytes;
+                continue;
+            }
+            if deletable_end < next_base || is_within_min_compaction_lag(self, segment, now)? {
+                break;
+            }
+            (end, dirty_bytes) = (next_base, dirty_bytes + bytes);
+            if let Some(first) = first_timestamp(self, segment)? {
+                oldest = oldest.min(first);
+            }
+        }
+        let lag_max = self.config().get_max_compaction_lag();
+        let (progress, expiry_time) =
+            (CompactionProgress::of(self, now), self.context.disk_usage.retention_clock_time(now));
+        // The dirty ratio alone would never remove a deleted key from a large and quiet log.
+        let pause_max = self.config().get_segment_age().max(self.config().get_delete_retention());
+        let is_overdue = dirty_bytes > 0
+            && (first_dirty < self.cleaner_state.requested_end()
+                || oldest < now.saturating_sub(duration_to_millis(lag_max))
+                || duration_to_millis(pause_max) < expiry_time.saturating_sub(progress.compacted_at));
+        Ok(Some(CleanableRange {
+            first_dirty_offset: first_dirty,
+            first_uncleanable_offset: end,
+            clean_bytes,
+            dirty_bytes,
+            is_overdue,
+            has_work_in_clean_part: progress.unfinished_run.is_some() || progress.tombstones_expire_at <= expiry_time,
+        }))
+    }
+
     /// Returns the bytes of a compacted log, including its active segment, whose compaction is neither done nor requested.
     pub(crate) fn unrequested_dirty_bytes(&self) -> u64 {
         let from = self.cleaner_state.first_dirty_offset().max(self.cleaner_state.requested_end());

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use super::cleanable::{CleanableRange, cleanable_range, durable_segments_below_lso};
+use super::cleanable::{CleanableRange, durable_segments_below_lso};
 use super::progress::{CompactionProgress, UnfinishedRun};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::fetch::read::SegmentReadError;
@@ -137,7 +137,7 @@ impl<'a> Cleaner<'a> {
         let log = self.log;
         self.resolve_interrupted_replacement()?;
         log.seal_rolled_segments()?;
-        let cleanable = cleanable_range(log, now)?.ok_or(CleanerAbort::Cancelled)?;
+        let cleanable = log.cleanable_range(now)?.ok_or(CleanerAbort::Cancelled)?;
         let CleanableRange { first_dirty_offset: first_dirty, first_uncleanable_offset: cleanable_end, .. } = cleanable;
         let mut progress = CompactionProgress::of(log, now);
         let earlier_run = progress.unfinished_run.filter(|run| run.cleaned_below <= cleanable_end);

@@ -203,13 +203,7 @@ impl Cleaner<'_> {
         end: Offset,
         now: Timestamp,
     ) -> Result<CompactionRecordFilter, CleanerAbort> {
-        let key_scan = CompactionKeyScan {
-            offset_map: OffsetMap::new(0, 0, 0.5),
-            first_dirty_offset: 0,
-            end_offset: end,
-            bytes_read: 0,
-            superseded: None,
-        };
+        let key_scan = CompactionKeyScan::new(OffsetMap::new(0, 0, 0.5), 0..end);
         Ok(CompactionRecordFilter {
             unfinished_job_offsets: Some(unfinished.clone()),
             ..self.compaction_filter(key_scan, now)?

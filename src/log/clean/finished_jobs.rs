@@ -139,36 +139,45 @@ impl PlannedSegmentRewrite {
     }
 }
 
-/// Rewrites the segments of a job queue without the records that all share groups have finished, if `retention.ms` or
-/// `retention.bytes` allows deleting those records. Returns the number of bytes by which the log has shrunk.
-///
-/// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
-/// removing the latest record of a key would revive an older one.
-///
-/// # Errors
-///
-/// The first corrupt batch or I/O error. Other segments are still rewritten.
-pub(in crate::log) fn remove_finished_jobs(
-    log: &Log,
-    unfinished: &UnfinishedJobOffsets,
-    urgency: SpaceReclaimUrgency,
-    now: Timestamp,
-) -> Result<u64> {
-    let is_writable = log.fatal_error.get().is_none() && log.view.damaged_ranges().is_empty();
-    let offsets = log.log_start()..log.log_end();
-    let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
-    let is_allowed = log.is_job_queue() || unfinished.is_for_internal_log;
-    if !is_allowed || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
-        return Ok(0);
+impl Log {
+    /// Rewrites the segments of a job queue without the records that all share groups have finished, if `retention.ms` or
+    /// `retention.bytes` allows deleting those records. Returns the number of bytes by which the log has shrunk.
+    ///
+    /// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
+    /// removing the latest record of a key would revive an older one.
+    ///
+    /// # Errors
+    ///
+    /// The first corrupt batch or I/O error. Other segments are still rewritten.
+    pub(crate) fn remove_finished_jobs(
+        &self,
+        unfinished: &UnfinishedJobOffsets,
+        urgency: SpaceReclaimUrgency,
+        now: Timestamp,
+    ) -> Result<u64> {
+        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
+        let offsets = self.log_start()..self.log_end();
+        let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
+        let is_allowed = self.is_job_queue() || unfinished.is_for_internal_log;
+        if !is_allowed || self.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+            return Ok(0);
+        }
+        // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.
+        let Some(cleaner) = Cleaner::try_acquire(self) else { return Ok(0) };
+        let mut removal = FinishedJobRemoval {
+            log: self,
+            cleaner: &cleaner,
+            unfinished,
+            urgency,
+            now,
+            freed_bytes: 0,
+            first_error: None,
+        };
+        if let Err(abort) = removal.run() {
+            removal.record_failure(abort);
+        }
+        removal.first_error.map_or(Ok(removal.freed_bytes), Err)
     }
-    // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.
-    let Some(cleaner) = Cleaner::try_acquire(log) else { return Ok(0) };
-    let mut removal =
-        FinishedJobRemoval { log, cleaner: &cleaner, unfinished, urgency, now, freed_bytes: 0, first_error: None };
-    if let Err(abort) = removal.run() {
-        removal.record_failure(abort);
-    }
-    removal.first_error.map_or(Ok(removal.freed_bytes), Err)
 }
 
 /// The state of one call of [`Log::remove_finished_jobs`].

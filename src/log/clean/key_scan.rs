@@ -28,6 +28,13 @@ pub(super) struct CompactionKeyScan {
     pub(super) superseded: Option<SupersededRecords>,
 }
 
+impl CompactionKeyScan {
+    /// Creates a scan of `dirty` that has not read anything yet.
+    pub(super) fn new(offset_map: OffsetMap, dirty: Range<Offset>) -> Self {
+        Self { offset_map, first_dirty_offset: dirty.start, end_offset: dirty.end, bytes_read: 0, superseded: None }
+    }
+}
+
 impl Cleaner<'_> {
     /// Finds the latest offset of each key in `dirty`, which is not compacted yet. The limits on memory and time may end
     /// the scan early, but at least one key is always scanned.
@@ -59,13 +66,7 @@ impl Cleaner<'_> {
         CleanerOptions { memory, is_scan_time_over, throttle, .. }: CleanerOptions<'_>,
     ) -> Result<CompactionKeyScan, CleanerAbort> {
         let last = OffsetMap::new(dirty.start, memory.dedupe_buffer_bytes, memory.load_factor);
-        let mut scan = CompactionKeyScan {
-            offset_map: last,
-            first_dirty_offset: dirty.start,
-            end_offset: dirty.end,
-            bytes_read: 0,
-            superseded: None,
-        };
+        let mut scan = CompactionKeyScan::new(last, dirty.clone());
         let mut decompressor = Decompressor::default();
         let view = self.log.view.load_full();
         for (segment, next_base) in durable_segments_below_lso(self.log, &view)
@@ -163,13 +164,11 @@ impl Cleaner<'_> {
         }
         let compared =
             written.and_then(|()| keys.find_superseded_records(|bytes| self.should_continue(throttle, bytes)));
-        let last = OffsetMap::new(end, 0, memory.load_factor);
+        let scan = CompactionKeyScan::new(OffsetMap::new(end, 0, memory.load_factor), end..end);
         Ok(compared.ok().map(|superseded| CompactionKeyScan {
-            offset_map: last,
-            first_dirty_offset: end,
-            end_offset: end,
             bytes_read: bytes,
             superseded: Some(superseded),
+            ..scan
         }))
     }
 

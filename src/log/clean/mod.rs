@@ -52,10 +52,9 @@ mod tests;
 mod trim;
 
 pub(crate) use cleanable::CleanableRange;
-pub(super) use cleanable::{cleanable_range, duration_to_millis};
+pub(super) use cleanable::duration_to_millis;
 pub(super) use cleaner::Cleaner;
 pub(crate) use cleaner::{CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
-pub(super) use finished_jobs::remove_finished_jobs;
 pub(crate) use finished_jobs::{SpaceReclaimUrgency, UnfinishedJobOffsets};
 pub(super) use state::CleanerState;
 pub(super) use swap::complete_segment_swaps;
