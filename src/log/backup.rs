@@ -23,7 +23,7 @@ use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_path};
+use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
 use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint, if_exists};
 use crate::types::FilePos;
 
@@ -93,12 +93,7 @@ impl Log {
         let io_error = |error| Error::io("verify the backup in", dir, error);
         let checkpoint = Checkpoint::load(disk, dir).map_err(io_error)?.0;
         let classifier = DamageClassifier(checkpoint);
-        let mut bases: Vec<_> = disk
-            .names(dir)
-            .map_err(io_error)?
-            .iter()
-            .filter_map(|name| SegmentFile::Log.parse_base_offset(name))
-            .collect();
+        let mut bases = segment_bases(&disk.names(dir).map_err(io_error)?);
         bases.sort_unstable();
         for (index, base) in
             bases.iter().copied().enumerate().skip(classifier.count_segments_below_log_start(bases.iter().copied()))

@@ -54,7 +54,7 @@ pub(crate) use header_scan::{HeaderScan, scan_headers};
 pub(crate) use headers::{LocatedCorruption, ReadFailure};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
-pub(crate) use names::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
+pub(crate) use names::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, segment_bases, segment_path, with_suffix};
 pub(crate) use reader::{ReaderLivenessToken, SegmentReader, bad_offsets_error, has_expected_base_offset};
 pub(crate) use replacement::ReplacementSegment;
 pub(crate) use scan::{

@@ -50,6 +50,11 @@ pub(crate) fn segment_path(dir: &Path, base: Offset, file: SegmentFile) -> PathB
     dir.join(format!("{base:020}.{}", file.extension()))
 }
 
+/// Returns the base offsets of the segments among `names`, in the order of the names.
+pub(crate) fn segment_bases(names: &[String]) -> Vec<Offset> {
+    names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use crate::entries::{
     METRICS_TEMP, PRODUCER_IDS_TEMP, RESTORES_TEMP, TEMP_FILE_NAME, parse_partition_dir, topic_name_from_file_name,
 };
 use crate::error::{Error, Result};
-use crate::segment::SegmentFile;
+use crate::segment::{SegmentFile, segment_bases};
 use crate::sys::{Disk, FileOwner, access, owner};
 
 /// Fails unless the current user can write to the data directory, each partition directory, each active segment, and
@@ -23,9 +23,8 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
         if let Some((topic, _)) = parse_partition_dir(name).filter(|_| path.is_dir()) {
             let has_topic_file = names.iter().any(|name| topic_name_from_file_name(name) == Some(topic));
             let found = disk.names(&path);
-            let has_log =
-                |names: &Vec<String>| names.iter().any(|name| SegmentFile::Log.parse_base_offset(name).is_some());
-            if !has_topic_file && !found.as_ref().is_ok_and(has_log) {
+
+            if !has_topic_file && !found.as_ref().is_ok_and(|names| !segment_bases(names).is_empty()) {
                 continue; // an unrelated directory whose name resembles a partition
             }
             check_write_access(&path, true)?;

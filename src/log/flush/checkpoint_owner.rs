@@ -9,7 +9,9 @@ use std::path::Path;
 
 use super::checkpoint::Checkpoint;
 use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
-use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, end_offset, find_valid_batch, segment_path};
+use crate::segment::{
+    ExpectedOffsets, SegmentEnd, SegmentFile, end_offset, find_valid_batch, segment_bases, segment_path,
+};
 use crate::sys::{Disk, OpenMode, if_exists, read_head};
 use crate::types::{FilePos, Offset};
 
@@ -77,7 +79,7 @@ fn read_topic_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<S
 
 /// Returns the base offset of the first segment in `dir`.
 pub(in crate::log) fn first_segment_base_offset(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> {
-    Ok(disk.names(dir)?.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).min())
+    Ok(segment_bases(&disk.names(dir)?).into_iter().min())
 }
 
 /// Returns whether intact batches in `dir` prove that `checkpoint` was written for another log.
@@ -101,8 +103,7 @@ fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Pa
     let Some(file) = if_exists(disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read))? else {
         // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
         // which contradicts the checkpoint.
-        let names = disk.names(dir)?;
-        let bases = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name));
+        let bases = segment_bases(&disk.names(dir)?).into_iter();
         let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };
         return Ok(end_offset(disk, dir, earlier)?.is_some_and(|end| base < end));
     };

@@ -7,7 +7,7 @@ use super::content::JournaledLog;
 use super::format::{Entry, end_of_valid_batches};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::recovery::device_cache::open_with_cache_matching_device;
-use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, scan_valid_prefix, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::{FilePos, Offset};
@@ -100,7 +100,7 @@ fn last_segment_base(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> 
             "the partition's directory is missing; restore it, or create an empty one and repair the data directory with \
              the option to accept the loss",
         )),
-        names => Ok(names?.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).max()),
+        names => Ok(segment_bases(&names?).into_iter().max()),
     }
 }
 

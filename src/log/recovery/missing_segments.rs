@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::log::LogContext;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::leader_epochs::LeaderEpochs;
-use crate::segment::{SegmentEnd, SegmentFile, end_offset, segment_path};
+use crate::segment::{SegmentEnd, SegmentFile, end_offset, segment_bases, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint, if_exists};
 use crate::types::{Offset, OnCorruption};
 
@@ -111,11 +111,7 @@ impl MissingSegment {
 
     /// Durably changes the log in `dir`, so that it continues without the segment's records.
     pub(crate) fn accept_loss(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let is_first = !disk
-            .names(dir)?
-            .iter()
-            .filter_map(|name| SegmentFile::Log.parse_base_offset(name))
-            .any(|base| base < self.base);
+        let is_first = !segment_bases(&disk.names(dir)?).into_iter().any(|base| base < self.base);
         let emptied = Some(SegmentFile::Log).filter(|_| !is_first); // an empty first segment marks the log start
         for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].into_iter().chain(emptied) {
             if_exists(disk.remove_file(&segment_path(dir, self.base, file)))?;

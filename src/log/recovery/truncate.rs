@@ -106,9 +106,7 @@ impl LogRecovery<'_> {
         };
         let kept_in =
             kept_in.map_err(|error| self.context.io_error("delete or quarantine the segment", &path, error))?;
-        for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-            let _ = disk.remove_file(&segment_context.path(index)); // usually absent, and validated before use
-        }
+        segment_context.remove_indexes();
         Ok(kept_in)
     }
 }

@@ -20,7 +20,7 @@ use crate::entries::{
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, DiskUsage, JournalContext, Log, LogContext};
 use crate::random::random_uuid;
-use crate::segment::SegmentFile;
+use crate::segment::{SegmentFile, segment_bases};
 use crate::sync::Arc;
 use crate::sys::{
     Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, if_exists, remove_file_paced,
@@ -307,7 +307,7 @@ impl DirectoryLayout {
             let Some(dir) = self.find_partition_dir(name, *number)? else { continue };
             let io_error = |error| Error::io("check for other logs in", &dir, error);
             let names = self.disk.names(&dir).map_err(io_error)?;
-            let is_log = names.iter().any(|name| SegmentFile::Log.parse_base_offset(name).is_some());
+            let is_log = !segment_bases(&names).is_empty();
             if is_log && !is_partially_created_partition_dir(&*self.disk, &dir, Some(file.id)).map_err(io_error)? {
                 logs.push(TopicPartition::new(name, *number).to_string());
             }

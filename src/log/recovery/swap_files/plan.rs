@@ -11,7 +11,9 @@ use super::discarded::{find_discarded_segments, suspect_segments};
 use super::superseded::find_superseded_segments;
 use super::{DELETED_SUFFIX, SEGMENT_COPY_TEMP_FILES, parse_base_offset};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::segment::{CLEANED_SUFFIX, Damage, SWAP_SUFFIX, SegmentEnd, SegmentFile, end_offset, segment_path};
+use crate::segment::{
+    CLEANED_SUFFIX, Damage, SWAP_SUFFIX, SegmentEnd, SegmentFile, end_offset, segment_bases, segment_path,
+};
 use crate::sys::{Disk, OpenMode};
 use crate::types::Offset;
 
@@ -44,7 +46,7 @@ impl SwapRecoveryPlan {
         names: &[String],
         checkpoint: Option<Checkpoint>,
     ) -> io::Result<Self> {
-        let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect();
+        let mut bases = segment_bases(names);
         bases.sort_unstable();
         // Discarded files come first, because their batches would not match those of a merged segment that covers them.
         let find_discarded = |checkpoint| find_discarded_segments(disk, dir, names, &bases, checkpoint);
