@@ -41,6 +41,9 @@ pub(super) struct SegmentContents {
 
 impl Contents {
     /// Applies the changes of the point `id`. They are checked, so that no name or size in them can do harm.
+    ///
+    /// A restore joins the names in `files` and `logs` to its target directory. So each must be a name that an image can
+    /// have, which excludes paths. After an error the contents are partly changed, and describe no point.
     pub(super) fn apply(&mut self, id: ObjectId, changes: Changes) -> Result<()> {
         for (name, content) in changes.files {
             if !is_image_file(&name) {
