@@ -2,6 +2,8 @@
 //!
 //! Applications get plain re-exports. The private feature `_scheduler` replaces them with the wrappers of `crate::scheduler`.
 
+mod lock_order;
+
 pub(crate) use std::sync::atomic::{Ordering, fence};
 pub(crate) use std::sync::{Arc, Weak};
 
@@ -10,6 +12,7 @@ pub(crate) use crossbeam_utils::CachePadded;
 #[cfg(feature = "simulation")]
 pub(crate) use parking_lot::ReentrantMutex;
 
+pub(crate) use self::lock_order::{LeafMutex, LockRank, Ranked, RankedGuard, RankedMutex};
 #[cfg(not(feature = "_scheduler"))]
 pub(crate) use self::native::*;
 #[cfg(feature = "_scheduler")]

@@ -14,7 +14,7 @@ use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, LeafMutex, Mutex, Ranked};
 use crate::sys::Disk;
 use crate::topic::{
     Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, RecoveryReport, RestoreHistory,
@@ -126,7 +126,7 @@ pub(super) struct LostJobs {
     losses: Vec<PossibleLoss>,
     deletions: Vec<Deletion>,
     /// For each slot of the schedule, an offset above its lost records.
-    slot_ends: Mutex<BTreeMap<i32, Offset>>,
+    slot_ends: LeafMutex<BTreeMap<i32, Offset>>,
     read_at: Timestamp,
 }
 
@@ -146,7 +146,8 @@ impl LostJobs {
         for (slot, end) in losses.iter().filter_map(slot_end) {
             slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);
         }
-        let mut lost = LostJobs { losses, deletions, slot_ends: Mutex::new(slot_ends), read_at: layout.clock.now() };
+        let mut lost =
+            LostJobs { losses, deletions, slot_ends: Ranked::new(Mutex::new(slot_ends)), read_at: layout.clock.now() };
         if let Some(store) = store
             && lost.is_unrecorded_reset(store)?
         {

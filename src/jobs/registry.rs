@@ -22,7 +22,7 @@ use crate::share::{
     Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, RetainedRecords, ShareGroups,
     SharePartition, Wait,
 };
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering, RwLock, Weak};
+use crate::sync::{Arc, AtomicBool, LeafMutex, LockRank, Ordering, Ranked, RwLock, Weak};
 use crate::topic::{DeletionObserver, Partition, PendingWrite, RecoveryReport, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Offload, Timer};
@@ -33,7 +33,7 @@ pub(crate) struct Jobs {
     context: Arc<JobsContext>,
     /// The trackers by the id of their queue's topic. No other lock is taken while this one is held, except to create
     /// a tracker.
-    trackers: RwLock<BTreeMap<Uuid, Arc<Tracker>>>,
+    trackers: Ranked<RwLock<BTreeMap<Uuid, Arc<Tracker>>>, { LockRank::Branch as u8 }>,
 }
 
 /// The services that all trackers use.
@@ -56,7 +56,7 @@ pub(super) struct JobsContext {
     pub(super) boot: i64,
     pub(super) lost: LostJobs,
     /// The jobs that the schedule would send again after a crash. Only their records show recovery that it must not.
-    pub(super) uncommitted_sends: Mutex<Vec<Arc<RetainedRecords>>>,
+    pub(super) uncommitted_sends: LeafMutex<Vec<Arc<RetainedRecords>>>,
     /// Set once, before the waiters are woken.
     closed: AtomicBool,
 }
@@ -121,13 +121,13 @@ impl Jobs {
             declaration_waits: Default::default(),
             boot: boot_of(&**clock),
             lost,
-            uncommitted_sends: Mutex::default(),
+            uncommitted_sends: Ranked::default(),
             closed: AtomicBool::new(false),
         });
         if let Ok(store) = context.store.partition() {
             context.record_if_reset(store)?;
         }
-        let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
+        let jobs = Arc::new(Jobs { context, trackers: Ranked::default() });
         let weak: Weak<Jobs> = Arc::downgrade(&jobs);
         shares.set_queue_observer(weak.clone());
         let _ = topics.layout().deletion_observer.set(weak.clone());

@@ -28,7 +28,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::log::Records;
 use crate::record::{BatchBuilder, BatchStamp, Compression};
-use crate::sync::{Arc, AtomicBool, Condvar, Mutex, OnceLock, Ordering, RwLock, Weak};
+use crate::sync::{Arc, AtomicBool, Condvar, LeafMutex, LockRank, Mutex, OnceLock, Ordering, Ranked, RwLock, Weak};
 use crate::topic::{
     Availability, FetchOptions, InternalTopic, OFFSETS_TOPIC, Partition, PendingWrite, SCHEDULE_PARTITIONS,
     SCHEDULE_TOPIC, Topic, Topics, partition_for_group,
@@ -46,26 +46,23 @@ pub(crate) struct Schedule {
     pub(super) clock: Arc<dyn Clock>,
     timer: Arc<Timer>,
     drops_oldest_data_when_full: bool,
-    pub(super) position: RwLock<WheelPosition>,
+    pub(super) position: Ranked<RwLock<WheelPosition>, { LockRank::WheelPosition as u8 }>,
     /// The deleted topics whose scheduled records must be dropped. The read lock is held from checking that a record's
-    /// topic is not deleted until the record is appended. Lock order: after `overdue` and `position`.
-    topic_deletions: RwLock<TopicDeletions>,
-    pub(super) overdue: Mutex<OverdueIndex>,
-    /// No other lock is taken while this one is held.
-    pub(super) left_slots: Mutex<LeftSlots>,
-    /// No other lock is taken while this one is held.
-    pub(super) known_targets: Mutex<KnownTargets>,
-    /// No other lock is taken while this one is held.
-    pub(super) slots_to_reclaim: Mutex<SlotsToReclaim>,
+    /// topic is not deleted until the record is appended.
+    topic_deletions: Ranked<RwLock<TopicDeletions>, { LockRank::Branch as u8 }>,
+    pub(super) overdue: Ranked<Mutex<OverdueIndex>, { LockRank::Overdue as u8 }>,
+    pub(super) left_slots: LeafMutex<LeftSlots>,
+    pub(super) known_targets: LeafMutex<KnownTargets>,
+    pub(super) slots_to_reclaim: LeafMutex<SlotsToReclaim>,
     /// Held while a deletion is stored, so that an older one cannot be stored last.
-    storing_deletion: WakeDeferringMutex<()>,
+    storing_deletion: Ranked<WakeDeferringMutex<()>, { LockRank::StoringDeletion as u8 }>,
     /// Why the progress and the deletions could not be loaded.
     progress_error: Option<Error>,
     /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
-    unwritten_clamps: WakeDeferringMutex<Vec<ProgressCommit>>,
+    unwritten_clamps: Ranked<WakeDeferringMutex<Vec<ProgressCommit>>, { LockRank::Committing as u8 }>,
     /// The error that has stopped the last run of the wheel.
-    pub(super) wheel_error: Mutex<Option<Error>>,
-    wheel_cell: Mutex<TimingWheelHolder>,
+    pub(super) wheel_error: LeafMutex<Option<Error>>,
+    wheel_cell: LeafMutex<TimingWheelHolder>,
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
     closed: AtomicBool,
@@ -188,14 +185,14 @@ impl Schedule {
         };
         let wheel = TimingWheel::new(stored.wheel, initial_wheel_hour(hour_of(now)));
         let schedule = Arc::new(Schedule {
-            slots_to_reclaim: Mutex::new(stored.deletions.slots().map(|slot| (slot, None)).collect()),
-            storing_deletion: WakeDeferringMutex::default(),
-            topic_deletions: RwLock::new(stored.deletions),
-            left_slots: Mutex::new(stored.left_slots),
-            known_targets: Mutex::default(),
+            slots_to_reclaim: Ranked::new(Mutex::new(stored.deletions.slots().map(|slot| (slot, None)).collect())),
+            storing_deletion: Ranked::default(),
+            topic_deletions: Ranked::new(RwLock::new(stored.deletions)),
+            left_slots: Ranked::new(Mutex::new(stored.left_slots)),
+            known_targets: Ranked::default(),
             progress_error,
-            unwritten_clamps: WakeDeferringMutex::default(),
-            overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
+            unwritten_clamps: Ranked::default(),
+            overdue: Ranked::new(Mutex::new(OverdueIndex::new(wheel.progress()))),
             wheel_slots_topic: InternalTopic::with_on_demand_partitions(
                 topics,
                 SCHEDULE_TOPIC,
@@ -207,14 +204,14 @@ impl Schedule {
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             drops_oldest_data_when_full: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
-            position: RwLock::new(WheelPosition {
+            position: Ranked::new(RwLock::new(WheelPosition {
                 current_wheel_hour: topic_exists.then(|| wheel.progress().hour),
                 last_clock_check: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
                 taken_for_sending: wheel.progress(),
                 unannounced: None,
-            }),
-            wheel_cell: Mutex::new(TimingWheelHolder { wheel: Some(Box::new(wheel)), taken_by: None }),
-            wheel_error: Mutex::default(),
+            })),
+            wheel_cell: Ranked::new(Mutex::new(TimingWheelHolder { wheel: Some(Box::new(wheel)), taken_by: None })),
+            wheel_error: Ranked::default(),
             wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
             counts: ScheduleCounts::default(),
@@ -632,7 +629,7 @@ impl Schedule {
         let mut wheel_cell = self.wheel_cell.lock();
         let this_thread = thread::current().id();
         while wheel_cell.wheel.is_none() && wheel_cell.taken_by != Some(this_thread) {
-            self.wheel_returned.wait(&mut wheel_cell);
+            self.wheel_returned.wait(&mut wheel_cell.guard);
         }
         let wheel = wheel_cell.wheel.take();
         drop(wheel_cell);

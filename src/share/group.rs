@@ -21,7 +21,10 @@ use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::log::OffsetSpec;
-use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Guard, Mutex, Ordering, RwLock};
+use crate::sync::{
+    Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Guard, LeafMutex, LockRank, Mutex, Ordering,
+    Ranked, RwLock,
+};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
 use crate::wait::{Timer, Waiters, WakeDeferringMutex};
@@ -37,7 +40,7 @@ pub(super) struct ShareContext {
     pub(super) state_log: StateLog,
     /// The instant from which [`Micros`] values are measured.
     pub(super) opened_at: Instant,
-    pub(super) last_member_number: Mutex<u32>,
+    pub(super) last_member_number: LeafMutex<u32>,
     pub(super) settings: StoredSettings,
     pub(super) poison_record_isolation: PoisonRecordIsolation,
     pub(super) queues: QueueRegistry,
@@ -73,20 +76,20 @@ pub(crate) struct ShareGroup {
     record_key_hasher: RandomState,
     /// The settings that apply to all members, or `None` until the first member has joined.
     rules: ArcSwapOption<GroupRules>,
-    pub(super) members: Mutex<GroupMembers>,
+    pub(super) members: Ranked<Mutex<GroupMembers>, { LockRank::Members as u8 }>,
     /// Keeps records from being acquired while the group's settings change. Members hold the read lock while they
-    /// acquire records, and a settings change holds the write lock. Lock order: after `members`.
-    rules_lock: RwLock<()>,
+    /// acquire records, and a settings change holds the write lock.
+    rules_lock: Ranked<RwLock<()>, { LockRank::Rules as u8 }>,
     /// The queue's job timeout in microseconds. It is written under the `members` lock and read without it. A stale
     /// read only gives one delivery the previous timeout.
     job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
-    partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
-    partition_creation_lock: WakeDeferringMutex<()>,
+    partitions: Ranked<RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>, { LockRank::Leaf as u8 }>,
+    partition_creation_lock: Ranked<WakeDeferringMutex<()>, { LockRank::AddingPartitions as u8 }>,
     /// Held while the list of topics with state is written, so that an older list cannot be written last.
-    listing_lock: WakeDeferringMutex<()>,
+    listing_lock: Ranked<WakeDeferringMutex<()>, { LockRank::Committing as u8 }>,
     /// The share-partitions whose deletion has failed. They are terminated, but their state may still be stored.
-    undeleted_partitions: Mutex<Vec<Arc<SharePartition>>>,
+    undeleted_partitions: LeafMutex<Vec<Arc<SharePartition>>>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
     /// time.
     has_suspected_poison_record_in_flight: AtomicBool,
@@ -95,8 +98,7 @@ pub(crate) struct ShareGroup {
     records_available_counter: AtomicI64,
     waiters: Waiters,
     delivery_watchers: Waiters,
-    /// Locked after a share-partition's `state`.
-    pub(super) rate_limiter: Mutex<RateLimiter>,
+    pub(super) rate_limiter: Ranked<Mutex<RateLimiter>, { LockRank::Branch as u8 }>,
     /// Counts the starts of a queue with priority levels, which decides whose turn it is. A stale value only repeats a turn.
     pub(super) priority_turn: AtomicU32,
 }
@@ -186,18 +188,18 @@ impl ShareGroup {
             context: Arc::clone(context),
             record_key_hasher: RandomState::default(),
             rules: ArcSwapOption::empty(),
-            members: Mutex::default(),
-            rules_lock: RwLock::default(),
+            members: Ranked::default(),
+            rules_lock: Ranked::default(),
             job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
-            partitions: RwLock::default(),
-            undeleted_partitions: Mutex::default(),
-            listing_lock: WakeDeferringMutex::default(),
-            partition_creation_lock: WakeDeferringMutex::default(),
+            partitions: Ranked::default(),
+            undeleted_partitions: Ranked::default(),
+            listing_lock: Ranked::default(),
+            partition_creation_lock: Ranked::default(),
             has_suspected_poison_record_in_flight: AtomicBool::new(false),
             records_available_counter: AtomicI64::new(0),
             waiters: Waiters::default(),
             delivery_watchers: Waiters::default(),
-            rate_limiter: Mutex::default(),
+            rate_limiter: Ranked::default(),
             priority_turn: AtomicU32::new(0),
         })
     }

@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, LeafMutex, Ranked};
 use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name, none_if_unknown};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
@@ -27,7 +27,7 @@ use crate::wait::Timer;
 pub(crate) struct ShareGroups {
     pub(super) context: Arc<ShareContext>,
     pub(super) retention: ShareRetention,
-    groups: Mutex<BTreeMap<String, Arc<ShareGroup>>>,
+    groups: LeafMutex<BTreeMap<String, Arc<ShareGroup>>>,
 }
 
 impl ShareGroups {
@@ -57,13 +57,13 @@ impl ShareGroups {
             timer: Arc::clone(timer),
             state_log: log,
             opened_at: clock.instant(),
-            last_member_number: Mutex::default(),
+            last_member_number: Ranked::default(),
             settings: StoredSettings::default(),
             poison_record_isolation: PoisonRecordIsolation::default(),
             queues: QueueRegistry::default(),
         });
         let has_unreadable_topics = !topics.are_all_readable();
-        let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Mutex::default() });
+        let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Ranked::default() });
         groups.context.state_log.set_share_groups(&groups);
         let by_id: BTreeMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
         let may_exist = |topic_id: &_| has_unreadable_topics || by_id.contains_key(topic_id);

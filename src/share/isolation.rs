@@ -8,12 +8,12 @@ use super::attempts::{Blame, search_time};
 use super::group::ShareGroup;
 use super::groups::ShareGroups;
 use super::in_flight::Micros;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, LeafMutex, Ordering};
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
 pub(super) struct PoisonRecordIsolation {
-    other_groups_pause: Mutex<Option<OtherGroupsPause>>,
+    other_groups_pause: LeafMutex<Option<OtherGroupsPause>>,
     /// Whether `other_groups_pause` may be in effect. This flag is written while that mutex is held.
     ///
     /// A member reads the flag under its share-partition's state lock before it acquires records. The group that starts
@@ -22,8 +22,7 @@ pub(super) struct PoisonRecordIsolation {
     is_active: AtomicBool,
     /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
     must_wake_all_groups: AtomicBool,
-    /// No other lock is taken while this one is held.
-    search: Mutex<Option<Search>>,
+    search: LeafMutex<Option<Search>>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use super::wakeups::DeferredWakeups;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, Ordering, Ranked};
 use crate::topic::check_topic_name;
 use crate::wait::{Offload, Waiter};
 
@@ -26,7 +26,7 @@ pub(crate) struct ShareMember {
     /// record clears this flag. Before that, it applies the queue's last known settings or the defaults, unless another
     /// member in this process has applied settings. Reading a stale `true` only repeats that step, which is harmless.
     is_queue_handle_without_settings: AtomicBool,
-    subscription: Mutex<Arc<ResolvedSubscription>>,
+    subscription: LeafMutex<Arc<ResolvedSubscription>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.
     next_partition: AtomicUsize,
 }
@@ -59,7 +59,7 @@ impl ShareMember {
             topic_order,
             is_queue_handle: matches!(kind, MemberKind::Queue | MemberKind::UnconfiguredQueue),
             is_queue_handle_without_settings,
-            subscription: Mutex::default(),
+            subscription: Ranked::default(),
             next_partition: AtomicUsize::new(0),
         }
     }

@@ -19,7 +19,7 @@ use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
-use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, LeafMutex, LockRank, Ordering, Ranked, Weak};
 use crate::topic::{Partition, QueueSpace};
 use crate::types::Offset;
 use crate::wait::WakeDeferringMutex;
@@ -36,22 +36,20 @@ const MAX_SUPERSEDED_STATE_BYTES: Cap<u64> = Cap::new(128 << 10, 4096);
 const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: Cap<usize> = Cap::new(10_000, 2);
 
 /// The locks and bookkeeping for deleting finished records and obsolete share state.
-///
-/// Lock order: `bytes_appended_at_last_reclaim`, then `state_prune_lock`, then any lock of a share group.
 #[derive(Debug, Default)]
 pub(super) struct ShareRetention {
     /// The total bytes that had been appended to all logs when a producer last tried to free disk space. This mutex is
     /// also held while finished records are deleted.
-    bytes_appended_at_last_reclaim: WakeDeferringMutex<Option<u64>>,
+    bytes_appended_at_last_reclaim: Ranked<WakeDeferringMutex<Option<u64>>, { LockRank::Reclaiming as u8 }>,
     /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
     retaining_guard_count: AtomicUsize,
     /// Whether such a guard has made the last deletion omit the queues. It is written under the same mutex.
     has_omitted_queues: AtomicBool,
-    /// The records that must stay although they may be finished. No other lock is taken while this one is held.
-    retained_records: Mutex<Vec<Weak<RetainedRecords>>>,
+    /// The records that must stay although they may be finished.
+    retained_records: LeafMutex<Vec<Weak<RetainedRecords>>>,
     /// Held while obsolete records are deleted from `__share_group_state`.
-    state_prune_lock: WakeDeferringMutex<()>,
+    state_prune_lock: Ranked<WakeDeferringMutex<()>, { LockRank::Pruning as u8 }>,
     /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
     /// while `state_prune_lock` is held. A stale read only causes one unnecessary check of whether to prune.
     bytes_appended_at_last_prune: AtomicU64,
@@ -148,7 +146,8 @@ impl ShareGroups {
     #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let freeing = &self.retention.bytes_appended_at_last_reclaim;
-        let _freeing = self.context.topics.pacer().lock_hurrying(|| freeing.try_lock(), || freeing.lock());
+        let pacer = self.context.topics.pacer();
+        let _freeing = freeing.lock_with(|lock| pacer.lock_hurrying(|| lock.try_lock(), || lock.lock()));
         self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
         RetainRecordsGuard(&self.retention)
     }

@@ -13,7 +13,7 @@ use crate::jobs::store::AppendFailure;
 use crate::jobs::store::record::{Change, StoredKey, StoredValue};
 use crate::jobs::view::read_clocks;
 use crate::share::{DeferredWakeups, JobLocation, RecordProgress, RetainedRecords};
-use crate::sync::{Arc, MutexGuard};
+use crate::sync::{Arc, RankedGuard};
 use crate::topic::Partition;
 use crate::types::Offset;
 use crate::wait::Waiter;
@@ -41,7 +41,7 @@ pub(super) struct Backlog {
 /// A guard that performs the machine's effects when it is dropped. The wake-ups run after the unlock.
 pub(super) struct Locked<'a> {
     pub(super) tracker: &'a Tracker,
-    state: MutexGuard<'a, (QueueState, Backlog)>,
+    state: RankedGuard<'a, (QueueState, Backlog)>,
     pub(super) wakeups: Wakeups,
 }
 

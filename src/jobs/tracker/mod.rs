@@ -1,8 +1,7 @@
 //! The driver of a queue's [state machine](super::state) in a broker. It reads, appends, syncs and wakes, and decides nothing.
 //!
 //! The machine is behind one mutex, under which its changes are appended, so that the store has them in order. Only rare steps, such as the scan
-//! for the index, sync under it. Lock order: a share-partition's `reader` and the recurring jobs come before that mutex, and all other locks of share
-//! groups and the schedule after it. No task is woken while it is held.
+//! for the index, sync under it. [`LockRank`] has the order of the locks. No task is woken while it is held.
 
 mod blocking;
 mod cancel;
@@ -38,7 +37,7 @@ use super::state::QueueState;
 use super::store::StoredQueue;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::{JobLimits, QueueControls};
-use crate::sync::{Arc, AtomicI64, AtomicUsize, Mutex, Weak};
+use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, Mutex, Ranked, Weak};
 use crate::topic::Topic;
 
 /// Without the feature `cron`, stored entries do not run. Their names are kept, so that they are deleted with the queue.
@@ -50,9 +49,9 @@ pub(crate) struct Tracker {
     this: Weak<Tracker>,
     pub(super) context: Arc<JobsContext>,
     controls: Arc<QueueControls>,
-    state: Mutex<(QueueState, Backlog)>,
+    state: Ranked<Mutex<(QueueState, Backlog)>, { LockRank::Tracker as u8 }>,
     /// Held while an entry is changed or pushes its jobs, including the syncs.
-    recurring: Mutex<BTreeMap<String, RecurringEntry>>,
+    recurring: Ranked<Mutex<BTreeMap<String, RecurringEntry>>, { LockRank::Recurring as u8 }>,
     /// The highest sequence number in a key header.
     last_key_sequence: AtomicI64,
     /// Chooses the partition of jobs without a key.
@@ -75,9 +74,9 @@ impl Tracker {
         let tracker = Arc::new_cyclic(|this| Tracker {
             this: Weak::clone(this),
             context: Arc::clone(context),
-            recurring: Mutex::new(load_recurring(topic, stored.recurring)),
+            recurring: Ranked::new(Mutex::new(load_recurring(topic, stored.recurring))),
             controls,
-            state: Mutex::new((state, Backlog::default())),
+            state: Ranked::new(Mutex::new((state, Backlog::default()))),
             last_key_sequence: AtomicI64::new(0),
             next_partition: AtomicUsize::new(0),
         });
@@ -100,7 +99,7 @@ impl Tracker {
 
     /// Locks the recurring jobs. The caller must wake no task until it has released them.
     #[cfg(feature = "cron")]
-    pub(super) fn lock_recurring(&self) -> crate::sync::MutexGuard<'_, BTreeMap<String, RecurringEntry>> {
+    pub(super) fn lock_recurring(&self) -> crate::sync::RankedGuard<'_, BTreeMap<String, RecurringEntry>> {
         self.recurring.lock()
     }
 

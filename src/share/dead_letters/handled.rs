@@ -207,7 +207,7 @@ impl SharePartition {
     fn wait_for_other_redrives(&self) -> Result<DeadLetterWriterGuard<'_>> {
         let (mut state, this_thread) = (self.lock_state_if_open()?, thread::current().id());
         while state.dead_letter_thread.is_some_and(|other| other != this_thread) {
-            self.dead_letter_writer_idle.wait(&mut state);
+            self.dead_letter_writer_idle.wait(&mut state.guard);
         }
         if state.is_closing {
             return Err(Error::new(ErrorKind::Closed));

@@ -18,7 +18,7 @@ use crate::share::partition::reader::BufferedRecordReader;
 use crate::share::partition::{SharePartition, SharePartitionState, micros};
 use crate::share::queue::{DeadJob, DeathRecord};
 use crate::share::settings::rules::GroupRules;
-use crate::sync::{Arc, MutexGuard};
+use crate::sync::{Arc, RankedGuard};
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 use crate::wait::contain_panic;
@@ -121,7 +121,7 @@ impl SharePartition {
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
         end: Offset,
-    ) -> Result<MutexGuard<'_, SharePartitionState>> {
+    ) -> Result<RankedGuard<'_, SharePartitionState>> {
         loop {
             let can_write = self.write_dead_letters().is_ok() && self.group.rules().is_some();
             let mut state = self.lock_state_if_open()?;
@@ -131,7 +131,7 @@ impl SharePartition {
                     return Ok(state);
                 }
                 Some(writer) if writer == thread::current().id() => return Ok(state),
-                Some(_) => self.dead_letter_writer_idle.wait(&mut state),
+                Some(_) => self.dead_letter_writer_idle.wait(&mut state.guard),
                 None => {}
             }
         }
@@ -143,7 +143,7 @@ impl SharePartition {
         let (mut state, this) = (self.state.lock(), thread::current().id());
         state.is_closing = true;
         while state.dead_letter_thread.is_some_and(|other| other != this) {
-            self.dead_letter_writer_idle.wait(&mut state);
+            self.dead_letter_writer_idle.wait(&mut state.guard);
         }
     }
 

@@ -38,7 +38,9 @@ use super::state::log::{PART_INTERVAL, StateWriter};
 use super::state::record::Update;
 use super::wakeups::DeferredWakeups;
 use crate::error::{Error, ErrorKind, Result};
-use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering, thread};
+use crate::sync::{
+    Arc, AtomicBool, AtomicU64, Condvar, LockRank, Mutex, OnceLock, Ordering, Ranked, RankedGuard, thread,
+};
 use crate::topic::{Partition, PendingWrite, none_if_unknown};
 use crate::types::{Offset, TopicPartition};
 
@@ -48,11 +50,11 @@ pub(crate) struct SharePartition {
     pub(super) partition: Arc<Partition>,
     /// Set if the partition belongs to the queue that has the group's name.
     pub(super) queue: Option<QueueLink>,
-    /// Locked while records are acquired. It is locked before `state`.
-    reader: Mutex<BufferedRecordReader>,
-    /// Locked while the state log is written. It is locked before `state`.
-    pub(super) writer: Mutex<StateWriter>,
-    pub(super) state: Mutex<SharePartitionState>,
+    /// Locked while records are acquired.
+    reader: Ranked<Mutex<BufferedRecordReader>, { LockRank::Acquiring as u8 }>,
+    /// Locked while the state log is written.
+    pub(super) writer: Ranked<Mutex<StateWriter>, { LockRank::StateWriter as u8 }>,
+    pub(super) state: Ranked<Mutex<SharePartitionState>, { LockRank::DeliveryState as u8 }>,
     /// Notified when a thread stops writing or redriving this partition's dead letters.
     pub(super) dead_letter_writer_idle: Condvar,
     /// The time at which this share-partition's timer is set to fire, kept to avoid scheduling it twice. Read and
@@ -158,7 +160,7 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 impl SharePartition {
     /// Discards the buffered records if they keep the space of a removed segment, unless a member is reading them.
     pub(super) fn unpin_removed_segments(&self) {
-        if let Some(mut reader) = self.reader.try_lock() {
+        if let Some(mut reader) = self.reader.try_lock_with(Mutex::try_lock) {
             reader.unpin_removed_segments();
         }
     }
@@ -173,9 +175,9 @@ impl SharePartition {
             group: Arc::clone(group),
             queue: group.context.queues.link(&group.context.topics, &group.name, &partition),
             partition,
-            reader: Mutex::default(),
-            writer: Mutex::new(writer),
-            state: Mutex::new(SharePartitionState { in_flight, ..SharePartitionState::default() }),
+            reader: Ranked::default(),
+            writer: Ranked::new(Mutex::new(writer)),
+            state: Ranked::new(Mutex::new(SharePartitionState { in_flight, ..SharePartitionState::default() })),
             dead_letter_writer_idle: Condvar::new(),
             timer_deadline: AtomicU64::new(Micros::MAX),
             is_initialized: AtomicBool::new(false),
@@ -399,7 +401,7 @@ impl SharePartition {
             if !is_busy || writer.needs_snapshot() {
                 self.advance_snapshot(&mut writer)?;
             }
-            MutexGuard::unlock_fair(writer);
+            writer.unlock_fair();
             if is_busy {
                 thread::sleep(PART_INTERVAL);
             }
@@ -434,7 +436,7 @@ impl SharePartition {
     }
 
     /// Locks the state. Fails if the share-partition is closed or its topic was deleted.
-    pub(super) fn lock_state_if_open(&self) -> Result<MutexGuard<'_, SharePartitionState>> {
+    pub(super) fn lock_state_if_open(&self) -> Result<RankedGuard<'_, SharePartitionState>> {
         self.check_exists()?;
         let state = self.state.lock();
         match &state.terminal_error {

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{JobLocation, KeySlots, Priority, QueueObserver};
 use crate::collections::HashMap;
 use crate::error::{Error, Result};
-use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, OnceLock, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, LeafMutex, LockRank, Mutex, OnceLock, Ordering, Ranked, RankedGuard, Weak};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::Offset;
 
@@ -29,11 +29,9 @@ pub(crate) struct QueueControls {
     reports_finished: AtomicBool,
     /// Whether a topic for high or low priority exists. It is set before a record can be acquired from that topic.
     has_priority_topics: AtomicBool,
-    /// Held from counting the running jobs of a key in all levels until the acquisition. Locked after `reader`, and
-    /// before `state`.
-    key_admission: Mutex<KeySlots>,
-    /// Locked after all other locks.
-    events: Mutex<Vec<QueueEvent>>,
+    /// Held from counting the running jobs of a key in all levels until the acquisition.
+    key_admission: Ranked<Mutex<KeySlots>, { LockRank::KeyAdmission as u8 }>,
+    events: LeafMutex<Vec<QueueEvent>>,
 }
 
 /// A change in a share-partition of a queue. `handlers` are the offsets whose handlers still run although their deliveries have ended.
@@ -107,7 +105,7 @@ impl QueueControls {
     }
 
     /// Serializes acquisitions across the priority levels. Returns `None` if the queue has only one level.
-    pub(in crate::share) fn lock_key_admission(&self) -> Option<MutexGuard<'_, KeySlots>> {
+    pub(in crate::share) fn lock_key_admission(&self) -> Option<RankedGuard<'_, KeySlots>> {
         self.has_priority_topics.load(Ordering::Acquire).then(|| self.key_admission.lock())
     }
 
@@ -147,7 +145,7 @@ impl QueueLink {
 #[derive(Debug, Default)]
 pub(in crate::share) struct QueueRegistry {
     observer: Arc<OnceLock<Weak<dyn QueueObserver>>>,
-    by_topic_id: Mutex<HashMap<Uuid, Arc<QueueControls>>>,
+    by_topic_id: LeafMutex<HashMap<Uuid, Arc<QueueControls>>>,
 }
 
 impl QueueRegistry {
@@ -171,8 +169,8 @@ impl QueueRegistry {
                 inspects_jobs: AtomicBool::new(false),
                 reports_finished: AtomicBool::new(false),
                 has_priority_topics: AtomicBool::new(false),
-                key_admission: Mutex::default(),
-                events: Mutex::default(),
+                key_admission: Ranked::default(),
+                events: Ranked::default(),
             })
         };
         Arc::clone(self.by_topic_id.lock().entry(topic.id()).or_insert_with(create))

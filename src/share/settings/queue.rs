@@ -162,7 +162,9 @@ mod tests {
 
     impl Wake for LockProbe {
         fn wake(self: Arc<Self>) {
-            self.was_locked.lock().push(self.groups.context.settings.alter_lock.try_lock().is_none());
+            self.was_locked
+                .lock()
+                .push(self.groups.context.settings.alter_lock.try_lock_with(|lock| lock.try_lock()).is_none());
         }
     }
 

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::group::ShareContext;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::{LeafMutex, LockRank, Ranked, RankedGuard};
 use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, Replay, replay};
 use crate::types::{Durability, Offset};
 use crate::wait::WakeDeferringMutex;
@@ -19,11 +19,11 @@ pub(in crate::share) type SettingsMap = BTreeMap<String, String>;
 /// The contents of the settings topic, which is read on demand.
 #[derive(Debug, Default)]
 pub(in crate::share) struct StoredSettings {
-    /// Held from reading a group's settings until the new ones are durable. Locked before `cache`.
-    pub(in crate::share) alter_lock: WakeDeferringMutex<()>,
-    cache: Mutex<SettingsCache>,
+    /// Held from reading a group's settings until the new ones are durable.
+    pub(in crate::share) alter_lock: Ranked<WakeDeferringMutex<()>, { LockRank::AlteringSettings as u8 }>,
+    cache: LeafMutex<SettingsCache>,
     /// The groups whose last change is appended, but not known to be synced.
-    unsynced_groups: Mutex<BTreeSet<String>>,
+    unsynced_groups: LeafMutex<BTreeSet<String>>,
 }
 
 /// The settings of each group, from the records of the settings topic that were read so far.
@@ -42,7 +42,7 @@ pub(in crate::share) struct SettingsCache {
 
 impl StoredSettings {
     /// Reads the settings topic up to its end, and returns the locked cache.
-    pub(in crate::share) fn read(&self, context: &ShareContext) -> Result<MutexGuard<'_, SettingsCache>> {
+    pub(in crate::share) fn read(&self, context: &ShareContext) -> Result<RankedGuard<'_, SettingsCache>> {
         let mut cache = self.cache.lock();
         if let Some(topic) = settings_topic(context).get_if_exists()? {
             cache.read_to_end(topic.partition(0)?)?;

@@ -18,7 +18,7 @@ use crate::share::member::ShareMember;
 use crate::share::partition::buffer_budget::BufferBudget;
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, LockRank, Mutex, Ordering, Ranked};
 use crate::wait::TimerTask;
 
 /// The member epoch that a heartbeat sends to join the group.
@@ -40,7 +40,7 @@ pub(crate) struct RemoteMembers {
     /// The maximum number of remote members in a group (`group.share.max.size`).
     max_group_size: usize,
     /// The current members. This lock is never held during disk writes.
-    active_members: Mutex<BTreeMap<MemberKey, ActiveMember>>,
+    active_members: Ranked<Mutex<BTreeMap<MemberKey, ActiveMember>>, { LockRank::RemoteMembers as u8 }>,
     is_shutting_down: AtomicBool,
 }
 
@@ -102,7 +102,7 @@ impl RemoteMembers {
                 session_timeout: config.get_group_share_session_timeout(),
             },
             max_group_size: config.get_group_share_max_size(),
-            active_members: Mutex::default(),
+            active_members: Ranked::default(),
             is_shutting_down: AtomicBool::new(false),
         });
         let task: Weak<RemoteMembers> = Arc::downgrade(&members);

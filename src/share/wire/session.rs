@@ -16,7 +16,7 @@ use crate::share::group::ShareGroup;
 use crate::share::member::AvailabilityWatch;
 use crate::share::partition::{AckAction, AcquireRequest, SharePartition};
 use crate::share::wakeups::DeferredWakeups;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, LockRank, Mutex, Ordering, Ranked};
 use crate::topic::Partition;
 use crate::wait::Waiter;
 
@@ -49,7 +49,7 @@ pub(crate) struct ShareFetchLimits {
 
 /// The share sessions of a server. Each session is owned by its connection.
 #[derive(Debug, Default)]
-pub(super) struct SessionRegistry(Mutex<BTreeMap<MemberKey, Weak<ShareSession>>>);
+pub(super) struct SessionRegistry(Ranked<Mutex<BTreeMap<MemberKey, Weak<ShareSession>>>, { LockRank::Branch as u8 }>);
 
 impl SessionRegistry {
     pub(super) fn find(&self, name: &MemberKey) -> Option<Arc<ShareSession>> {
@@ -66,11 +66,11 @@ pub(crate) struct ShareSession {
     /// The number that identifies this session as the owner of its acquisition locks. A session that replaces this one
     /// inherits it.
     lock_owner_member_number: u32,
-    next_epoch: Mutex<i32>,
+    next_epoch: LeafMutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
-    partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
+    partitions: Ranked<Mutex<BTreeMap<PartitionKey, Arc<Partition>>>, { LockRank::Session as u8 }>,
     /// The partitions that the last fetch skipped, because the caller's `check_topic` callback rejected their topic.
-    partitions_rejected_in_last_fetch: Mutex<BTreeSet<PartitionKey>>,
+    partitions_rejected_in_last_fetch: LeafMutex<BTreeSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
     next_partition: AtomicUsize,
     is_open: AtomicBool,
@@ -89,9 +89,9 @@ impl RemoteMembers {
             member_key: name.clone(),
             lock_owner_member_number: replaced
                 .map_or_else(|| self.groups.context.next_member_number(), |replaced| replaced.lock_owner_member_number),
-            next_epoch: Mutex::new(1),
-            partitions: Mutex::default(),
-            partitions_rejected_in_last_fetch: Mutex::default(),
+            next_epoch: Ranked::new(Mutex::new(1)),
+            partitions: Ranked::default(),
+            partitions_rejected_in_last_fetch: Ranked::default(),
             next_partition: AtomicUsize::new(0),
             is_open: AtomicBool::new(true),
         });

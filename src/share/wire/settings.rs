@@ -133,7 +133,7 @@ impl ShareGroups {
         name: &str,
         defaults: HeartbeatTiming,
     ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
-        let altering = self.context.settings.alter_lock.try_lock();
+        let altering = self.context.settings.alter_lock.try_lock_with(|lock| lock.try_lock());
         let stored = self.context.settings.for_group(&self.context, name)?;
         let merged = self.merge_in_process_member_settings(name, &stored).0;
         // Store the merged settings if they have changed. A failure is only logged, and the next heartbeat tries again.

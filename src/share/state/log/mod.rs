@@ -28,7 +28,7 @@ use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::groups::ShareGroups;
 use crate::share::in_flight::{ClockReading, InFlightRecords};
 use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
-use crate::sync::{Arc, Mutex, OnceLock, Weak};
+use crate::sync::{Arc, LeafMutex, LockRank, Mutex, OnceLock, Ranked, Weak};
 use crate::topic::{
     self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics,
     partition_for_group,
@@ -51,18 +51,18 @@ pub(in crate::share) struct StateLog {
     topic: InternalTopic,
     pub(in crate::share) durability: Durability,
     /// The partitions of the state topic that could not be read completely.
-    corrupt: Mutex<HashMap<i32, CorruptStatePartition>>,
+    corrupt: LeafMutex<HashMap<i32, CorruptStatePartition>>,
     /// The share-partitions for which a Kafka broker wrote an initial state without a start offset or ranges.
     /// `share.auto.offset.reset` decides where they start.
     unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
     /// The share-partitions whose state was lost to corruption, each with its topic name. They are known because
     /// `__consumer_offsets` lists them.
-    lost_states: Mutex<BTreeMap<StateKey, String>>,
+    lost_states: LeafMutex<BTreeMap<StateKey, String>>,
     /// Whether `__consumer_offsets` could be read completely. If not, any state in a corrupt partition may be lost.
     are_all_groups_loaded: bool,
     /// The share states of topics that are unreadable or missing, and not known to be deleted. They are kept so that they still
     /// apply once those files are back.
-    orphans: Mutex<Vec<(StateKey, StoredState)>>,
+    orphans: Ranked<Mutex<Vec<(StateKey, StoredState)>>, { LockRank::Branch as u8 }>,
     share_groups: OnceLock<Weak<ShareGroups>>,
 }
 
@@ -208,11 +208,11 @@ impl StateLog {
         StateLog {
             topic: InternalTopic::with_on_demand_partitions(topics, SHARE_STATE_TOPIC, partitions, config),
             durability,
-            corrupt: Mutex::default(),
+            corrupt: Ranked::default(),
             unused: HashMap::default(),
-            lost_states: Mutex::default(),
+            lost_states: Ranked::default(),
             are_all_groups_loaded: coordinator.check_all_groups_loaded().is_ok(),
-            orphans: Mutex::default(),
+            orphans: Ranked::default(),
             share_groups: OnceLock::new(),
         }
     }
@@ -224,7 +224,7 @@ impl StateLog {
     /// A transient read error, which the next open may not meet.
     pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, StoredState>> {
         let mut states = BTreeMap::new();
-        let corrupt = self.corrupt.get_mut();
+        let mut corrupt = self.corrupt.lock();
         let unavailable = |error| CorruptStatePartition { error, is_unavailable: true, intact_states: BTreeSet::new() };
         let topic = self.topic.get_if_exists().unwrap_or_else(|error| {
             corrupt.insert(ALL_PARTITIONS, unavailable(error));
