@@ -164,7 +164,7 @@ impl ShareGroups {
         }
     }
 
-    fn get_or_create(&self, name: &str) -> Arc<ShareGroup> {
+    pub(super) fn get_or_create(&self, name: &str) -> Arc<ShareGroup> {
         let mut groups = self.groups.lock();
         let group = groups.entry(name.to_owned()).or_insert_with(|| ShareGroup::new(name, &self.context));
         Arc::clone(group)

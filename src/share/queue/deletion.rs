@@ -64,7 +64,8 @@ impl ShareGroups {
     pub(crate) fn load_groups_without_topic(&self) -> Vec<Arc<str>> {
         let mut groups = self.context.coordinator.topics_with_share_state_by_group();
         groups.retain(|(name, topics)| topics.is_empty() && matches!(self.context.topics.find(name), Ok(None)));
-        groups.iter().flat_map(|(name, _)| self.existing_group(name)).map(|group| Arc::clone(&group.name)).collect()
+        // The coordinator has just listed these groups, so no second lookup can fail and hide one.
+        groups.iter().map(|(name, _)| Arc::clone(&self.get_or_create(name).name)).collect()
     }
 
     /// Like [`delete_remains_of_queues`](ShareGroups::delete_remains_of_queues), for one group and without a delay.
@@ -77,7 +78,7 @@ impl ShareGroups {
     fn delete_remains(&self, name: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {
         let context = &*self.context;
         let _altering = context.settings.alter_lock.lock(); // a handle that is opened meanwhile waits, and creates a new queue
-        let is_left = self.is_share_group(name)
+        let is_left = self.has_share_group(name)?
             && context.topics.find(name)?.is_none()
             && context.coordinator.topics_with_share_state(name)?.is_empty();
         let Some(config) = is_left.then(|| self.stored_queue_config(name)).transpose()?.flatten() else {
