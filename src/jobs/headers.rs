@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::id::{JobId, QueueTag};
 use crate::error::{Error, Result};
 use crate::record::{Headers, Record};
-use crate::share::{JOB_HEADER_PREFIX, JobLocation};
+use crate::share::{JOB_HEADER_PREFIX, JobLocation, job_header};
 use crate::types::{NO_TIMESTAMP, Timestamp};
 
 pub(crate) const ID_HEADER: &str = "__job.id";
@@ -120,12 +120,6 @@ impl JobKey {
 
 pub(super) fn number(digits: &[u8]) -> Option<i64> {
     str::from_utf8(digits).ok()?.parse().ok()
-}
-
-/// Returns the value of one of the leading job headers.
-pub(super) fn job_header<'a>(headers: Headers<'a>, name: &str) -> Option<&'a [u8]> {
-    let mut leading = headers.take_while(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()));
-    leading.find(|header| header.key_bytes() == name.as_bytes())?.value()
 }
 
 /// Returns `headers` without the leading job headers.

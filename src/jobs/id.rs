@@ -41,7 +41,7 @@ pub struct JobId {
 pub(super) type Source = u16;
 
 /// The first 32 bits of the id of a queue's own topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct QueueTag(u32);
 
 impl QueueTag {
@@ -130,6 +130,16 @@ impl JobId {
     pub(super) fn scheduled_id(self) -> Option<ScheduledId> {
         let slot = self.source.checked_sub(FIRST_SCHEDULE_SOURCE)?;
         Some(ScheduledId::new(self.timestamp, slot.into(), self.offset))
+    }
+
+    /// Fails unless this is the id of a job of the queue `name`, whose topic has the id `topic_id`.
+    pub(super) fn check_queue(self, name: &str, topic_id: Uuid) -> Result<(), Error> {
+        if self.queue == QueueTag::of(topic_id) {
+            return Ok(());
+        }
+        Err(Error::illegal_argument(format!(
+            "job {self} does not belong to queue {name}: it is of another queue, or of a deleted one with this name"
+        )))
     }
 
     /// Parses exactly the text that `Display` prints.

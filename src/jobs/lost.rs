@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
+use super::headers::Job;
 use super::id::{JobId, QueueTag};
 use super::state::QueueState;
+use super::view::aborted_records;
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
-use crate::share::{JobLocation, Priority};
+use crate::share::{JobLocation, Priority, RecordProgress};
 use crate::sync::{Arc, LeafMutex, Mutex, Ranked};
 use crate::sys::Disk;
 use crate::topic::{
@@ -29,12 +31,6 @@ const REUSED_OFFSETS_MAX: Cap<Offset> = Cap::new(16_384, 16);
 pub(super) fn reused_offsets(restores: &RestoreHistory, queue: &str, partition: JobLocation) -> Vec<Range<Offset>> {
     let ends = restores.ends_before_losses(queue, &partition.priority.topic_of(queue), partition.partition);
     ends.into_iter().map(|end| end..end.saturating_add(REUSED_OFFSETS_MAX.get())).collect()
-}
-
-/// Returns whether the job `id` may be a lost one, given that the record at its first offset cannot be read.
-pub(super) fn lacks_push_time(restores: &RestoreHistory, queue: &str, state: &QueueState, id: JobId) -> bool {
-    let is_reused = |at: JobLocation| reused_offsets(restores, queue, at).iter().any(|it| it.contains(&at.offset));
-    id.first_location().is_some_and(is_reused) && !state.has_push_time(id)
 }
 
 /// Durably records in the data directory `dir` that `partition` loses records below the offset `end`.
@@ -68,17 +64,17 @@ pub(super) fn record_interrupted_first_writes(
     }
 }
 
-/// Like [`record_dropped_jobs`], and also covers the jobs below `end` that a wrong clock has given a time after `now`.
-pub(super) fn record_deleted_jobs(
-    layout: &DirectoryLayout,
-    queue: QueueTag,
-    partition: &Partition,
-    end: Offset,
-) -> Result<()> {
-    let (name, now) = (partition.name(), layout.clock.now());
-    let newest = partition.log()?.timestamp_upper_bound()?;
-    let newest = if now < newest { format!(" {newest} {queue}") } else { String::new() };
-    append(&*layout.disk, &layout.dir, &format!("{now}\t{name}\t{end}{newest}\n"))
+/// Like [`record_dropped_jobs`], and uses the reserve on a full disk. `what` starts with an offset above the dropped records.
+pub(super) fn record_loss(layout: &DirectoryLayout, partition: &TopicPartition, what: &str) -> Result<()> {
+    let record = || append(&*layout.disk, &layout.dir, &format!("{}\t{partition}\t{what}\n", layout.clock.now()));
+    layout.disk_space_reserve.retry_releasing_up_to_half(record, |error| *error.kind() == ErrorKind::StorageFull)
+}
+
+/// Records that the jobs of `log` below `end` are deleted, including those that a wrong clock has given a time in the future.
+pub(super) fn record_deleted_jobs(layout: &DirectoryLayout, tag: QueueTag, log: &Partition, end: Offset) -> Result<()> {
+    let newest = log.log()?.timestamp_upper_bound()?;
+    let newest = if layout.clock.now() < newest { format!(" {newest} {tag}") } else { String::new() };
+    record_loss(layout, log.name(), &format!("{end}{newest}"))
 }
 
 /// Durably copies the possible losses that an operator is about to clear, because no queue may have stored them yet.
@@ -136,15 +132,11 @@ impl LostJobs {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
         let deletions = losses.iter().filter_map(Deletion::parse).collect();
-        let slot_end = |loss: &PossibleLoss| {
-            Some((
-                partition_of(loss).filter(|(topic, _)| *topic == SCHEDULE_TOPIC)?.1,
-                loss.what.parse::<Offset>().ok()?,
-            ))
-        };
         let mut slot_ends = BTreeMap::new();
-        for (slot, end) in losses.iter().filter_map(slot_end) {
-            slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);
+        for loss in &losses {
+            if let (Some((SCHEDULE_TOPIC, slot)), Ok(end)) = (partition_of(loss), loss.what.parse::<Offset>()) {
+                slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);
+            }
         }
         let mut lost =
             LostJobs { losses, deletions, slot_ends: Ranked::new(Mutex::new(slot_ends)), read_at: layout.clock.now() };
@@ -167,10 +159,8 @@ impl LostJobs {
         if end <= self.slot_ends.lock().get(&name.partition()).copied().unwrap_or(0) {
             return Ok(());
         }
-        let record = || record_dropped_jobs(&*layout.disk, &layout.dir, name, end, layout.clock.now());
-        let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
-        match layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full) {
-            Err(error) if error.is_retriable() || is_full(&error) => return Err(error),
+        match record_loss(layout, name, &end.to_string()) {
+            Err(error) if error.is_retriable() || *error.kind() == ErrorKind::StorageFull => return Err(error),
             Err(error) => tracing::error!("{error}; after a restart, a lost scheduled job may be reported as done"),
             Ok(()) => {}
         }
@@ -197,31 +187,67 @@ impl LostJobs {
             && self.losses.iter().all(|loss| loss.found_at.is_none() || partition_of(loss) != Some(name))
             && log.first_truncation()?.is_some())
     }
+}
 
-    /// Returns whether a repair, a restore or a power cut may have removed the job `id` of `queue`, so that another has its position.
-    pub(super) fn may_include(
-        &self,
-        restores: &RestoreHistory,
-        queue: &str,
-        id: JobId,
-        now: Timestamp,
-    ) -> Result<bool> {
+fn partition_of(loss: &PossibleLoss) -> Option<(&str, i32)> {
+    parse_partition_dir(loss.file.iter().next()?.to_str()?)
+}
+
+/// What is known about the past of a queue. Brokers and readers of the files both ask it whether a job exists.
+pub(super) struct QueueHistory<'a> {
+    pub(super) queue: &'a str,
+    pub(super) state: &'a QueueState,
+    pub(super) lost: &'a LostJobs,
+    pub(super) restores: &'a RestoreHistory,
+}
+
+impl QueueHistory<'_> {
+    /// Returns whether a repair, a restore or a power cut may have removed the job `id`, so that another has its position.
+    pub(super) fn may_have_lost(&self, id: JobId) -> Result<bool> {
+        let QueueHistory { queue, state, lost, restores } = *self;
         match (id.scheduled_id(), id.first_location()) {
-            _ if self.deletions.iter().any(|deletion| deletion.may_include(id)) => Ok(true),
+            _ if lost.deletions.iter().any(|deletion| deletion.may_include(id)) => Ok(true),
             (Some(id), _) => {
                 // The time of a scheduled job says nothing about this, because it is the due time.
-                let is_lost = self.slot_ends.lock().get(&id.wheel_slot()).is_some_and(|end| id.offset() < *end);
+                let is_lost = lost.slot_ends.lock().get(&id.wheel_slot()).is_some_and(|end| id.offset() < *end);
                 Ok(is_lost || restores.generation_at(id.wheel_slot(), id.offset())? != id.generation())
             }
             (None, Some(JobLocation { priority, partition, offset })) if restores.may_have_lost_jobs_of(queue) => {
-                let pushed_at = if now < id.timestamp() { Timestamp::MIN } else { id.timestamp() }; // by a wrong clock
+                let pushed_at = if state.wall_time() < id.timestamp() { Timestamp::MIN } else { id.timestamp() }; // by a wrong clock
                 restores.has_lost(queue, &priority.topic_of(queue), partition, offset, pushed_at)
             }
             (None, _) => Ok(false),
         }
     }
-}
 
-fn partition_of(loss: &PossibleLoss) -> Option<(&str, i32)> {
-    parse_partition_dir(loss.file.iter().next()?.to_str()?)
+    /// Returns the `progress` of the record at the position in `id`, or `None` if that record may not be this job. The position must be
+    /// below the end of `partition`, and `found` is the job that can be read there.
+    ///
+    /// A finished record without an outcome counts as done, so an id must never get the progress of another job. A readable record
+    /// decides that. Without one, the id is trusted only if no loss can have given its offset to another job.
+    pub(super) fn confirm(
+        &self,
+        id: JobId,
+        partition: &Partition,
+        found: Option<Job>,
+        skips_aborted_jobs: bool,
+        progress: &dyn Fn() -> Result<RecordProgress>,
+    ) -> Result<Option<RecordProgress>> {
+        let offset = id.position().1;
+        let progress = match found {
+            _ if skips_aborted_jobs && !aborted_records(partition, offset..offset + 1)?.is_empty() => return Ok(None),
+            Some(job) => return (job.id == id).then(progress).transpose(),
+            None if matches!(self.may_have_lost(id), Ok(true)) => return Ok(None),
+            None => progress()?,
+        };
+        let is_finished = progress == RecordProgress::Finished;
+        // The id of a record that is not visible yet has not been returned to any caller.
+        let is_hidden = partition.durable_end_offset() <= offset && partition.high_watermark()? <= offset;
+        let is_reused = |at| reused_offsets(self.restores, self.queue, at).iter().any(|it| it.contains(&offset));
+        let is_unproven = is_finished && self.state.is_from_future(id)
+            || (is_finished || is_hidden)
+                && id.first_location().is_some_and(is_reused)
+                && !self.state.has_push_time(id);
+        Ok((!is_unproven).then_some(progress))
+    }
 }

@@ -1,11 +1,11 @@
 //! Counting the unfinished jobs that have options which a cluster lacks.
 
-use super::headers::{KEY_HEADER, job_header};
+use super::headers::KEY_HEADER;
 use super::id::JobId;
 use super::view::{QueueView, scan_records};
 use crate::error::Result;
 use crate::record::Headers;
-use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority};
+use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, job_header};
 
 /// The numbers of a queue's unfinished jobs with each option.
 #[derive(Debug, Default)]
@@ -17,34 +17,27 @@ pub(crate) struct JobOptions {
     pub(crate) uses_priorities: bool,
 }
 
-/// The options of one job: a priority, a key, and attempts of its own.
-fn options_of(priority: Priority, headers: Headers<'_>) -> [bool; 3] {
-    let has = |name| job_header(headers, name).is_some();
-    [priority != Priority::Normal, has(KEY_HEADER), has(ATTEMPTS_HEADER)]
-}
-
 /// Reads all scheduled and unfinished jobs of a queue.
 pub(crate) fn count_job_options(queue: &dyn QueueView) -> Result<JobOptions> {
     let mut counts = JobOptions::default();
-    let mut add = |[priority, key, attempts]: [bool; 3]| {
-        counts.priorities += u64::from(priority);
-        counts.keys += u64::from(key);
-        counts.own_attempts += u64::from(attempts);
+    let mut add = |priority, headers: Headers<'_>, is_unfinished: &dyn Fn() -> bool| {
+        let [key, attempts] = [KEY_HEADER, ATTEMPTS_HEADER].map(|name| job_header(headers, name).is_some());
+        if (priority != Priority::Normal || key || attempts) && is_unfinished() {
+            counts.priorities += u64::from(priority != Priority::Normal);
+            counts.keys += u64::from(key);
+            counts.own_attempts += u64::from(attempts);
+        }
     };
     queue.read_scheduled(&queue.scheduled_ids(None, usize::MAX)?, &mut |entry| {
-        add(options_of(Priority::split_topic(entry.topic).1, entry.headers));
+        add(Priority::split_topic(entry.topic).1, entry.headers, &|| true);
     })?;
     let partitions = queue.partitions()?;
     for (first, partition) in &partitions {
         scan_records(partition, queue.unfinished(partition)?.into_finder(), |record| {
-            let options = options_of(first.priority, record.headers());
             let id = || JobId::of_record(queue.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
             // The record of a cancelled job is unfinished until a worker passes it.
-            if options.contains(&true)
-                && queue.ended_at(id()).is_none_or(|_| !queue.status(id()).is_ok_and(|it| it.is_finished()))
-            {
-                add(options);
-            }
+            let has_ended = || queue.ended_at(id()).is_some() && queue.status(id()).is_ok_and(|it| it.is_finished());
+            add(first.priority, record.headers(), &|| !has_ended());
         })?;
     }
     let has_levels = partitions.iter().any(|(first, _)| first.priority != Priority::Normal);

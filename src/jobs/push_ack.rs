@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::id::JobId;
 use super::tracker::Tracker;
 use crate::error::{Error, Result};
+use crate::schedule::ScheduleAck;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::{DeferrableAppend, PendingWrite};
 use crate::wait::{Completion, CompletionFuture, Reply};
@@ -65,6 +66,11 @@ pub(crate) struct PendingPush {
 impl PendingPush {
     pub(super) fn new(tracker: &Arc<Tracker>, pushed: Pushed, write: PendingWrite, has_replaced_a_job: bool) -> Self {
         PendingPush { pushed, write, tracker: Arc::clone(tracker), has_replaced_a_job }
+    }
+
+    /// Returns `None` unless the job was stored in the schedule.
+    pub(super) fn into_schedule_ack(self) -> Option<ScheduleAck> {
+        Some(ScheduleAck::new(self.pushed.id.scheduled_id()?, self.write))
     }
 
     pub(crate) fn write(&self) -> &PendingWrite {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::id::QueueTag;
-use super::lost::{LostJobs, record_deleted_jobs, record_dropped_jobs, record_interrupted_first_writes};
+use super::lost::{LostJobs, record_dropped_jobs, record_interrupted_first_writes, record_loss};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
@@ -62,16 +61,9 @@ pub(super) struct JobsContext {
 }
 
 impl JobsContext {
-    /// Records that unfinished jobs of `queue` were deleted, for a store that cannot record it. If it is known, `below` has their
-    /// queue, their partition and an offset above theirs.
-    pub(super) fn record_deletion(&self, queue: &str, below: Option<(QueueTag, &Partition, Offset)>) -> Result<()> {
-        let (layout, first) = (self.topics.layout(), TopicPartition::new(queue, 0));
-        let record = || match below {
-            Some((tag, partition, end)) => record_deleted_jobs(layout, tag, partition, end),
-            None => record_dropped_jobs(&*layout.disk, &layout.dir, &first, 0, self.clock.now()),
-        };
-        let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
-        layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full)
+    /// Records that unknown, unfinished jobs of `queue` were deleted, for a store that cannot record it.
+    pub(super) fn record_deletion(&self, queue: &str) -> Result<()> {
+        record_loss(self.topics.layout(), &TopicPartition::new(queue, 0), "0")
     }
 
     /// Returns whether `partition` was reset without a record. It adds one, so that later opens do not forget newer jobs too.
@@ -132,13 +124,9 @@ impl Jobs {
         shares.set_queue_observer(weak.clone());
         let _ = topics.layout().deletion_observer.set(weak.clone());
         schedule.set_observer(weak);
-        let is_indexed = |id: &Uuid| loaded.queues.get(id).is_some_and(|stored| stored.state.is_index_declared());
-        let indexed: Vec<_> = topics
-            .all()
-            .iter()
-            .map(|topic| (Arc::clone(topic.name()), topic.id()))
-            .filter(|(_, id)| is_indexed(id))
-            .collect();
+        let mut indexed = topics.all();
+        indexed.retain(|topic| loaded.queues.get(&topic.id()).is_some_and(|stored| stored.state.is_index_declared()));
+        let indexed: Vec<_> = indexed.iter().map(|topic| (Arc::clone(topic.name()), topic.id())).collect();
         // After an error, each queue tries on its own, and reports it.
         let scheduled = (!indexed.is_empty()).then(|| ScheduledJobs::read(schedule, indexed).ok()).flatten();
         for topic in topics.all() {
@@ -278,10 +266,11 @@ impl Jobs {
         if record.has_job_headers() && self.context.topics.get(record.get_topic()).is_ok_and(reserves_job_headers) {
             return self.schedule(&record.without_job_headers(), partition, at, stamp);
         }
+        let entry = self.context.schedule.prepare(record, partition, at, stamp)?;
         match self.tracker_of_topic(record.get_topic()) {
-            Ok(Some(tracker)) => tracker.schedule_record(record, partition, at, stamp),
+            Ok(Some(tracker)) => tracker.schedule_record(entry),
             // A queue whose state is not loaded has no index to update. The open that loads it finds the record.
-            Ok(None) | Err(_) => self.context.schedule.add(record, partition, at, stamp),
+            Ok(None) | Err(_) => self.context.schedule.add(entry),
         }
     }
 
@@ -358,15 +347,9 @@ impl Jobs {
 }
 
 impl QueueObserver for Jobs {
-    fn admit(
-        &self,
-        queue: &QueueControls,
-        share: &SharePartition,
-        location: JobLocation,
-        record: &Record<'_>,
-    ) -> Admission {
-        self.existing_tracker(queue.topic_id())
-            .map_or(Admission::Deliver, |tracker| tracker.admit(share, location, record))
+    fn admit(&self, share: &SharePartition, record: &Record<'_>) -> Admission {
+        let Some((queue, at)) = share.queue_location(record.offset()) else { return Admission::Deliver };
+        self.existing_tracker(queue.topic_id()).map_or(Admission::Deliver, |tracker| tracker.admit(share, at, record))
     }
 
     fn on_events(&self, queue: &QueueControls) {

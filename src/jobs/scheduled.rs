@@ -27,7 +27,7 @@ impl ScheduledJobs {
     pub(super) fn read(schedule: &Schedule, queues: Vec<(Arc<str>, Uuid)>) -> Result<Self> {
         let mut by_queue: HashMap<_, _> = queues.into_iter().map(|(name, id)| (name, (id, Vec::new()))).collect();
         let names: HashSet<_> = by_queue.keys().cloned().collect();
-        let report = schedule.scan(&|topic| names.contains(Priority::split_topic(topic).0), |entry| {
+        let report = schedule.scan(&|topic| names.contains(Priority::split_topic(topic).0), &mut |entry| {
             if let Some((queue, jobs)) = by_queue.get_mut(Priority::split_topic(entry.topic).0) {
                 jobs.push(ScheduledJob {
                     id: entry.id,

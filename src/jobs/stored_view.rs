@@ -1,18 +1,19 @@
 //! The view of a queue that is read from the files of a directory, without a broker.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use uuid::Uuid;
 
 use super::headers::Job;
 use super::id::{JobId, QueueTag};
-use super::lost::{LostJobs, lacks_push_time};
+use super::lost::{LostJobs, QueueHistory};
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
-use super::state::{Answer, FoundRecord, IndexScan, UnreadSources};
+use super::state::{Answer, FoundRecord, IndexScan, QueueState, UnreadSources};
 use super::status::JobStatus;
 use super::store::{Loaded, StoredQueue, read_status};
-use super::view::{QueueView, aborted_records, boot_of, read_clocks, read_job_record, scan_records};
+use super::view::{QueueView, boot_of, read_clocks, read_job, scan_records};
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
@@ -232,15 +233,7 @@ impl StoredQueueView {
                 if has_job_headers(record) && record.offset() < stored.end {
                     let location = JobLocation { offset: record.offset(), ..*first };
                     let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
-                    let found = FoundRecord {
-                        location,
-                        job,
-                        is_finished: false,
-                        is_rejected: false,
-                        is_durable: false,
-                        is_reached: false,
-                    };
-                    state.scan_record(&mut scan, found);
+                    state.scan_record(&mut scan, location, job, FoundRecord::default());
                 }
             })?;
         }
@@ -248,27 +241,12 @@ impl StoredQueueView {
         Ok(())
     }
 
-    /// Returns whether `location` has an aborted job, or another one than `id` as after a power cut.
-    fn is_absent(&self, id: JobId, location: JobLocation) -> Result<bool> {
-        let found = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location });
-        let Some((_, stored)) = found else { return Ok(false) };
-        let found =
-            read_job_record(&stored.log, location.offset, |record| JobId::of_record(self.topic_id, location, record));
-        let is_unproven = || {
-            stored.state.progress_of(location.offset, self.read_at) == RecordProgress::Finished
-                && (self.queue.state.is_from_future(id)
-                    || lacks_push_time(&self.restores, &self.name, &self.queue.state, id))
-        };
-        Ok(found?.map_or_else(is_unproven, |found| found != id)
-            || self.skips_aborted_jobs
-                && !aborted_records(&stored.log, location.offset..location.offset + 1)?.is_empty())
-    }
-
-    /// Returns the location and the state of a job's record, if the queue has ever had that offset.
-    fn find(&self, id: JobId) -> Option<(JobLocation, RecordProgress)> {
+    /// Returns the location, the log and the state of a job's record, if the queue has ever had that offset.
+    fn find(&self, id: JobId) -> Option<(JobLocation, &Partition, RecordProgress)> {
         let location = self.queue.state.location_of(id)?;
         let (_, stored) = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location })?;
-        (location.offset < stored.end).then(|| (location, stored.state.progress_of(location.offset, self.read_at)))
+        let progress = stored.state.progress_of(location.offset, self.read_at);
+        (location.offset < stored.end).then_some((location, &stored.log, progress))
     }
 }
 
@@ -305,18 +283,17 @@ impl QueueView for StoredQueueView {
     }
 
     fn status(&self, id: JobId) -> Result<JobStatus> {
-        if id.queue() != QueueTag::of(self.topic_id) {
-            return Err(Error::illegal_argument(format!(
-                "job {id} does not belong to queue {}: it is of another queue, or of a deleted one with this name",
-                self.name
-            )));
-        }
+        id.check_queue(&self.name, self.topic_id)?;
+        let state = &self.queue.state;
+        let history = QueueHistory { queue: &self.name, state, lost: &self.lost, restores: &self.restores };
         let progress = match (self.find(id), id.first_location()) {
             _ if self.queue.state.is_scheduled(id) => Some(RecordProgress::Waiting),
-            (Some((location, _)), _) if self.is_absent(id, location)? => None,
-            // The files do not show whether the worker is still alive.
-            (Some((_, RecordProgress::Acquired { .. })), _) => Some(RecordProgress::Waiting),
-            (Some((_, progress)), _) => Some(progress),
+            (Some((location, log, progress)), Some(_)) if !state.is_indexed(id) => {
+                // A gap in the log proves nothing here, because the job may have ended in any way since the state was read.
+                let found = read_job(self.topic_id, log, location)?;
+                history.confirm(id, log, found, self.skips_aborted_jobs, &|| Ok(progress.clone()))?
+            }
+            (Some((.., progress)), _) => Some(progress),
             (None, None) => Some(RecordProgress::Finished),
             (None, Some(first)) => {
                 let error = [None, Some(first.partition)]
@@ -325,9 +302,12 @@ impl QueueView for StoredQueueView {
                 error.cloned().map_or(Ok(None), Err)?
             }
         };
-        let may_be_lost =
-            progress.as_ref().map_or(Ok(true), |_| self.lost.may_include(&self.restores, &self.name, id, self.read_at));
-        match (self.queue.state.status(id, progress.unwrap_or(RecordProgress::Finished), may_be_lost)?, &self.store) {
+        let may_be_lost = progress.as_ref().map_or(Ok(true), |_| history.may_have_lost(id));
+        let progress = match progress {
+            Some(RecordProgress::Acquired { .. }) => RecordProgress::Waiting, // the files do not show whether the worker is alive
+            progress => progress.unwrap_or(RecordProgress::Finished),
+        };
+        match (state.status(id, progress, may_be_lost)?, &self.store) {
             (Answer::Unsettled(status) | Answer::Settled(status), _) => Ok(status),
             (Answer::Stored(offset), Some(store)) => read_status(store, self.topic_id, id, offset),
             (Answer::Stored(_), None) => Err(Error::illegal_state("internal error: an outcome has no job store")),
@@ -335,11 +315,11 @@ impl QueueView for StoredQueueView {
     }
 
     fn locate(&self, id: JobId) -> Result<Option<JobLocation>> {
-        Ok(self.find(id).filter(|(_, progress)| *progress != RecordProgress::Finished).map(|(location, _)| location))
+        Ok(self.find(id).filter(|(.., progress)| *progress != RecordProgress::Finished).map(|(location, ..)| location))
     }
 
-    fn ended_at(&self, id: JobId) -> Option<Timestamp> {
-        self.queue.state.ended_at(id)
+    fn state(&self) -> Box<dyn Deref<Target = QueueState> + '_> {
+        Box::new(&self.queue.state)
     }
 
     fn scheduled_count(&self) -> Result<Option<u64>> {
@@ -359,16 +339,6 @@ impl QueueView for StoredQueueView {
     #[cfg(feature = "kafka")]
     fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
         self.settings.clone()
-    }
-
-    #[cfg(feature = "kafka")]
-    fn key_window_count(&self) -> u64 {
-        self.queue.state.key_window_count()
-    }
-
-    #[cfg(feature = "kafka")]
-    fn jobs_with_stored_success(&self) -> Vec<JobId> {
-        self.queue.state.jobs_with_stored_success()
     }
 
     #[cfg(feature = "cron")]

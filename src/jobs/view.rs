@@ -1,20 +1,21 @@
 //! The state of a queue as a listing needs it, whether it comes from a running broker or from the files.
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 use uuid::Uuid;
 
+use super::headers::Job;
 use super::id::JobId;
 #[cfg(feature = "cron")]
 use super::recurring::RecurringJob;
-use super::state::ClockReading;
+use super::state::{QueueState, WallAndUptime};
 use super::status::JobStatus;
 use crate::clock::Clock;
 use crate::config::IsolationLevel;
 use crate::error::{ErrorKind, Result};
 use crate::random::random_u64;
 use crate::record::Record;
-use crate::schedule::{StoredEntry, read_skipping_corruption};
+use crate::schedule::{StoredEntry, none_if_unreadable, read_batch, read_record, read_skipping_corruption};
 use crate::share::{JobLocation, UnfinishedOffsets};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
@@ -29,6 +30,9 @@ pub(crate) trait QueueView {
     fn topic_id(&self) -> Uuid;
 
     fn is_paused(&self) -> bool;
+
+    /// Returns the state machine. A running broker keeps it locked until the result is dropped.
+    fn state(&self) -> Box<dyn Deref<Target = QueueState> + '_>;
 
     /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0.
     fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>>;
@@ -47,7 +51,9 @@ pub(crate) trait QueueView {
     fn locate(&self, id: JobId) -> Result<Option<JobLocation>>;
 
     /// Returns when a job has ended, if that is stored.
-    fn ended_at(&self, id: JobId) -> Option<Timestamp>;
+    fn ended_at(&self, id: JobId) -> Option<Timestamp> {
+        self.state().ended_at(id)
+    }
 
     /// Returns the number of scheduled jobs, unless that is unknown without indexing the queue.
     fn scheduled_count(&self) -> Result<Option<u64>>;
@@ -64,39 +70,34 @@ pub(crate) trait QueueView {
 
     /// Returns the number of finished jobs that hold a unique key.
     #[cfg(feature = "kafka")]
-    fn key_window_count(&self) -> u64;
+    fn key_window_count(&self) -> u64 {
+        self.state().key_window_count()
+    }
 
     /// Returns the jobs whose success is in the job store, which include all that have a result.
     #[cfg(feature = "kafka")]
-    fn jobs_with_stored_success(&self) -> Vec<JobId>;
+    fn jobs_with_stored_success(&self) -> Vec<JobId> {
+        self.state().jobs_with_stored_success()
+    }
 
     #[cfg(feature = "cron")]
     fn recurring_jobs(&self) -> Vec<RecurringJob>;
 }
 
-/// Passes the record at `offset` to `convert`. Returns `None` if it is deleted, corrupt or not visible yet.
-pub(super) fn read_job_record<T>(
-    partition: &Partition,
-    offset: Offset,
-    convert: impl FnOnce(&Record<'_>) -> T,
-) -> Result<Option<T>> {
-    match partition.fetch(offset, &FetchOptions::new().max_bytes(1)).and_then(|fetched| fetched.decode(true)) {
-        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) => {
-            Ok(None)
-        }
-        records => Ok(records?.iter().next().filter(|record| record.offset() == offset).map(|record| convert(&record))),
-    }
+/// Returns the job at `location` of the queue with the topic id `queue`, or `None` if its record is deleted, corrupt or not visible yet.
+pub(super) fn read_job(queue: Uuid, partition: &Partition, location: JobLocation) -> Result<Option<Job>> {
+    none_if_unreadable(read_record(partition, location.offset, |record| Job::of_record(queue, location, record)))
 }
 
 /// Returns whether the log continues after `offset`, but has no record there.
 pub(super) fn is_gap(partition: &Partition, offset: Offset) -> bool {
-    let read = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).and_then(|fetched| fetched.decode(true));
+    let read = read_batch(partition, offset);
     read.is_ok_and(|records| offset < records.iter().next().map_or(records.next_offset(), |record| record.offset()))
 }
 
 /// Reads the clocks. `boot` is the result of [`boot_of`].
-pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> ClockReading {
-    ClockReading { wall: clock.now(), uptime: clock.uptime().as_millis() as i64, boot }
+pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> WallAndUptime {
+    WallAndUptime { wall: clock.now(), uptime: clock.uptime().as_millis() as i64, boot }
 }
 
 /// Returns a number that is equal for processes whose uptimes can be compared.
@@ -110,13 +111,16 @@ pub(crate) fn scan_records(
     next_wanted: impl Fn(Offset) -> Offset,
     mut visit: impl FnMut(&Record<'_>),
 ) -> Result<u32> {
-    let (mut offset, end, mut count) = (next_wanted(partition.log_start()?), partition.high_watermark()?, 0_u32);
+    scan(partition, &next_wanted, &mut visit)
+}
+
+fn scan(log: &Partition, next_wanted: &dyn Fn(Offset) -> Offset, visit: &mut dyn FnMut(&Record<'_>)) -> Result<u32> {
+    let (mut offset, end, mut count) = (next_wanted(log.log_start()?), log.high_watermark()?, 0_u32);
     while offset < end {
-        let records = read_skipping_corruption(partition, offset)?;
-        records
-            .iter()
-            .filter(|record| next_wanted(record.offset()) == record.offset())
-            .for_each(|record| visit(&record));
+        let records = read_skipping_corruption(log, offset)?;
+        for record in records.iter().filter(|record| next_wanted(record.offset()) == record.offset()) {
+            visit(&record);
+        }
         count = count.saturating_add(records.len() as u32);
         offset = next_wanted(records.next_offset().max(offset + 1));
     }

@@ -1,7 +1,5 @@
 //! Statistics of scheduled records.
 
-use crate::sync::{AtomicU64, Ordering};
-
 /// Counts of the outcomes of scheduled records since the broker was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -25,27 +23,6 @@ impl ScheduleStats {
     /// until the broker is reopened or the partition is repaired. A record counts again for each hour that it waits.
     pub fn deferred(&self) -> u64 {
         self.put_off
-    }
-}
-
-#[derive(Debug, Default)]
-pub(super) struct ScheduleCounts {
-    pub(super) sent: AtomicU64,
-    pub(super) dropped_for_missing_target: AtomicU64,
-    pub(super) rejected: AtomicU64,
-    pub(super) deferred: AtomicU64,
-    pub(super) unreadable: AtomicU64,
-}
-
-impl ScheduleCounts {
-    pub(super) fn snapshot(&self) -> ScheduleStats {
-        ScheduleStats {
-            sent: self.sent.load(Ordering::Relaxed),
-            without_topic: self.dropped_for_missing_target.load(Ordering::Relaxed),
-            refused: self.rejected.load(Ordering::Relaxed),
-            put_off: self.deferred.load(Ordering::Relaxed),
-            unreadable: self.unreadable.load(Ordering::Relaxed),
-        }
     }
 }
 

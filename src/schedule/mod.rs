@@ -48,6 +48,7 @@ mod observer;
 mod overdue;
 mod progress;
 mod read_only;
+mod reading;
 mod reclaim;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod schedule;
@@ -62,12 +63,13 @@ pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
 pub(crate) use observer::{ScanReport, ScheduleObserver, SendDecision, StoredEntry};
-#[cfg(feature = "cron")]
-pub(crate) use overdue::for_each_record;
-pub(crate) use overdue::{OverdueRecordStats, read_skipping_corruption};
+pub(crate) use overdue::OverdueRecordStats;
 pub(crate) use read_only::{
     EntryPosition, read_entry_at, read_overdue_counts, read_overdue_records, read_unsent_entries,
 };
-pub(crate) use schedule::Schedule;
+#[cfg(feature = "cron")]
+pub(crate) use reading::for_each_record;
+pub(crate) use reading::{none_if_unreadable, read_batch, read_record, read_skipping_corruption};
+pub(crate) use schedule::{NewEntry, Schedule};
 pub(crate) use sending::{check_record_fits_topic, encode_for_topic, encoding_error};
 pub(crate) use unread::UnreadSlots;

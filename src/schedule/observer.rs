@@ -2,13 +2,13 @@
 
 use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry, sent_early_id, target_topic_of};
 use super::id::ScheduledId;
-use super::overdue::{for_each_record, for_each_record_within};
-use super::schedule::{Schedule, single_batch_fetch_options};
+use super::reading::{for_each_record, for_each_record_within, none_if_unreadable, read_record};
+use super::schedule::Schedule;
 use super::slot::hour_of;
 use super::targets::SlotTargets;
 use super::unread::UnreadSlots;
 use crate::collections::HashSet;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::record::{Headers, Record};
 use crate::sync::Arc;
 use crate::topic::{Partition, none_if_unknown};
@@ -52,6 +52,16 @@ pub(crate) struct ScanReport {
     pub(crate) cancelled: HashSet<ScheduledId>,
     pub(crate) sent_early: HashSet<ScheduledId>,
     pub(crate) unread: UnreadSlots,
+}
+
+impl ScanReport {
+    /// Notes the record that `entry` cancels or marks as sent, if any.
+    pub(super) fn add_marker(&mut self, entry: &Record<'_>) {
+        match sent_early_id(entry) {
+            Some(id) => _ = self.sent_early.insert(id),
+            None => self.cancelled.extend(cancelled_id(entry)),
+        }
+    }
 }
 
 /// A scheduled record as the schedule stores it.
@@ -101,17 +111,10 @@ impl Schedule {
     ) -> Result<Option<T>> {
         let Some(slot) = self.first_slot_of(id)? else { return Ok(None) };
         slot.availability().loaded()?;
-        let entries =
-            match slot.fetch(id.offset(), &single_batch_fetch_options()).and_then(|fetched| fetched.decode(true)) {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
-                {
-                    return Ok(None);
-                }
-                entries => entries?,
-            };
-        let entry = entries.iter().next().filter(|entry| entry.offset() == id.offset() && is_original_entry(entry, id));
-        Ok(entry.and_then(|entry| StoredEntry::decode(&entry, id.wheel_slot(), false)).map(convert))
+        let read = read_record(&slot, id.offset(), |entry| {
+            StoredEntry::decode(entry, id.wheel_slot(), false).filter(|_| is_original_entry(entry, id)).map(convert)
+        });
+        none_if_unreadable(read).map(Option::flatten)
     }
 
     /// Returns the topic for which the record `id` was scheduled, if that can still be read.
@@ -125,7 +128,7 @@ impl Schedule {
     pub(crate) fn scan(
         &self,
         is_wanted: &dyn Fn(&str) -> bool,
-        mut visit: impl FnMut(StoredEntry<'_>),
+        visit: &mut dyn FnMut(StoredEntry<'_>),
     ) -> Result<ScanReport> {
         let mut report = ScanReport::default();
         let topic = match self.topic() {
@@ -153,10 +156,7 @@ impl Schedule {
                 let number = slot.name().partition();
                 let progress = left.progress_of(number, wheel);
                 let mut visit_entry = |entry: &Record<'_>| {
-                    match sent_early_id(entry) {
-                        Some(id) => _ = report.sent_early.insert(id),
-                        None => report.cancelled.extend(cancelled_id(entry)),
-                    }
+                    report.add_marker(entry);
                     let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                     let is_deleted =
                         |topic| matches!(none_if_unknown(self.target_topic(topic, number, entry.offset())), Ok(None));
@@ -193,7 +193,7 @@ impl Schedule {
             _ => {} // the unsynced records of a failed slot were not acknowledged
         }
         let mut targets = SlotTargets::default();
-        let read = for_each_record(slot, start..end.min(slot.high_watermark()?), |entry| {
+        let read = for_each_record(slot, start..end.min(slot.high_watermark()?), &mut |entry| {
             targets.add(target_topic_of(entry), entry.offset());
             visit(entry);
         })?;

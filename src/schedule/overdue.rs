@@ -5,22 +5,21 @@
 //! previous scan stopped. The timing wheel reports each record that it has processed, which is then subtracted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use uuid::Uuid;
 
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
 use super::progress::{DueTimeAndOffset, WheelProgress};
+use super::reading::read_skipping_corruption;
 use super::schedule::Schedule;
 use super::slot::{end_of_hour, hour_of, wheel_slot_of_hour};
 use crate::cap::Cap;
 use crate::collections::{HashMap, HashSet};
-use crate::error::{ErrorKind, Result};
-use crate::log::Records;
+use crate::error::Result;
 use crate::record::Record;
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition};
+use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
 
 /// The maximum number of not yet due records that are held in memory for one partition of the schedule topic. Records
@@ -45,7 +44,7 @@ impl OverdueRecordStats {
 }
 
 /// The counts of overdue scheduled records, for the partitions of the schedule topic that have been scanned so far.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OverdueIndex {
     /// The sending progress that the timing wheel last reported.
     progress: WheelProgress,
@@ -85,12 +84,7 @@ struct TopicOverdueCounts {
 
 impl OverdueIndex {
     pub(super) fn new(progress: WheelProgress) -> Self {
-        OverdueIndex {
-            progress,
-            processed_entry_positions: HashSet::default(),
-            batches_awaiting_visibility: Vec::new(),
-            counts_by_wheel_slot: HashMap::default(),
-        }
+        OverdueIndex { progress, ..OverdueIndex::default() }
     }
 
     pub(super) fn wheel_progress(&self) -> WheelProgress {
@@ -308,76 +302,4 @@ impl Schedule {
             }
         }
     }
-}
-
-/// Reads the records of a partition from `offset`. If they are corrupt or deleted, returns an empty result whose next
-/// offset is past them. Corruption is logged.
-pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
-    read_noting_corruption(slot, offset, &FetchOptions::new(), &mut false)
-}
-
-fn read_noting_corruption(
-    slot: &Partition,
-    offset: Offset,
-    options: &FetchOptions,
-    has_skipped: &mut bool,
-) -> Result<Records> {
-    slot.fetch(offset, options).and_then(|fetched| fetched.decode(true)).or_else(|error| match error.kind() {
-        ErrorKind::CorruptRecord { offset, .. } => {
-            tracing::warn!("skipping a corrupt record while counting or indexing records: {error}");
-            *has_skipped = true;
-            Ok(Records::empty(slot.name().clone(), offset + 1))
-        }
-        ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
-        _ => Err(error),
-    })
-}
-
-pub(crate) struct RangeRead {
-    pub(crate) next_offset: Offset,
-    /// Whether a record that the log still has could not be read.
-    pub(crate) has_skipped: bool,
-}
-
-/// Visits the records that [can be read](read_skipping_corruption) at `offsets`, and any later ones that the last fetch
-/// returns.
-pub(crate) fn for_each_record(
-    partition: &Partition,
-    offsets: Range<Offset>,
-    mut visit: impl FnMut(&Record<'_>),
-) -> Result<RangeRead> {
-    read_range(partition, offsets, &FetchOptions::new(), &mut visit)
-}
-
-/// Like [`for_each_record`], but visits no later record, and fetches little more than a short range needs.
-pub(super) fn for_each_record_within(
-    partition: &Partition,
-    offsets: Range<Offset>,
-    visit: &mut dyn FnMut(&Record<'_>),
-) -> Result<RangeRead> {
-    const BYTES_PER_RECORD: usize = 256;
-    let (end, count) = (offsets.end, (offsets.end - offsets.start).clamp(0, 4096) as usize);
-    read_range(partition, offsets, &FetchOptions::new().max_bytes(count * BYTES_PER_RECORD), &mut |record| {
-        if record.offset() < end {
-            visit(record);
-        }
-    })
-}
-
-fn read_range(
-    partition: &Partition,
-    mut offsets: Range<Offset>,
-    options: &FetchOptions,
-    visit: &mut dyn FnMut(&Record<'_>),
-) -> Result<RangeRead> {
-    let mut has_skipped = false;
-    while !offsets.is_empty() {
-        let records = read_noting_corruption(partition, offsets.start, options, &mut has_skipped)?;
-        has_skipped |= records.next_offset() <= offsets.start && partition.log_start()? <= offsets.start;
-        for record in &records {
-            visit(&record);
-        }
-        offsets.start = records.next_offset().max(offsets.start + 1);
-    }
-    Ok(RangeRead { next_offset: offsets.start, has_skipped })
 }

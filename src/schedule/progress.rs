@@ -13,7 +13,7 @@ pub(super) type DueTimeAndOffset = (Timestamp, Offset);
 ///
 /// Records are normally sent in order of due time. A record that is added after the wheel has already passed its due
 /// time is *late*. Late records are sent in offset order, unless the clock was set back and some of them are not due yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WheelProgress {
     pub(super) hour: Hour,
     /// Records that sort below this due time and offset have been sent, provided that their offset is below
@@ -33,14 +33,7 @@ pub(super) struct WheelProgress {
 impl WheelProgress {
     /// Returns the progress of an hour in which nothing has been sent.
     pub(super) fn at_start_of_hour(hour: Hour) -> Self {
-        WheelProgress {
-            hour,
-            sent_below_key: (Timestamp::MIN, 0),
-            late_entries_start_offset: 0,
-            sent_or_moved_below_offset: 0,
-            overtaking: [None; 4],
-            heading_for: None,
-        }
+        WheelProgress { hour, sent_below_key: (Timestamp::MIN, 0), ..WheelProgress::default() }
     }
 
     /// Returns the progress of a slot whose entries below `offset` were all sent or moved.

@@ -7,9 +7,10 @@ use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
 use super::left_slots::LeftSlots;
 use super::observer::StoredEntry;
-use super::overdue::{OverdueRecordStats, for_each_record};
+use super::overdue::OverdueRecordStats;
 use super::progress::WheelProgress;
-use super::schedule::{single_batch_fetch_options, slot_topic_partition};
+use super::reading::{for_each_record, read_record};
+use super::schedule::{progress_commits, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour};
 use super::unread::UnreadSlots;
 use super::wheel::PROGRESS_GROUP_ID;
@@ -25,7 +26,7 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 /// as sent.
 pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, OverdueRecordStats>> {
     let mut counts = HashMap::<String, OverdueRecordStats>::default();
-    for_each_unsent(layout, Unsent::Overdue, |scheduled, _, _| {
+    for_each_unsent(layout, Unsent::Overdue, &mut |scheduled, _, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
     })?
     .check_none()?;
@@ -40,7 +41,7 @@ pub(crate) fn read_overdue_records(
     is_wanted: impl Fn(ScheduledId) -> bool,
 ) -> Result<Vec<ConsumedRecord>> {
     let mut earliest = std::collections::BTreeMap::new();
-    for_each_unsent(layout, Unsent::Overdue, |scheduled, entry, _| {
+    for_each_unsent(layout, Unsent::Overdue, &mut |scheduled, entry, _| {
         if scheduled.topic != partition.topic() || !is_wanted(scheduled.id) {
             return;
         }
@@ -74,7 +75,7 @@ pub(crate) fn read_unsent_entries(
     layout: &DirectoryLayout,
 ) -> (HashMap<String, Vec<(ScheduledId, EntryPosition)>>, UnreadSlots) {
     let mut by_topic = HashMap::<String, Vec<_>>::default();
-    let unread = for_each_unsent(layout, Unsent::All, |scheduled, entry, slot| {
+    let unread = for_each_unsent(layout, Unsent::All, &mut |scheduled, entry, slot| {
         let position = EntryPosition { slot: Arc::clone(slot), offset: entry.offset() };
         by_topic.entry(scheduled.topic.to_owned()).or_default().push((scheduled.id, position));
     });
@@ -83,15 +84,11 @@ pub(crate) fn read_unsent_entries(
 
 /// Visits the record at `position`, unless it has been deleted.
 pub(crate) fn read_entry_at(position: &EntryPosition, visit: impl FnOnce(StoredEntry<'_>)) -> Result<()> {
-    let entries = match position.slot.fetch(position.offset, &single_batch_fetch_options()) {
-        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()),
-        fetched => fetched?.decode(true)?,
-    };
-    let entry = entries.iter().next().filter(|entry| entry.offset() == position.offset);
-    if let Some(entry) = entry.and_then(|entry| StoredEntry::decode(&entry, position.slot.name().partition(), false)) {
-        visit(entry);
+    let slot = position.slot.name().partition();
+    match read_record(&position.slot, position.offset, |entry| StoredEntry::decode(entry, slot, false).map(visit)) {
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(()),
+        read => read.map(drop),
     }
-    Ok(())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,7 +100,7 @@ enum Unsent {
 fn for_each_unsent(
     layout: &DirectoryLayout,
     selection: Unsent,
-    mut visit: impl FnMut(&ScheduledEntry<'_>, &Record<'_>, &Arc<Partition>),
+    visit: &mut dyn FnMut(&ScheduledEntry<'_>, &Record<'_>, &Arc<Partition>),
 ) -> Result<UnreadSlots> {
     let mut unread = UnreadSlots::default();
     if none_if_unknown(layout.describe(SCHEDULE_TOPIC))?.is_none() {
@@ -112,10 +109,7 @@ fn for_each_unsent(
         }
         return Ok(unread);
     }
-    let offsets = match GroupsSnapshot::read_one(layout, PROGRESS_GROUP_ID)?.describe(PROGRESS_GROUP_ID) {
-        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
-        group => group?.offsets,
-    };
+    let offsets = progress_commits(GroupsSnapshot::read_one(layout, PROGRESS_GROUP_ID)?.describe(PROGRESS_GROUP_ID))?;
     let (now, deletions) = (layout.clock.now(), TopicDeletions::load(&offsets));
     let (left, wheel) = LeftSlots::load(&offsets);
     let wheel = wheel.unwrap_or(WheelProgress::at_start_of_hour(initial_wheel_hour(hour_of(now))));
@@ -126,9 +120,9 @@ fn for_each_unsent(
         unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
         let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
-        let read = for_each_record(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
+        let read = for_each_record(&slot, offsets.clone(), &mut |entry| cancellations.extend(cancelled_id(entry)))?;
         unread.add_truncation(number, read.has_skipped.then_some(0));
-        for_each_record(&slot, offsets, |entry| {
+        for_each_record(&slot, offsets, &mut |entry| {
             let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
             if (entry.timestamp() <= now || selection == Unsent::All)
                 && !is_sent

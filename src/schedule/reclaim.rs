@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::entry::{ScheduledEntry, cancelled_id, sent_early_id};
+use super::entry::ScheduledEntry;
 use super::id::ScheduledId;
-use super::overdue::for_each_record;
+use super::observer::ScanReport;
+use super::reading::for_each_record;
 use super::schedule::Schedule;
 use super::slot::{hour_of, wheel_slot_of_hour};
-use crate::collections::HashSet;
 use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
 use crate::record::Record;
@@ -70,13 +70,9 @@ impl Schedule {
     fn reclaim_slot(&self, slot: &Arc<Partition>, urgency: SpaceReclaimUrgency) -> Result<Option<u64>> {
         let (number, observer) = (slot.name().partition(), self.observer());
         let offsets = slot.log_start()?..slot.high_watermark()?;
-        let (mut sent_early, mut cancelled) = (HashSet::<ScheduledId>::default(), HashSet::<ScheduledId>::default());
-        let note_marker = |entry: &Record<'_>| match sent_early_id(entry) {
-            Some(id) => _ = sent_early.insert(id),
-            None => cancelled.extend(cancelled_id(entry)),
-        };
-        let marked_end = for_each_record(slot, offsets.clone(), note_marker)?.next_offset;
-        if !sent_early.is_empty() {
+        let mut marks = ScanReport::default();
+        let marked_end = for_each_record(slot, offsets.clone(), &mut |entry| marks.add_marker(entry))?.next_offset;
+        if !marks.sent_early.is_empty() {
             slot.sync_to_with_callback(marked_end, Partition::handle_sync_result_under_lock)?;
         }
         // The progress need not be committed, as at the end of an hour: a wheel that restarts earlier only finds less to send again.
@@ -89,14 +85,14 @@ impl Schedule {
         };
         let is_obsolete = |entry: &Record<'_>| {
             ScheduledEntry::decode(entry, number).is_some_and(|ScheduledEntry { topic, id, .. }| {
-                sent_early.contains(&id)
-                    || is_sent(entry) && !cancelled.contains(&id) // a cancelled job may still need its outcome
+                marks.sent_early.contains(&id)
+                    || is_sent(entry) && !marks.cancelled.contains(&id) // a cancelled job may still need its outcome
                     || self.is_dropped(topic, number, entry.offset())
                     || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))
             })
         };
         let (mut needed, mut has_obsolete) = (Vec::<Range<Offset>>::new(), false);
-        let read = for_each_record(slot, offsets, |entry| match needed.last_mut() {
+        let read = for_each_record(slot, offsets, &mut |entry| match needed.last_mut() {
             _ if is_obsolete(entry) => has_obsolete = true,
             Some(last) if last.end == entry.offset() => last.end += 1,
             _ => needed.push(entry.offset()..entry.offset() + 1),

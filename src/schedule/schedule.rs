@@ -5,7 +5,7 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use super::ack::ScheduleAck;
-use super::counts::{ScheduleCounts, ScheduleStats};
+use super::counts::ScheduleStats;
 use super::deletions::{EndOffsetByWheelSlot, TopicDeletions};
 use super::entry::{
     HEADER_PREFIX, HeaderList, borrow_headers, cancellation_headers, headers_for_moved_entry, headers_for_new_entry,
@@ -16,6 +16,7 @@ use super::left_slots::LeftSlots;
 use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
 use super::progress::{ProgressCommit, WheelProgress};
+use super::reading::read_record;
 use super::reclaim::SlotsToReclaim;
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
@@ -25,7 +26,7 @@ use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::GroupCoordinator;
+use crate::group::{GroupCoordinator, GroupDescription, GroupOffset};
 use crate::log::Records;
 use crate::record::{BatchBuilder, BatchStamp, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, LeafMutex, LockRank, Mutex, OnceLock, Ordering, Ranked, RwLock, Weak};
@@ -66,7 +67,7 @@ pub(crate) struct Schedule {
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
     closed: AtomicBool,
-    pub(super) counts: ScheduleCounts,
+    pub(super) counts: LeafMutex<ScheduleStats>,
     observer: OnceLock<Weak<dyn ScheduleObserver>>,
 }
 
@@ -141,13 +142,7 @@ impl NewEntry {
 #[derive(Debug)]
 pub(crate) struct ChosenSlot {
     hour: Hour,
-    partition: Arc<Partition>,
-}
-
-impl ChosenSlot {
-    pub(crate) fn partition(&self) -> &Arc<Partition> {
-        &self.partition
-    }
+    pub(crate) partition: Arc<Partition>,
 }
 
 /// Holds the timing wheel while no thread is running it. A thread takes the wheel out to run it and puts it back
@@ -214,7 +209,7 @@ impl Schedule {
             wheel_error: Ranked::default(),
             wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
-            counts: ScheduleCounts::default(),
+            counts: Ranked::default(),
             observer: OnceLock::new(),
         });
         *schedule.unwritten_clamps.lock() = stored.clamps;
@@ -245,27 +240,23 @@ impl Schedule {
         }
     }
 
-    /// Schedules `record` to be appended to its topic at time `at`, in `partition` if that is given. The record is
-    /// scheduled on return, and durable once the acknowledgement resolves.
-    pub(crate) fn add(
-        &self,
-        record: &ProducerRecord<'_>,
-        partition: Option<i32>,
-        at: Timestamp,
-        stamp: Option<BatchStamp>,
-    ) -> Result<ScheduleAck> {
-        let mut entry = self.prepare(record, partition, at, stamp)?;
+    /// Schedules a [prepared](Schedule::prepare) record. It is scheduled on return, and durable once the acknowledgement resolves.
+    pub(crate) fn add(&self, mut entry: NewEntry) -> Result<ScheduleAck> {
         loop {
-            let slot = self.choose_slot(at)?;
-            let appended = self.try_append(&mut entry, &slot);
-            slot.partition.wake_waiters();
-            if let Some((id, write)) = appended? {
+            if let Some((id, write)) = self.try_append_and_wake(&mut entry)? {
                 return Ok(ScheduleAck::new(id, write));
             }
         }
     }
 
-    /// Validates and encodes a record, as the first step of [`add`](Schedule::add).
+    fn try_append_and_wake(&self, entry: &mut NewEntry) -> Result<Option<(ScheduledId, PendingWrite)>> {
+        let slot = self.choose_slot(entry)?;
+        let appended = self.try_append(entry, &slot);
+        slot.partition.wake_waiters();
+        appended
+    }
+
+    /// Validates and encodes a record that is to be appended to its topic at time `at`, in `partition` if that is given.
     pub(crate) fn prepare(
         &self,
         record: &ProducerRecord<'_>,
@@ -318,10 +309,7 @@ impl Schedule {
         let mut entry =
             NewEntry::new(&empty, &cancellation_headers(id, is_sent_early), id.at(), EntryKind::Cancel(id), None)?;
         while !self.may_have_started_sending(id) {
-            let slot = self.choose_slot(id.at())?;
-            let appended = self.try_append(&mut entry, &slot);
-            slot.partition.wake_waiters();
-            if let Some((_, write)) = appended? {
+            if let Some((_, write)) = self.try_append_and_wake(&mut entry)? {
                 return Ok(Some(write));
             }
         }
@@ -338,11 +326,11 @@ impl Schedule {
         self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id, was_due))
     }
 
-    /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
-    pub(crate) fn choose_slot(&self, at: Timestamp) -> Result<ChosenSlot> {
+    /// Returns the slot for `entry`, and creates it if necessary. That can wake tasks.
+    pub(crate) fn choose_slot(&self, entry: &NewEntry) -> Result<ChosenSlot> {
         self.check_progress_is_loaded()?;
         self.store_clamps()?;
-        let hour = self.current_wheel_hour().max(hour_of(at));
+        let hour = self.current_wheel_hour().max(hour_of(entry.due_at));
         Ok(ChosenSlot { hour, partition: self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))? })
     }
 
@@ -414,15 +402,11 @@ impl Schedule {
     pub(crate) fn drop_records(&self, name: &str) {
         // A schedule that cannot be opened must not prevent the deletion of topics.
         let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return };
-        let range_of = |slot| loaded_offsets(slots.as_ref().ok()?, slot);
         let end_if_used = |slot| {
             // Recovery can find a failed write beyond the end.
-            let has_failed = || {
-                slots
-                    .as_ref()
-                    .is_ok_and(|slots| slots.partition(slot).and_then(|slot| slot.log()?.check_not_failed()).is_err())
-            };
-            let offsets = range_of(slot).filter(|_| !has_failed()).unwrap_or(0..Offset::MAX);
+            let has_failed = |slots: &Topic| slots.partition(slot).and_then(|it| it.log()?.check_not_failed()).is_err();
+            let slots = slots.as_ref().ok().filter(|slots| !has_failed(slots));
+            let offsets = slots.and_then(|slots| loaded_offsets(slots, slot)).unwrap_or(0..Offset::MAX);
             (!offsets.is_empty()).then_some((slot, offsets.end))
         };
         let mut topic_deletions = self.topic_deletions.write();
@@ -541,7 +525,7 @@ impl Schedule {
     /// Reads the record at `offset` of `slot`, a partition of the schedule topic. Returns `None` if the record is
     /// missing or corrupt. Corruption is counted and logged.
     pub(super) fn read_entry(&self, slot: &Partition, offset: Offset) -> Result<Option<Records>> {
-        let entries = self.read(slot, offset, &single_batch_fetch_options())?;
+        let entries = self.read(slot, offset, &FetchOptions::new().max_bytes(1))?;
         Ok(entries.iter().next().is_some_and(|first| first.offset() == offset).then_some(entries))
     }
 
@@ -561,7 +545,7 @@ impl Schedule {
             _ => return Err(error),
         };
         self.observer().map_or(Ok(()), |observer| observer.on_records_lost(slot))?;
-        self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
+        self.counts.lock().unreadable += 1;
         tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
@@ -620,7 +604,7 @@ impl Schedule {
     }
 
     pub(crate) fn stats(&self) -> ScheduleStats {
-        self.counts.snapshot()
+        self.counts.lock().clone()
     }
 
     /// Stops sending records, and commits the wheel's progress.
@@ -711,10 +695,7 @@ struct StoredProgress {
 /// Loads the progress, and lowers the offsets in it that lie beyond the end of a loaded slot. New entries get those
 /// offsets, and would otherwise be dropped.
 fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<StoredProgress> {
-    let offsets = match coordinator.describe(PROGRESS_GROUP_ID) {
-        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
-        group => group?.offsets,
-    };
+    let offsets = progress_commits(coordinator.describe(PROGRESS_GROUP_ID))?;
     let Some(slots) = topics.find(SCHEDULE_TOPIC)? else { return Ok(StoredProgress::default()) };
     let log_end = |slot| Some(loaded_offsets(&slots, slot)?.end);
     let clamp = |slot, progress: WheelProgress| log_end(slot).map_or(progress, |end| progress.clamped_to(end));
@@ -753,21 +734,21 @@ fn was_scheduled(topic: &Topic, id: ScheduledId, was_due: impl FnOnce() -> bool)
     if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
         return Ok(true); // the entry has moved, or is not durable yet
     }
-    let found = match slot.fetch(id.offset(), &single_batch_fetch_options()) {
-        Err(_) if id.offset() < slot.log_start()? => return Ok(true), // it has moved since the check
-        fetched => fetched?.decode(true)?,
-    };
-    // The entry of a due record may have been sent and then freed.
-    let entry = found.iter().next().filter(|entry| entry.offset() == id.offset());
-    Ok(entry.map_or_else(was_due, |entry| is_original_entry(&entry, id)))
-}
-
-/// Returns fetch options that read a single batch.
-pub(super) fn single_batch_fetch_options() -> FetchOptions {
-    FetchOptions::new().max_partition_bytes(1)
+    match read_record(slot, id.offset(), |entry| is_original_entry(entry, id)) {
+        Err(_) if id.offset() < slot.log_start()? => Ok(true), // it has moved since the check
+        found => Ok(found?.unwrap_or_else(was_due)), // the entry of a due record may have been sent and then freed
+    }
 }
 
 /// Returns the name of the schedule topic's partition with this number.
 pub(super) fn slot_topic_partition(number: i32) -> TopicPartition {
     TopicPartition::new(SCHEDULE_TOPIC, number)
+}
+
+/// Returns the commits of the schedule's group, which does not exist before the first one.
+pub(super) fn progress_commits(group: Result<GroupDescription>) -> Result<Vec<GroupOffset>> {
+    match group {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Ok(Vec::new()),
+        group => Ok(group?.offsets),
+    }
 }

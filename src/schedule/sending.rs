@@ -13,13 +13,13 @@ use crate::collections::HashSet;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Malformed, Record};
-use crate::sync::{Arc, Ordering};
+use crate::sync::Arc;
 use crate::topic::{Partition, Topic};
 use crate::types::{Compression, Durability, Offset, Timestamp};
 
 /// A set of due scheduled records that are being appended to their target topics. If the disk is full, the unsent
 /// records stay in this set and are retried before any later records are sent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DueEntriesSender {
     /// The entries that have not been appended to their topics yet, in sending order.
     unsent: Vec<DueTimeAndOffset>,
@@ -39,12 +39,12 @@ pub(super) struct DueEntriesSender {
 
 /// The context for sending due scheduled records: where they are stored, and where to move those that cannot be sent.
 #[derive(Clone, Copy)]
-struct SendContext<'a> {
-    schedule: &'a Schedule,
+pub(super) struct SendContext<'a> {
+    pub(super) schedule: &'a Schedule,
     /// The partition of the schedule topic that stores the records being sent.
-    wheel_slot: &'a Arc<Partition>,
+    pub(super) wheel_slot: &'a Arc<Partition>,
     /// If a record's target partition has failed, the record is moved to this hour and tried again then.
-    next_hour: Hour,
+    pub(super) next_hour: Hour,
 }
 
 /// A batch of records that is being built for one target partition.
@@ -124,15 +124,7 @@ impl DueEntriesSender {
         wheel_progress_when_done: WheelProgress,
         round_robin_counter: usize,
     ) -> Self {
-        DueEntriesSender {
-            unsent,
-            processed: HashSet::default(),
-            appended: Vec::new(),
-            wheel_progress_when_done,
-            round_robin_counter,
-            sends_one_record_per_batch: false,
-            has_logged_deferral: false,
-        }
+        DueEntriesSender { unsent, wheel_progress_when_done, round_robin_counter, ..DueEntriesSender::default() }
     }
 
     /// Returns whether some entries have not been appended yet.
@@ -146,14 +138,7 @@ impl DueEntriesSender {
     /// # Errors
     ///
     /// The error that prevents sending some of the records for now. Call this method again to resume.
-    pub(super) fn send_and_sync(
-        &mut self,
-        schedule: &Schedule,
-        slot: &Arc<Partition>,
-        unsent_entries: &UnsentEntries,
-        next_hour: Hour,
-    ) -> Result<()> {
-        let context = SendContext { schedule, wheel_slot: slot, next_hour };
+    pub(super) fn send_and_sync(&mut self, context: SendContext<'_>, unsent_entries: &UnsentEntries) -> Result<()> {
         let appended = self.append_unsent(context, unsent_entries);
         let processed = std::mem::take(&mut self.processed);
         self.unsent.retain(|key| !processed.contains(key));
@@ -257,7 +242,7 @@ impl DueEntriesSender {
         let TargetPartitionBatch { partition, entry_keys, .. } = target_batch;
         match appended.map_err(|error| (FailureAction::for_partition(&partition, &error), error)) {
             Ok(end_offset) => {
-                schedule.counts.sent.fetch_add(entry_keys.len() as u64, Ordering::Relaxed);
+                schedule.counts.lock().sent += entry_keys.len() as u64;
                 self.processed.extend(entry_keys.iter().copied());
                 self.appended.push(AppendedBatch { partition, end_offset, entry_keys });
             }
@@ -280,9 +265,10 @@ impl DueEntriesSender {
         error: &Error,
     ) -> Result<()> {
         let SendContext { schedule, wheel_slot: slot, next_hour } = context;
-        let count = match action {
+        let count = keys.len() as u64;
+        match action {
             FailureAction::Retry => return Err(error.clone()),
-            FailureAction::Drop => &schedule.counts.dropped_for_missing_target,
+            FailureAction::Drop => schedule.counts.lock().without_topic += count,
             FailureAction::Reject => {
                 tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
                 for (_, offset) in keys {
@@ -295,7 +281,7 @@ impl DueEntriesSender {
                         observer.on_records_lost(slot)?;
                     }
                 }
-                &schedule.counts.rejected
+                schedule.counts.lock().refused += count;
             }
             FailureAction::Defer => {
                 for (_, offset) in keys {
@@ -307,10 +293,10 @@ impl DueEntriesSender {
                 if !std::mem::replace(&mut self.has_logged_deferral, true) {
                     tracing::error!("deferred scheduled records until the next hour or the next open: {error}");
                 }
-                &schedule.counts.deferred
+                schedule.counts.lock().put_off += count;
             }
-        };
-        count.fetch_add(keys.len() as u64, Ordering::Relaxed);
+        }
+
         self.processed.extend(keys.iter().copied());
         Ok(())
     }

@@ -112,7 +112,7 @@ mod tests {
         assert!(broker.cancel_scheduled(cancelled).unwrap());
         let visits = || {
             let mut count = 0;
-            let report = broker.engine().schedule.scan(&|topic| topic == "own", |_| count += 1).unwrap();
+            let report = broker.engine().schedule.scan(&|topic| topic == "own", &mut |_| count += 1).unwrap();
             assert!(report.cancelled.contains(&cancelled));
             count
         };

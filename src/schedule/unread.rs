@@ -23,10 +23,9 @@ struct UnreadSlot {
 impl UnreadSlots {
     /// Returns the result of a scan that could read nothing.
     pub(super) fn all(error: Error) -> Self {
-        UnreadSlots {
-            slots: vec![UnreadSlot { number: 0, earliest_due_time: Timestamp::MIN, error }],
-            truncations: Vec::new(),
-        }
+        let mut unread = UnreadSlots::default();
+        unread.add(0, true, 0, error);
+        unread
     }
 
     /// Adds a slot. `may_have_due_entries` says whether it can hold entries that are due at `now`.

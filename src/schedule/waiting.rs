@@ -13,9 +13,9 @@ pub(super) const MAX_ENTRIES_IN_MEMORY: Cap<usize> = Cap::new(4 << 20, 4);
 
 /// An in-memory index of the current hour's unsent scheduled records. If there are too many, those with the latest due
 /// times are evicted, and are found again later by rereading the hour's partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct UnsentEntries {
-    max_entries: usize,
+    pub(super) max_entries: usize,
     by_due_time: BinaryHeap<Reverse<DueTimeAndOffset>>,
     /// The due time of each record that was added after the timing wheel had already passed that time, keyed by offset.
     added_after_due_time: BTreeMap<Offset, Timestamp>,
@@ -27,13 +27,7 @@ pub(super) struct UnsentEntries {
 
 impl UnsentEntries {
     pub(super) fn new(max_entries: usize) -> Self {
-        UnsentEntries {
-            max_entries,
-            by_due_time: BinaryHeap::new(),
-            added_after_due_time: BTreeMap::new(),
-            cancelled: BTreeSet::new(),
-            first_evicted_key: None,
-        }
+        UnsentEntries { max_entries, ..UnsentEntries::default() }
     }
 
     pub(super) fn add(&mut self, key: DueTimeAndOffset) {

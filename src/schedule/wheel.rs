@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
 use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
-use super::sending::{DueEntriesSender, FailureAction};
+use super::sending::{DueEntriesSender, FailureAction, SendContext};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
-use crate::sync::{Arc, Ordering};
+use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
 use crate::types::{Offset, Timestamp};
 
@@ -42,7 +42,7 @@ const MAX_MOVED_ENTRIES_PER_BATCH: Cap<usize> = Cap::new(32, 2);
 /// The first delay after a full store has refused due records. It grows while none can be sent.
 const SPACE_RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TimingWheel {
     progress: WheelProgress,
     /// Whether the hour in `progress` is only a guess, because the wheel has never committed its progress. The wheel
@@ -74,7 +74,6 @@ pub(super) struct TimingWheel {
     /// How many times the timing wheel has sent a set of due records. It varies the partition that records without a
     /// key are sent to.
     send_count: usize,
-    max_entries_in_memory: usize,
     /// Whether the progress cannot be committed until the next open. The sent records then show that open what was sent.
     has_progress_failed: bool,
     /// The last delay for a full store and the number of records that were sent before it, until the wheel has caught up.
@@ -108,28 +107,13 @@ impl TimingWheel {
             progress: last_commit.unwrap_or(WheelProgress::at_start_of_hour(first)),
             is_start_hour_provisional: last_commit.is_none(),
             last_commit,
-            last_commit_at: None,
-            records_sent_since_commit: 0,
-            slot_read_offset: None,
-            slot_read_target_offset: 0,
-            cancellation_search_offset: 0,
             unsent: UnsentEntries::new(MAX_ENTRIES_IN_MEMORY.get()),
-            sending: None,
-            has_entries_for_later_revolution: false,
-            hour_rollover: None,
-            unsynced_move_targets: Vec::new(),
-            visits: None,
-            send_count: 0,
-            max_entries_in_memory: MAX_ENTRIES_IN_MEMORY.get(),
-            has_progress_failed: false,
-            space_retry: None,
-            sent_at_last_report: None,
+            ..TimingWheel::default()
         }
     }
 
     #[cfg(all(test, feature = "simulation"))]
     pub(super) fn set_max_entries_in_memory(&mut self, entries: usize) {
-        self.max_entries_in_memory = entries;
         self.unsent = UnsentEntries::new(entries);
     }
 
@@ -178,7 +162,7 @@ impl TimingWheel {
 
     /// Lets a full store free the sent entries. That reads the whole slot, so it waits until they are a noticeable part of it.
     fn report_sent_entries(&mut self, schedule: &Schedule) {
-        let sent = schedule.counts.sent.load(Ordering::Relaxed);
+        let sent = schedule.counts.lock().sent;
         if self.sent_at_last_report.is_none_or(|before| self.unsent.len() as u64 / 8 < sent - before) {
             self.sent_at_last_report = Some(sent);
             schedule.on_entries_sent(wheel_slot_of_hour(self.progress.hour));
@@ -188,7 +172,7 @@ impl TimingWheel {
     /// Asks the cleaner to free the space of finished jobs, and returns the delay until the next attempt. In a full store, a queue gets its
     /// next batch only after the last one is freed, so a fixed delay would limit the rate of its workers.
     fn request_space(&mut self, schedule: &Schedule) -> Duration {
-        let sent = schedule.counts.sent.load(Ordering::Relaxed);
+        let sent = schedule.counts.lock().sent;
         let delay = match self.space_retry {
             Some((delay, sent_before)) if sent_before == sent => (delay + delay / 2).min(CLOCK_CHECK_INTERVAL),
             _ => SPACE_RETRY_DELAY_MIN,
@@ -207,7 +191,7 @@ impl TimingWheel {
         is_stuck.then(|| {
             Error::illegal_state(format!(
                 "newly scheduled records may be late: {} others wait for a time that the clock had passed before it was set back",
-                self.max_entries_in_memory
+                self.unsent.max_entries
             ))
         })
     }
@@ -254,7 +238,8 @@ impl TimingWheel {
     fn continue_sending(&mut self, schedule: &Schedule, slot: &Arc<Partition>, next: Hour) -> Result<bool> {
         if let Some(sending) = &mut self.sending {
             // A wheel that is behind must not copy deferred entries once for each hour that it catches up.
-            sending.send_and_sync(schedule, slot, &self.unsent, next.max(hour_of(schedule.clock.now())))?;
+            let next_hour = next.max(hour_of(schedule.clock.now()));
+            sending.send_and_sync(SendContext { schedule, wheel_slot: slot, next_hour }, &self.unsent)?;
             if !sending.has_unsent() {
                 self.progress = sending.wheel_progress_when_done;
                 self.sending = None;
@@ -392,7 +377,7 @@ impl TimingWheel {
             visits.retain(|visit| visit.slot.name().partition() != wheel_slot_of_hour(hour));
         }
         (self.slot_read_offset, self.slot_read_target_offset, self.cancellation_search_offset) = (None, 0, 0);
-        self.unsent = UnsentEntries::new(self.max_entries_in_memory);
+        self.unsent = UnsentEntries::new(self.unsent.max_entries);
         (self.has_entries_for_later_revolution, self.hour_rollover) = (false, None);
     }
 

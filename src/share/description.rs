@@ -230,35 +230,26 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
     let now = share.now();
     let mut state = share.state.lock();
     let _ = share.advance_to_log_start(&mut state);
-    let DeliveryCounters { acquired, accepted, released, rejected, expired, dead_letters, processing_time: in_hand } =
-        state.counters;
-    let ended = accepted + released + rejected;
     let mut description = SharePartitionDescription {
         is_held_up: state.is_at_capacity(share.group.rules().as_deref()),
         dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
         backlog: share.partition.known_high_watermark().ok().map(|log_end| share.backlog_below(&state, log_end)),
         lost: state.deleted_unfinished_count,
-        acquired,
-        accepted,
-        released,
-        rejected,
-        expired,
-        dead_letters,
-        mean_time_in_hand: in_hand.checked_div(ended).map(Duration::from_micros),
-        ..describe_state(&share.partition, &state.in_flight, now)
+        ..describe_state(&share.partition, &state.in_flight, state.counters, now)
     };
     drop(state); // the record may have to be read from disk
     description.oldest = oldest_record_timestamp(&share.partition, description.start);
     description
 }
 
-/// Describes the delivery state of a share-partition. Statistics that only a running broker has, such as the
-/// number of deliveries since it was opened, are left at zero.
+/// Describes the delivery state of a share-partition. The other facts that only a running broker has are left empty.
 pub(super) fn describe_state(
     partition: &Partition,
     in_flight: &InFlightRecords,
+    counters: DeliveryCounters,
     now: Micros,
 ) -> SharePartitionDescription {
+    let ended = counters.accepted + counters.released + counters.rejected;
     let (start, end) = (in_flight.start(), in_flight.end());
     let log_end = partition.known_high_watermark().ok();
     let next_due = if in_flight.has_due_retry() { Some(0) } else { in_flight.next_retry_time() };
@@ -275,13 +266,13 @@ pub(super) fn describe_state(
         next_due: next_due.map(|until| duration_between(until, now)),
         oldest: None,
         lost: 0,
-        acquired: 0,
-        accepted: 0,
-        released: 0,
-        rejected: 0,
-        expired: 0,
-        dead_letters: 0,
-        mean_time_in_hand: None,
+        acquired: counters.acquired,
+        accepted: counters.accepted,
+        released: counters.released,
+        rejected: counters.rejected,
+        expired: counters.expired,
+        dead_letters: counters.dead_letters,
+        mean_time_in_hand: counters.processing_time.checked_div(ended).map(Duration::from_micros),
     }
 }
 

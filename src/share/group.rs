@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::in_flight::{ClockReading, InFlightRecords, Micros};
+use super::in_flight::{DeliveryTime, InFlightRecords, Micros};
 use super::isolation::PoisonRecordIsolation;
 use super::partition::{SharePartition, micros};
 use super::queue::{QueueRegistry, RateLimiter};
 use super::settings::rules::GroupRules;
 use super::settings::stored::StoredSettings;
-use super::state::log::{SnapshotContent, StateLog, StateWriter};
-use super::state::record::StateKey;
+use super::state::log::{StateLog, StateWriter};
+use super::state::record::{StateKey, Update};
 use super::wakeups::{DeferredWakeups, PendingRuleChangeWrite};
 use crate::clock::Clock;
 use crate::collections::RandomState;
@@ -58,8 +58,8 @@ impl ShareContext {
         micros(instant.saturating_duration_since(self.opened_at))
     }
 
-    pub(super) fn read_clocks(&self) -> ClockReading {
-        ClockReading { monotonic: self.micros_since_open(self.clock.instant()), wall: self.clock.now() }
+    pub(super) fn read_clocks(&self) -> DeliveryTime {
+        DeliveryTime { monotonic: self.micros_since_open(self.clock.instant()), wall: self.clock.now() }
     }
 
     pub(super) fn to_instant(&self, at: Micros) -> Instant {
@@ -363,7 +363,7 @@ impl ShareGroup {
     }
 
     /// Removes and returns the share-partitions that match the predicate, including those whose deletion has failed.
-    pub(super) fn remove_matching(&self, predicate: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
+    pub(super) fn remove_matching(&self, predicate: &dyn Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
         let mut removed: Vec<_> = self.undeleted_partitions.lock().extract_if(.., |share| predicate(share)).collect();
         let mut partitions = self.partitions.write();
         let matching: Vec<_> = partitions.iter().filter(|(_, share)| predicate(share)).map(|(key, _)| *key).collect();
@@ -430,7 +430,7 @@ impl ShareGroup {
             let (log, progress) =
                 (self.context.state_log.partition(&key)?, self.context.state_log.initial_epochs(&key));
             let mut writer = StateWriter::new(key, log, progress);
-            writer.append_snapshot(SnapshotContent::starting_at(start), false, self.context.clock.now())?;
+            writer.append_snapshot(Update::starting_at(start), false, self.context.clock.now())?;
             let share = SharePartition::new(self, Arc::clone(partition), writer, InFlightRecords::new(start));
             let log = partition.log()?;
             self.insert(Arc::clone(&share));

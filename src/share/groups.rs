@@ -10,7 +10,7 @@ use super::partition::SharePartition;
 use super::queue::{Priority, QueueRegistry, RateLimit};
 use super::retention::ShareRetention;
 use super::settings::stored::StoredSettings;
-use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
+use super::state::log::{StateLog, StateWriter, StoredState};
 use super::state::record::{StateKey, Update};
 use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
@@ -125,7 +125,7 @@ impl ShareGroups {
         }
         in_flight.hold_lent_records(&stored.ranges(), partition.log_end().unwrap_or(0), now.monotonic);
         if lost_from.is_some() {
-            let end = writer.append_snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
+            let end = writer.append_snapshot(Update::capture(&in_flight, now), false, now.wall)?;
             written.push((Arc::clone(&writer.log), end));
         }
         self.resume_rate_limit(&group, &stored, &mut writer, now.wall);
@@ -191,6 +191,16 @@ impl ShareGroups {
         self.groups.lock().values().cloned().collect()
     }
 
+    /// Returns the share-partitions of all groups.
+    pub(super) fn all_partitions(&self) -> Vec<Arc<SharePartition>> {
+        self.all().iter().flat_map(|group| group.share_partitions()).collect()
+    }
+
+    /// Returns the share-partitions of the group `name`, if it is loaded.
+    pub(super) fn partitions_of(&self, name: &str) -> Vec<Arc<SharePartition>> {
+        self.find(name).map(|group| group.share_partitions()).unwrap_or_default()
+    }
+
     /// Adds a member to its group, and creates the group if it does not exist. The call that creates the group waits
     /// until its record is as durable as `offsets.topic.durability` requires.
     ///
@@ -240,21 +250,16 @@ impl ShareGroups {
     /// Returns the number of unfinished jobs in the topics of a queue. The time depends only on the number of partitions.
     pub(crate) fn queue_backlog(&self, name: &str) -> Result<u64> {
         let group = self.existing_group(name)?;
-        Priority::ALL.iter().map(|priority| self.topic_backlog(&group, &priority.topic_of(name))).sum()
+        Priority::ALL.iter().map(|priority| self.topic_backlog(&group.name, &priority.topic_of(name))).sum()
     }
 
-    fn topic_backlog(&self, group: &ShareGroup, topic: &str) -> Result<u64> {
+    fn topic_backlog(&self, group: &str, topic: &str) -> Result<u64> {
         let Some(topic) = self.context.topics.find(topic)? else { return Ok(0) };
         let mut backlog = 0;
         for partition in topic.partitions() {
-            let len = match group.find(partition) {
-                Some(share) => share.backlog(),
-                // The partition was added recently, and the group has no state for it yet. The group will start at its
-                // first record, so all of its records belong to the backlog.
-                None => self
-                    .check_state_not_lost(&group.name, partition)
-                    .and_then(|()| Ok(partition.known_high_watermark()? - partition.log_start()?)),
-            };
+            // A group without state for a new partition will start at its first record.
+            let all = || Ok(partition.known_high_watermark()? - partition.log_start()?);
+            let len = self.share_partition(group, partition).and_then(|it| it.map_or_else(all, |it| it.backlog()));
             backlog += none_if_unknown(len)?.unwrap_or(0).max(0).unsigned_abs();
         }
         Ok(backlog)
@@ -302,8 +307,7 @@ impl ShareGroups {
                 share.check_job_state_is_loaded()?; // or the skipped jobs would count as done
                 share.queue.as_ref().map_or(Ok(()), |_| partition.announce_deletion(*offset))?;
                 let mut writer = share.writer.lock();
-                let end =
-                    writer.append_snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;
+                let end = writer.append_snapshot(Update::starting_at(*offset), true, self.context.clock.now())?;
                 written.push((Arc::clone(&writer.log), end));
                 share.reset_to(*offset)?;
                 share.partition.log()?.on_share_group_start(*offset);
@@ -339,7 +343,7 @@ impl ShareGroups {
     #[cfg(feature = "kafka")]
     pub(crate) fn start_offsets(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
         let lost = self.partitions_with_lost_state(name).into_iter().map(|partition| (partition, 0));
-        let shares = self.find(name).map(|group| group.share_partitions()).unwrap_or_default();
+        let shares = self.partitions_of(name);
         lost.chain(shares.iter().map(|share| (share.name().clone(), share.state.lock().in_flight.start()))).collect()
     }
 
@@ -370,16 +374,12 @@ impl ShareGroups {
     /// Returns the groups that may have another dead-letter topic than the default, each with that topic.
     pub(crate) fn chosen_dead_letter_topics(&self) -> Vec<(String, String)> {
         let is_default = |group: &str, topic: &str| topic.strip_prefix("dlq.") == Some(group);
-        let has_own = |group: &&Arc<ShareGroup>| {
-            group
-                .borrow_rules()
-                .as_ref()
-                .and_then(|rules| rules.dead_letter_topic.as_ref())
-                .is_some_and(|it| !is_default(&group.name, it))
-        };
         let mut names =
             self.context.settings.read(&self.context).map(|it| it.groups_with_dead_letter_topic()).unwrap_or_default();
-        names.extend(self.all().iter().filter(has_own).map(|group| group.name.to_string()));
+        for group in self.all() {
+            let topic = group.rules().and_then(|rules| rules.dead_letter_topic.clone());
+            names.extend(topic.filter(|topic| !is_default(&group.name, topic)).map(|_| group.name.to_string()));
+        }
         names.retain(|name| self.is_share_group(name));
         names.into_iter().filter_map(|name| self.dead_letter_topic(&name).ok()?.map(|topic| (name, topic))).collect()
     }
@@ -397,7 +397,7 @@ impl ShareGroups {
             |key: &StateKey| listed.iter().any(|it| it.topic_id == key.topic_id && matches(key, &it.name));
         self.context.state_log.delete_preserved_states(is_of_topic, self.context.clock.now())?;
         self.context.state_log.clear_lost_states(matches);
-        self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)?;
+        self.delete_share_partitions(&guard.group, &|share| share.partition.name().topic() == topic)?;
         self.context.state_log.sync_replayed_records()?;
         guard.group.write_topics_with_share_state() // always, because a failed call may have cleared the lost states
     }
@@ -411,7 +411,7 @@ impl ShareGroups {
         let name = &*Arc::clone(&guard.group.name);
         self.context.state_log.check_deletable(|key, _| key.group == name)?;
         self.context.state_log.delete_preserved_states(|key| key.group == name, self.context.clock.now())?;
-        self.delete_share_partitions(&guard.group, |_| true)?;
+        self.delete_share_partitions(&guard.group, &|_| true)?;
         self.context.state_log.sync_replayed_records()?;
         self.context.coordinator.delete_share_group(name)?;
         self.context.state_log.clear_lost_states(|key, _| key.group == name);
@@ -425,7 +425,7 @@ impl ShareGroups {
         let is_deleted =
             |share: &SharePartition| share.partition.name().topic() == topic && share.partition.check_exists().is_err();
         self.context.queues.remove_deleted(&self.context.topics, topic);
-        self.all().iter().try_for_each(|group| self.delete_share_partitions(group, is_deleted))?;
+        self.all().iter().try_for_each(|group| self.delete_share_partitions(group, &is_deleted))?;
         // A group whose state is not loaded still lists the topic, and would later report its files as missing.
         self.context.state_log.clear_lost_states(|_, name| name == topic);
         for (group, listed) in self.context.coordinator.topics_with_share_state_by_group() {
@@ -436,11 +436,7 @@ impl ShareGroups {
         Ok(())
     }
 
-    fn delete_share_partitions(
-        &self,
-        group: &Arc<ShareGroup>,
-        predicate: impl Fn(&SharePartition) -> bool,
-    ) -> Result<()> {
+    fn delete_share_partitions(&self, group: &ShareGroup, predicate: &dyn Fn(&SharePartition) -> bool) -> Result<()> {
         let removed = group.remove_matching(predicate);
         if removed.is_empty() {
             return Ok(());
@@ -455,7 +451,7 @@ impl ShareGroups {
     }
 
     /// Writes and syncs the tombstones of share-partitions that were removed from `group`.
-    fn delete_stored_state(&self, group: &Arc<ShareGroup>, removed: &[Arc<SharePartition>]) -> Result<()> {
+    fn delete_stored_state(&self, group: &ShareGroup, removed: &[Arc<SharePartition>]) -> Result<()> {
         let mut written = Vec::new();
         for share in removed {
             let mut writer = share.writer.lock();
@@ -468,7 +464,7 @@ impl ShareGroups {
 
     /// Releases the acquired records that are not lent, when the broker closes. These deliveries do not count towards the delivery limit.
     pub(crate) fn close(&self) {
-        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
+        for share in self.all_partitions() {
             if let Err(error) = share.close() {
                 tracing::warn!(
                     "cannot release the acquired records of a share group on close; their deliveries count towards \
@@ -487,7 +483,7 @@ impl Drop for ShareGroups {
     /// Breaks the reference cycle between each group and its share-partitions.
     fn drop(&mut self) {
         for group in self.all() {
-            group.remove_matching(|_| true);
+            group.remove_matching(&|_| true);
         }
     }
 }
@@ -496,9 +492,7 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
     if let Some(topic) = config.get_dead_letter_topic()
         && check_topic_name(&topic).is_err()
     {
-        let (key, expected) =
-            ("errors.deadletterqueue.topic.name".to_owned(), "a valid topic name, or an empty string");
-        return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
+        return Err(invalid_config(DEAD_LETTER_TOPIC_KEY, &topic, "a valid topic name, or an empty string"));
     }
     Ok(())
 }
@@ -507,6 +501,13 @@ pub(super) fn missing_topic_error(group: &str, name: &str) -> Error {
     Error::storage(format!(
         "the files of topic {name} are missing: restore them, or delete its offsets in the share group {group}"
     ))
+}
+
+/// The setting that names the group's dead-letter topic.
+pub(crate) const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+
+pub(super) fn invalid_config(key: &str, value: &str, expected: &'static str) -> Error {
+    Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }
 
 #[cfg(test)]

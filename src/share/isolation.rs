@@ -8,6 +8,7 @@ use super::attempts::{Blame, search_time};
 use super::group::ShareGroup;
 use super::groups::ShareGroups;
 use super::in_flight::Micros;
+use super::partition::micros;
 use crate::sync::{Arc, AtomicBool, LeafMutex, Ordering};
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
@@ -32,11 +33,6 @@ struct Search {
     is_superseded: bool,
 }
 
-/// Returns the time limit for a record with `crash_count` exemptions.
-fn time_limit(crash_count: i16) -> Micros {
-    Micros::try_from(search_time(crash_count).as_micros()).unwrap_or(Micros::MAX)
-}
-
 #[derive(Debug)]
 struct OtherGroupsPause {
     pausing_group: Arc<str>,
@@ -50,7 +46,7 @@ impl PoisonRecordIsolation {
     /// Returns when a suspect with `crash_count` exemptions is no longer kept apart, or `None` before the search has started.
     pub(super) fn search_end(&self, crash_count: i16) -> Option<Micros> {
         let search = self.search.lock().filter(|search| !search.is_superseded)?;
-        Some(search.started_at.saturating_add(time_limit(crash_count)))
+        Some(search.started_at.saturating_add(micros(search_time(crash_count))))
     }
 
     pub(super) fn on_suspect_delivered(&self, now: Micros) {
@@ -64,7 +60,7 @@ impl PoisonRecordIsolation {
     pub(super) fn on_worker_crashed(&self, now: Micros, crash_count: i16) -> bool {
         self.search.lock().as_mut().is_some_and(|search| {
             search.is_superseded = true;
-            search.started_at.saturating_add(time_limit(crash_count)) <= now
+            search.started_at.saturating_add(micros(search_time(crash_count))) <= now
         })
     }
 
@@ -85,7 +81,7 @@ impl PoisonRecordIsolation {
     ///
     /// The caller must not hold a state lock.
     pub(super) fn pause_other_groups(&self, group: &ShareGroup, crash_count: i16, now: Micros) -> (bool, Micros) {
-        let until = self.search_end(crash_count).unwrap_or(now.saturating_add(time_limit(crash_count)));
+        let until = self.search_end(crash_count).unwrap_or(now.saturating_add(micros(search_time(crash_count))));
         let start = |pause: &mut Option<OtherGroupsPause>, is_poison_record_delivered| {
             *pause =
                 Some(OtherGroupsPause { pausing_group: Arc::clone(&group.name), until, is_poison_record_delivered });
@@ -146,30 +142,27 @@ impl PoisonRecordIsolation {
 }
 
 fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
-    let groups = group.context.state_log.share_groups().map(|groups| groups.all()).unwrap_or_default();
-    let mut shares = groups.iter().filter(|other| other.name != group.name).flat_map(|other| other.share_partitions());
-    shares.any(|share| 0 < share.state.lock().in_flight.acquired_count())
+    let shares = group.context.state_log.share_groups().map(|groups| groups.all_partitions()).unwrap_or_default();
+    shares.iter().any(|share| share.group.name != group.name && 0 < share.state.lock().in_flight.acquired_count())
 }
 
 impl ShareGroups {
     /// Stops counting the deliveries that the last crash interrupted towards the delivery limit, if several groups had
     /// records in flight, or a suspect ran beside others. In that case it is unknown which record caused the crash. Called once, when the broker opens.
     pub(super) fn exempt_deliveries_after_multi_group_crash(&self) {
-        let mut affected = self.all();
-        affected.retain(|group| {
-            group
-                .share_partitions()
-                .iter()
-                .any(|share| share.state.lock().in_flight.has_unexempted_crash_interruptions())
-        });
-        let has_unisolated_suspect = |group: &Arc<ShareGroup>| {
-            let shares = group.share_partitions();
-            let interrupted: i64 =
-                shares.iter().map(|share| share.state.lock().in_flight.crash_interrupted_count()).sum();
-            1 < interrupted
-                && shares.iter().any(|share| share.state.lock().in_flight.has_interrupted_unisolated_suspect())
-        };
-        if Blame::of_process(affected.len(), affected.iter().any(has_unisolated_suspect)) == Blame::Culprit {
+        let (mut affected, mut has_unisolated_suspect) = (Vec::new(), false);
+        for group in self.all() {
+            let (mut is_affected, mut interrupted, mut has_suspect) = (false, 0, false);
+            for share in group.share_partitions() {
+                let in_flight = &share.state.lock().in_flight;
+                is_affected |= in_flight.has_unexempted_crash_interruptions();
+                interrupted += in_flight.crash_interrupted_count();
+                has_suspect |= in_flight.has_interrupted_unisolated_suspect();
+            }
+            has_unisolated_suspect |= has_suspect && 1 < interrupted;
+            affected.extend(is_affected.then_some(group));
+        }
+        if Blame::of_process(affected.len(), has_unisolated_suspect) == Blame::Culprit {
             return;
         }
         for share in affected.iter().flat_map(|group| group.share_partitions()) {

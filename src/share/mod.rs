@@ -59,7 +59,7 @@ pub(crate) use partition::{
 };
 pub(crate) use queue::{
     ATTEMPTS_HEADER, Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent,
-    QueueObserver, RecordEnd, has_job_headers, parse_attempts,
+    QueueObserver, RecordEnd, has_job_headers, job_header, parse_attempts,
 };
 pub use queue::{Priority, Wait, WaitReason};
 pub(crate) use read_only::{

@@ -9,7 +9,7 @@ use super::description::{
     describe_state, oldest_record_timestamp,
 };
 use super::groups::missing_topic_error;
-use super::in_flight::{ClockReading, InFlightRecords, RecordProgress, UnfinishedOffsets};
+use super::in_flight::{DeliveryTime, InFlightRecords, RecordProgress, UnfinishedOffsets};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
 use crate::collections::HashMap;
@@ -25,11 +25,7 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 ///
 /// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
 pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Result<ShareGroupDescription> {
-    let recorded = GroupsSnapshot::read_one(layout, group)?;
-    let shared = recorded.topics_with_share_state(group)?;
-    let states = StoredStates::read(layout, |key| key.group == group)?;
-    states.check_state_not_lost(group, shared)?;
-    describe(layout, group, shared, states.of_group(group), &layout.topic_names_by_id()?)
+    StoredShareGroups::read_one(layout, group)?.describe(layout, group, &layout.topic_names_by_id()?)
 }
 
 pub(crate) fn is_stored_share_group(layout: &DirectoryLayout, name: &str) -> Result<bool> {
@@ -42,38 +38,8 @@ pub(crate) fn is_stored_share_group(layout: &DirectoryLayout, name: &str) -> Res
 ///
 /// Fails if the stored state of any group cannot be read.
 pub(crate) fn describe_all_stored_groups(layout: &DirectoryLayout) -> Result<Vec<ShareGroupDescription>> {
-    let recorded = GroupsSnapshot::read_all(layout)?;
-    let (states, names) = (StoredStates::read(layout, |_| true)?, layout.topic_names_by_id()?);
-    let describe = |group: String| {
-        let shared = recorded.topics_with_share_state(&group)?;
-        states.check_state_not_lost(&group, shared)?;
-        describe(layout, &group, shared, states.of_group(&group), &names)
-    };
-    recorded.share_groups().into_iter().map(describe).collect()
-}
-
-fn describe(
-    layout: &DirectoryLayout,
-    group: &str,
-    topics: &[TopicWithShareState],
-    states: &[(StateKey, StoredState)],
-    names: &HashMap<Uuid, Arc<str>>,
-) -> Result<ShareGroupDescription> {
-    for topic in topics.iter().filter(|topic| !names.contains_key(&topic.topic_id)) {
-        none_if_unknown(layout.describe(&topic.name))?; // `names` lacks unreadable topics as well as deleted ones
-    }
-    let mut partitions = Vec::new();
-    for (key, stored) in states {
-        let Some(topic) = names.get(&key.topic_id) else { continue }; // the topic was deleted
-        let partition = layout.open_read_only(&TopicPartition::new(topic.as_ref(), key.partition));
-        if let Some(partition) = none_if_unknown(partition)? {
-            partitions.push(describe_stored_partition(layout, &partition, stored)?);
-        }
-    }
-    partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
-    let (group, protocol_type) = (group.to_owned(), SHARE_PROTOCOL_TYPE.to_owned());
-    let listing = GroupListing { group, protocol_type, state: GroupState::Unknown };
-    Ok(ShareGroupDescription { listing, members: Vec::new(), partitions })
+    let (groups, names) = (StoredShareGroups::read(layout)?, layout.topic_names_by_id()?);
+    groups.names().iter().map(|group| groups.describe(layout, group, &names)).collect()
 }
 
 /// The offsets that a share group has not finished in one partition, according to its stored state.
@@ -95,9 +61,7 @@ impl UnfinishedRecords {
     ///
     /// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
     pub(crate) fn read(layout: &DirectoryLayout, group: &str, partition: &Partition) -> Result<Self> {
-        let recorded = GroupsSnapshot::read_one(layout, group)?;
-        let states = StoredStates::read(layout, |key| key.group == group)?;
-        states.check_state_not_lost(group, recorded.topics_with_share_state(group)?)?;
+        let states = StoredShareGroups::read_one(layout, group)?;
         let (names, name) = (layout.topic_names_by_id()?, partition.name());
         let is_for_partition = |key: &StateKey| {
             names.get(&key.topic_id).is_some_and(|topic| **topic == *name.topic()) && key.partition == name.partition()
@@ -109,7 +73,7 @@ impl UnfinishedRecords {
     fn from_stored(layout: &DirectoryLayout, partition: &Partition, stored: Option<&StoredState>) -> Result<Self> {
         let log_start = partition.log_start()?;
         let Some(stored) = stored else { return Ok(UnfinishedRecords::all_from(log_start)) };
-        let now = ClockReading { monotonic: 0, wall: layout.clock.now() };
+        let now = DeliveryTime { monotonic: 0, wall: layout.clock.now() };
         let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         let has_deleted_records = 0 < in_flight.advance_start(log_start);
         Ok(UnfinishedRecords { in_flight, has_deleted_records })
@@ -126,7 +90,7 @@ impl UnfinishedRecords {
 
     /// Returns the state of the record at `offset`, given the time at which the group's state was read.
     pub(crate) fn progress_of(&self, offset: Offset, read_at: Timestamp) -> RecordProgress {
-        self.in_flight.progress_of(offset, ClockReading { monotonic: 0, wall: read_at })
+        self.in_flight.progress_of(offset, DeliveryTime { monotonic: 0, wall: read_at })
     }
 
     pub(crate) fn describe(&self) -> Vec<ShareRecordDescription> {
@@ -135,22 +99,55 @@ impl UnfinishedRecords {
 
     /// Returns the first unfinished offset at or after `from`.
     pub(crate) fn next_unfinished_offset(&self, from: Offset) -> Offset {
-        self.in_flight.first_unfinished_range_from(from).map_or(self.in_flight.end().max(from), |(first, _)| first)
+        self.in_flight.next_unfinished_offset(from)
     }
 }
 
-/// The stored state of all share groups.
+/// The stored state of all share groups, or of one.
 pub(crate) struct StoredShareGroups<'a> {
     recorded: GroupsSnapshot<'a>,
-    states: StoredStates,
+    /// The states of each group's share-partitions.
+    by_group: HashMap<String, Vec<(StateKey, StoredState)>>,
+    /// The corrupt partitions of the state topic, with their errors.
+    errors_by_corrupt_partition: BTreeMap<i32, Error>,
+    partition_count: i32,
 }
 
 impl<'a> StoredShareGroups<'a> {
     pub(crate) fn read(layout: &'a DirectoryLayout) -> Result<Self> {
-        Ok(StoredShareGroups {
-            recorded: GroupsSnapshot::read_all(layout)?,
-            states: StoredStates::read(layout, |_| true)?,
-        })
+        StoredShareGroups::read_states(layout, GroupsSnapshot::read_all(layout)?, None)
+    }
+
+    /// Fails unless `group` exists, and all its state is known.
+    fn read_one(layout: &'a DirectoryLayout, group: &str) -> Result<Self> {
+        let groups = StoredShareGroups::read_states(layout, GroupsSnapshot::read_one(layout, group)?, Some(group))?;
+        groups.check_state_not_lost(group, groups.recorded.topics_with_share_state(group)?)?;
+        Ok(groups)
+    }
+
+    fn describe(
+        &self,
+        layout: &DirectoryLayout,
+        group: &str,
+        names: &HashMap<Uuid, Arc<str>>,
+    ) -> Result<ShareGroupDescription> {
+        let topics = self.recorded.topics_with_share_state(group)?;
+        self.check_state_not_lost(group, topics)?;
+        for topic in topics.iter().filter(|topic| !names.contains_key(&topic.topic_id)) {
+            none_if_unknown(layout.describe(&topic.name))?; // `names` lacks unreadable topics as well as deleted ones
+        }
+        let mut partitions = Vec::new();
+        for (key, stored) in self.of_group(group) {
+            let Some(topic) = names.get(&key.topic_id) else { continue }; // the topic was deleted
+            let partition = layout.open_read_only(&TopicPartition::new(topic.as_ref(), key.partition));
+            if let Some(partition) = none_if_unknown(partition)? {
+                partitions.push(describe_stored_partition(layout, &partition, stored)?);
+            }
+        }
+        partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
+        let (group, protocol_type) = (group.to_owned(), SHARE_PROTOCOL_TYPE.to_owned());
+        let listing = GroupListing { group, protocol_type, state: GroupState::Unknown };
+        Ok(ShareGroupDescription { listing, members: Vec::new(), partitions })
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
@@ -159,7 +156,7 @@ impl<'a> StoredShareGroups<'a> {
 
     /// Fails if `group` has state for the topic `name`, which does not exist. A deletion would have removed that state.
     pub(crate) fn check_topic_not_missing(&self, group: &str, name: &str) -> Result<()> {
-        let states = self.states.of_group(group);
+        let states = self.of_group(group);
         if states.is_empty() {
             return Ok(());
         }
@@ -181,41 +178,29 @@ impl<'a> StoredShareGroups<'a> {
         topic_id: Uuid,
         partition: &Partition,
     ) -> Result<UnfinishedRecords> {
-        self.states.check_state_not_lost(group, self.recorded.topics_with_share_state(group).unwrap_or_default())?;
+        self.check_state_not_lost(group, self.recorded.topics_with_share_state(group).unwrap_or_default())?;
         let is_for_partition =
             |key: &StateKey| key.topic_id == topic_id && key.partition == partition.name().partition();
-        let stored = self.states.of_group(group).iter().find(|(key, _)| is_for_partition(key));
+        let stored = self.of_group(group).iter().find(|(key, _)| is_for_partition(key));
         UnfinishedRecords::from_stored(layout, partition, stored.map(|(_, stored)| stored))
     }
-}
 
-/// The share-partition states that were read from the state topic.
-#[derive(Default)]
-struct StoredStates {
-    /// The states of each group's share-partitions.
-    by_group: HashMap<String, Vec<(StateKey, StoredState)>>,
-    /// The corrupt partitions of the state topic, with their errors.
-    errors_by_corrupt_partition: BTreeMap<i32, Error>,
-    partition_count: i32,
-}
-
-impl StoredStates {
-    fn read(layout: &DirectoryLayout, filter: impl Fn(&StateKey) -> bool) -> Result<Self> {
+    fn read_states(layout: &DirectoryLayout, recorded: GroupsSnapshot<'a>, only: Option<&str>) -> Result<Self> {
         let partition_count =
             none_if_unknown(layout.describe(SHARE_STATE_TOPIC))?.map_or(0, |topic| topic.partitions());
-        let mut states = StoredStates { partition_count, ..StoredStates::default() };
+        let (mut by_group, mut errors_by_corrupt_partition) = (HashMap::<_, Vec<_>>::default(), BTreeMap::new());
         for number in 0..partition_count {
             let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number));
             let replayed = partition.and_then(|partition| replay(&partition));
             let (found, damage) = replayed.unwrap_or_else(|error| (BTreeMap::new(), Some(error)));
-            for (key, stored) in
-                found.into_iter().filter(|(key, stored)| filter(key) && !stored.has_no_start_offset_or_ranges())
-            {
-                states.by_group.entry(key.group.clone()).or_default().push((key, stored));
+            for (key, stored) in found {
+                if only.is_none_or(|group| key.group == group) && !stored.has_no_start_offset_or_ranges() {
+                    by_group.entry(key.group.clone()).or_default().push((key, stored));
+                }
             }
-            states.errors_by_corrupt_partition.extend(damage.map(|error| (number, error)));
+            errors_by_corrupt_partition.extend(damage.map(|error| (number, error)));
         }
-        Ok(states)
+        Ok(StoredShareGroups { recorded, by_group, errors_by_corrupt_partition, partition_count })
     }
 
     /// Fails if corruption may have destroyed some of the group's state. That is the case if a partition listed in
@@ -226,11 +211,7 @@ impl StoredStates {
             return Ok(());
         }
         let known = self.of_group(group);
-        let keys = topics_with_state.iter().flat_map(|topic| {
-            let key =
-                |partition: &i32| StateKey { group: group.to_owned(), topic_id: topic.topic_id, partition: *partition };
-            topic.partitions.iter().map(key)
-        });
+        let keys = topics_with_state.iter().flat_map(|topic| StateKey::all_of(group, topic));
         let mut lost = keys.filter(|key| !known.iter().any(|(known, _)| known == key));
         let damage = lost.find_map(|key| {
             self.errors_by_corrupt_partition.get(&partition_for_group(&key.partitioning_key(), self.partition_count))
@@ -252,5 +233,6 @@ fn describe_stored_partition(
     let acquired = in_flight.crash_interrupted_count();
     let oldest = oldest_record_timestamp(partition, in_flight.start());
     let waiting = in_flight.awaiting_delivery_count() - acquired;
-    Ok(SharePartitionDescription { in_hand: acquired, waiting, oldest, ..describe_state(partition, &in_flight, 0) })
+    let described = describe_state(partition, &in_flight, Default::default(), 0);
+    Ok(SharePartitionDescription { in_hand: acquired, waiting, oldest, ..described })
 }

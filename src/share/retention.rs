@@ -3,7 +3,8 @@
 //! A record is removed only after every share group of its topic has durably finished it. A group whose state is lost has finished
 //! nothing. Space is freed at each retention check, and on demand when the disk or the store is full.
 //!
-//! No waiter is woken while `bytes_appended_at_last_reclaim` or `state_prune_lock` is locked, because a woken task may push or acknowledge a job.
+//! `bytes_appended_at_last_reclaim` and `state_prune_lock` defer wakers, because a woken task may push or acknowledge a job. Waking a
+//! queue's partition also runs the callbacks of producers, so that happens only after the unlock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -41,7 +42,7 @@ pub(super) struct ShareRetention {
     /// The total bytes that had been appended to all logs when a producer last tried to free disk space. This mutex is
     /// also held while finished records are deleted.
     bytes_appended_at_last_reclaim: Ranked<WakeDeferringMutex<Option<u64>>, { LockRank::Reclaiming as u8 }>,
-    /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
+    /// The number of live `RetainRecordsGuard`s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
     retaining_guard_count: AtomicUsize,
     /// Whether such a guard has made the last deletion omit the queues. It is written under the same mutex.
@@ -56,8 +57,10 @@ pub(super) struct ShareRetention {
 }
 
 /// Keeps finished records from being freed until it is dropped.
+#[cfg(any(test, feature = "cron"))]
 pub(crate) struct RetainRecordsGuard<'a>(&'a ShareRetention);
 
+#[cfg(any(test, feature = "cron"))]
 impl Drop for RetainRecordsGuard<'_> {
     fn drop(&mut self) {
         let mut last_reclaim = self.0.bytes_appended_at_last_reclaim.lock();
@@ -98,23 +101,16 @@ impl QueueSpace for ShareGroups {
     /// Even then, this call waits for another thread that is currently freeing space.
     #[cold]
     fn reclaim_for_writer(&self) {
-        let mut partitions_to_wake = Vec::new();
-        {
-            let _hurry = self.context.topics.pacer().hurry();
-            let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
-            let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
-            if std::mem::replace(&mut *last, appended) != appended {
-                // Ignore errors. If there is still no space, the producer reports that itself. Any other error occurs
-                // again at the next periodic retention check.
-                let _ = self.free_space(
-                    SpaceReclaimUrgency::Full,
-                    MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM.get(),
-                    &|_| true,
-                    &mut partitions_to_wake,
-                );
-            }
+        let mut queues = PartitionsToWake::default(); // dropped after the lock
+        let _hurry = self.context.topics.pacer().hurry();
+        let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
+        let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
+        if std::mem::replace(&mut *last, appended) != appended {
+            // Ignore errors. If there is still no space, the producer reports that itself. Any other error occurs
+            // again at the next periodic retention check.
+            let ranges_max = MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM.get();
+            let _ = self.free_space(SpaceReclaimUrgency::Full, ranges_max, &|_| true, &mut queues);
         }
-        wake_all_waiters(&partitions_to_wake);
     }
 
     fn delete_finished_records(
@@ -122,14 +118,10 @@ impl QueueSpace for ShareGroups {
         urgency: SpaceReclaimUrgency,
         is_included: &dyn Fn(&Log) -> bool,
     ) -> (u64, Result<()>) {
-        let mut partitions_to_wake = Vec::new();
-        let outcome = {
-            let _hurry = (urgency == SpaceReclaimUrgency::Full).then(|| self.context.topics.pacer().hurry());
-            let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
-            self.free_space(urgency, usize::MAX, is_included, &mut partitions_to_wake)
-        };
-        wake_all_waiters(&partitions_to_wake);
-        outcome
+        let mut queues = PartitionsToWake::default(); // dropped after the lock
+        let _hurry = (urgency == SpaceReclaimUrgency::Full).then(|| self.context.topics.pacer().hurry());
+        let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
+        self.free_space(urgency, usize::MAX, is_included, &mut queues)
     }
 
     fn has_omitted_queues(&self) -> bool {
@@ -137,13 +129,13 @@ impl QueueSpace for ShareGroups {
     }
 
     fn unpin_removed_segments(&self) {
-        self.all().iter().flat_map(|group| group.share_partitions()).for_each(|share| share.unpin_removed_segments());
+        self.all_partitions().iter().for_each(|share| share.unpin_removed_segments());
     }
 }
 
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped.
-    #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
+    #[cfg(any(test, feature = "cron"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let freeing = &self.retention.bytes_appended_at_last_reclaim;
         let pacer = self.context.topics.pacer();
@@ -167,15 +159,8 @@ impl ShareGroups {
     /// tries again.
     pub(crate) fn prune_superseded_state(&self) {
         let is_full = self.context.topics.disk_space_reserve().is_disk_full();
-        let mut partitions_to_wake = Vec::new();
-        {
-            let _pruning = self.retention.state_prune_lock.lock();
-            self.prune_state_partitions(
-                if is_full { SpaceReclaimUrgency::Full } else { SpaceReclaimUrgency::Routine },
-                &mut partitions_to_wake,
-            );
-        }
-        wake_all_waiters(&partitions_to_wake);
+        let _pruning = self.retention.state_prune_lock.lock();
+        self.prune_state_partitions(if is_full { SpaceReclaimUrgency::Full } else { SpaceReclaimUrgency::Routine });
     }
 
     /// Prunes the share state log if enough bytes were appended since the last pruning. Other workers block in this
@@ -186,17 +171,15 @@ impl ShareGroups {
             space.bytes_appended_at_last_prune.load(Ordering::Relaxed) + BYTES_BETWEEN_STATE_PRUNE_CHECKS.get()
                 <= topics.disk_usage().total_appended_bytes()
         };
-        let mut partitions_to_wake = Vec::new();
         if is_due() {
             let _hurry = topics.pacer().hurry();
             let _pruning = space.state_prune_lock.lock();
             if is_due() {
-                self.prune_state_partitions(SpaceReclaimUrgency::Full, &mut partitions_to_wake);
+                self.prune_state_partitions(SpaceReclaimUrgency::Full);
                 topics.disk_space_reserve().reacquire_available_space();
                 space.bytes_appended_at_last_prune.store(topics.disk_usage().total_appended_bytes(), Ordering::Relaxed);
             }
         }
-        wake_all_waiters(&partitions_to_wake);
     }
 
     /// Deletes finished records and superseded state. Adds the partitions whose waiters must be woken to `partitions_to_wake`.
@@ -205,7 +188,7 @@ impl ShareGroups {
         urgency: SpaceReclaimUrgency,
         ranges_max: usize,
         is_included: &dyn Fn(&Log) -> bool,
-        partitions_to_wake: &mut Vec<Arc<Partition>>,
+        partitions_to_wake: &mut PartitionsToWake,
     ) -> (u64, Result<()>) {
         let topics = &self.context.topics;
         // Read each partition's `share_group_reset_count` before listing the share groups. That counter increases when
@@ -221,7 +204,7 @@ impl ShareGroups {
         let (mut freed, mut outcome) =
             observer.map_or((0, Ok(())), |observer| observer.reclaim_scheduled_jobs(urgency));
         for (rewinds, queue) in queues.into_iter().filter(|(_, queue)| queue.log().is_ok_and(is_included)) {
-            let ranges = groups_by_topic.unfinished_offset_ranges(&queue, ranges_max, partitions_to_wake);
+            let ranges = groups_by_topic.unfinished_offset_ranges(&queue, ranges_max);
             let everything = || std::iter::once(0..Offset::MAX).collect();
             let mut ranges = ranges.unwrap_or_else(everything);
             ranges.extend(self.retention.retained_ranges(&queue));
@@ -231,11 +214,11 @@ impl ShareGroups {
                 Ok(bytes) => freed += bytes,
                 Err(error) => outcome = outcome.and(Err(error)),
             }
-            partitions_to_wake.push(queue);
+            partitions_to_wake.0.push(queue);
         }
         {
             let _pruning = self.retention.state_prune_lock.lock();
-            self.prune_state_partitions(urgency, partitions_to_wake);
+            self.prune_state_partitions(urgency);
         }
         topics.shrink_disk_reserve();
         topics.disk_space_reserve().reacquire_available_space();
@@ -253,7 +236,7 @@ impl ShareGroups {
         for key in self.context.state_log.lost_states().into_keys() {
             groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
         }
-        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
+        for share in self.all_partitions() {
             let (topic_id, number) = (share.partition.topic_id(), share.partition.name().partition());
             groups_by_topic.groups.entry(topic_id).or_default().insert(Arc::clone(&share.group.name));
             groups_by_topic.share_partitions.entry((topic_id, number)).or_default().push(share);
@@ -266,7 +249,7 @@ impl ShareGroups {
     ///
     /// Corrupt partitions are skipped. Deleting the corrupt data would hide from the next broker start that state was
     /// lost.
-    fn prune_state_partitions(&self, urgency: SpaceReclaimUrgency, partitions_to_wake: &mut Vec<Arc<Partition>>) {
+    fn prune_state_partitions(&self, urgency: SpaceReclaimUrgency) {
         let Ok(Some(topic)) = self.context.state_log.existing_topic() else { return };
         let is_usable = |log: &&Arc<Partition>| {
             log.has_directory() && self.context.state_log.is_state_partition_intact(log.name().partition())
@@ -299,7 +282,7 @@ impl ShareGroups {
                 if let Err(error) = self.prune_state_partition(log, urgency) {
                     tracing::warn!("cannot delete superseded share group state: {error}");
                 }
-                partitions_to_wake.push(Arc::clone(log));
+                log.wake_all();
             }
         }
     }
@@ -361,12 +344,7 @@ struct GroupsByTopic {
 
 impl GroupsByTopic {
     /// Returns the offsets that some group has not durably finished, or `None` if that is unknown.
-    fn unfinished_offset_ranges(
-        &self,
-        queue: &Partition,
-        ranges_max: usize,
-        partitions_to_wake: &mut Vec<Arc<Partition>>,
-    ) -> Option<Vec<Range<Offset>>> {
+    fn unfinished_offset_ranges(&self, queue: &Partition, ranges_max: usize) -> Option<Vec<Range<Offset>>> {
         let (topic_id, name) = (queue.topic_id(), queue.name());
         let (groups, share_partitions) =
             (self.groups.get(&topic_id)?, self.share_partitions.get(&(topic_id, name.partition()))?);
@@ -388,8 +366,9 @@ impl GroupsByTopic {
             let log = state_log.log().ok()?;
             let end = log.log_end();
             if log.durable_offset() < end {
-                partitions_to_wake.push(Arc::clone(&state_log));
-                log.sync_to(end).ok()?;
+                let synced = log.sync_to(end);
+                state_log.wake_all();
+                synced.ok()?;
             }
         }
         Some(ranges)
@@ -401,9 +380,15 @@ fn retains_dead_letters_until_handled(config: &TopicConfig) -> bool {
     config.get_retention_bytes() == Some(0) && config.clone().errors_deadletterqueue_group_enable(true) == *config
 }
 
-fn wake_all_waiters(partitions: &[Arc<Partition>]) {
-    for partition in partitions {
-        partition.wake_all();
+/// Wakes all waiters of its partitions when it is dropped.
+#[derive(Default)]
+struct PartitionsToWake(Vec<Arc<Partition>>);
+
+impl Drop for PartitionsToWake {
+    fn drop(&mut self) {
+        for partition in &self.0 {
+            partition.wake_all();
+        }
     }
 }
 

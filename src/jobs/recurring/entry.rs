@@ -113,18 +113,15 @@ impl Entry {
         Some(Entry { is_recovered: false, ..Entry::new(record, calendar) })
     }
 
-    /// Moves the progress past the occurrence `due`.
-    pub(super) fn advance_past(&mut self, due: Timestamp) {
+    /// Moves the progress past the occurrence `due`. If it `is_missed`, the entry has not lived through the time until then.
+    pub(super) fn advance_past(&mut self, due: Timestamp, is_missed: bool) {
         if let Some(calendar) = &self.calendar {
-            self.record.progress.advance_past(calendar, due);
-            (self.record.is_catching_up, self.is_unwritten) = (false, true);
-        }
-    }
-
-    /// Skips the missed occurrences up to `due`.
-    pub(super) fn skip_missed(&mut self, due: Timestamp) {
-        if let Some(calendar) = &self.calendar {
-            self.record.progress.skip_to(calendar, due);
+            let progress = &mut self.record.progress;
+            if is_missed {
+                progress.skip_to(calendar, due)
+            } else {
+                progress.advance_past(calendar, due)
+            }
             (self.record.is_catching_up, self.is_unwritten) = (false, true);
         }
     }
@@ -160,7 +157,7 @@ impl Entry {
     /// Records a pushed occurrence. `is_last` is false if more missed runs follow it.
     pub(super) fn add_occurrence(&mut self, due: Timestamp, is_last: bool, id: JobId) {
         self.add_job(id);
-        self.advance_past(due);
+        self.advance_past(due, false);
         self.record.is_catching_up = !is_last;
     }
 }
@@ -240,28 +237,19 @@ impl EntryRecord {
         for _ in 0..reader.array_count()? {
             payload.headers.push((reader.string()?.to_owned(), reader.nullable_bytes()?.map(<[u8]>::to_vec)));
         }
-        let (mut passed, mut earlier_jobs, mut is_catching_up) = (Vec::new(), Vec::new(), false);
+        let (mut passed, mut record) = (Vec::new(), EntryRecord::new(recurrence, payload, Progress::default()));
         if 0 < reader.remaining() {
             for _ in 0..reader.array_count()? {
                 passed.push(reader.i64()?..=reader.i64()?);
             }
             for _ in 0..reader.array_count()? {
-                earlier_jobs.push(read_id(&mut reader, queue)?);
+                record.earlier_jobs.push(read_id(&mut reader, queue)?);
             }
-            is_catching_up = reader.i8()? != 0;
+            record.is_catching_up = reader.i8()? != 0;
         }
         let triggered_at = (0 < reader.remaining()).then(|| reader.i64()).transpose()?;
         let progress = Progress::from_stored(next_due, last_due, passed);
-        Ok(EntryRecord {
-            recurrence,
-            payload,
-            is_paused,
-            progress,
-            last_job,
-            earlier_jobs,
-            is_catching_up,
-            triggered_at,
-        })
+        Ok(EntryRecord { is_paused, progress, last_job, triggered_at, ..record })
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) use self::entry::Payload;
 use self::progress::Progress;
 pub use self::recurrence::{MissedRuns, Recurrence};
 pub(super) use self::wait::DeclarationWaits;
-use super::headers::{RECURRING_HEADER, check_application_headers, job_header, number};
+use super::headers::{RECURRING_HEADER, check_application_headers, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
 use super::tracker::{Tracker, Wakeups, ignore_permanent_error, is_missing};
@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
 use crate::record::Record;
 use crate::schedule::{check_record_fits_topic, for_each_record};
-use crate::share::JobLocation;
+use crate::share::{JobLocation, job_header};
 use crate::sync::Arc;
 use crate::topic::{PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
@@ -275,11 +275,7 @@ impl Tracker {
         let is_overlapping = !may_overlap && self.has_unfinished_job(entry)?;
         if is_overlapping || occurrences.is_empty() {
             tracing::debug!(queue = &**self.name(), name, is_overlapping, "skipping the due runs of a recurring job");
-            if is_missed {
-                entry.skip_missed(latest)
-            } else {
-                entry.advance_past(latest)
-            }
+            entry.advance_past(latest, is_missed);
             return Ok(());
         }
         has_space.clone()?;
@@ -369,7 +365,7 @@ impl Tracker {
                 Ok(found) => found.map_or(end, |found| found.offset),
                 Err(_) => partition.log_start()?,
             };
-            for_each_record(partition, start..end, |record| {
+            for_each_record(partition, start..end, &mut |record| {
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
                 let occurrence = parse_occurrence(record).filter(|(name, ..)| entries.contains_key(*name));
                 found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));

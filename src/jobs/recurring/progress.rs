@@ -23,7 +23,7 @@ const NARROW_GAP_MS: Timestamp = 60_000;
 
 pub(super) type Span = RangeInclusive<Timestamp>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// The first occurrence that was neither pushed nor skipped, or `None` if there are no more.
     next_due: Option<Timestamp>,

@@ -19,7 +19,7 @@ impl QueueState {
         if self.final_outcome(job.id).is_some() {
             return Admission::Withdraw;
         }
-        job.key.inspect(|key| self.turns.add(key.hash, location));
+        job.key.inspect(|key| self.turns.add(key.hash, location, false));
         if self.overrunning.iter().any(|(at, id)| *id == job.id && *at != location) {
             return Admission::Defer;
         }
@@ -48,18 +48,18 @@ impl QueueState {
     }
 
     pub(in crate::jobs) fn on_event(&mut self, event: QueueEvent) {
-        if let QueueEvent::HandlerReturned(location) = event {
-            let waiting = self.overrunning.remove(&location).and_then(|id| self.location_of(id));
-            self.effects.extend(waiting.map(Effect::Reconsider));
-        }
         match event {
             QueueEvent::Ended { first, last, end, handlers } => self.on_ended(first, last, end, &handlers),
             QueueEvent::Skipped { partition, ranges, handlers } => self.on_skipped(partition, &ranges, &handlers),
-            QueueEvent::HandlerReturned(location) if self.turns_from_before_reset.contains(&location) => {
-                self.request_rebuild()
+            QueueEvent::HandlerReturned(location) => {
+                let waiting = self.overrunning.remove(&location).and_then(|id| self.location_of(id));
+                self.effects.extend(waiting.map(Effect::Reconsider));
+                if self.turns_from_before_reset.contains(&location) {
+                    self.request_rebuild();
+                } else if !self.watched.contains_key(&location) {
+                    self.end_turn(location);
+                }
             }
-            QueueEvent::HandlerReturned(location) if self.watched.contains_key(&location) => {}
-            QueueEvent::HandlerReturned(location) => self.end_turn(location),
             QueueEvent::Reset => self.request_rebuild(),
         }
     }

@@ -102,7 +102,7 @@ impl QueueState {
         if !self.is_scheduled(id) {
             return false;
         }
-        let would_run = !self.is_ending(id) && self.replacement_of(id).is_none();
+        let would_run = self.is_wanted(id);
         self.end_replacement(id);
         self.remove_from_index(id);
         self.effects.push(Effect::Wake(Some(id)));

@@ -184,7 +184,7 @@ impl QueueState {
     pub(in crate::jobs) fn advance_mark(&mut self, finished: PositionSet) {
         let (now, period_start) = (self.wall_time(), self.wall_time().saturating_sub(self.retention()));
         // A scheduled job that has been due for longer than a period stores its success instead.
-        let due_before = self.oldest_moved().map_or(now, |id| id.timestamp().max(period_start).min(now));
+        let due_before = self.moved_after(None).next().map_or(now, |(id, _)| id.timestamp().max(period_start).min(now));
         let next = ExpiryMark {
             noted_at: self.record.clock.now(),
             due_before,

@@ -54,11 +54,9 @@ pub(in crate::jobs) struct IndexScan {
     keyed: Vec<(JobKey, JobId, bool)>,
 }
 
-/// A record with job headers. Finished ones count too, because the schedule must not send them again.
-#[derive(Clone, Copy, Debug)]
+/// The state of a record with job headers. Finished ones count too, because the schedule must not send them again.
+#[derive(Clone, Copy, Debug, Default)]
 pub(in crate::jobs) struct FoundRecord {
-    pub(in crate::jobs) location: JobLocation,
-    pub(in crate::jobs) job: Job,
     pub(in crate::jobs) is_finished: bool,
     /// Whether it waits for its dead letter.
     pub(in crate::jobs) is_rejected: bool,
@@ -117,8 +115,14 @@ impl QueueState {
     }
 
     /// Adds a record. Returns whether the schedule may send its job again, so that the record must be kept until then.
-    pub(in crate::jobs) fn scan_record(&mut self, scan: &mut IndexScan, found: FoundRecord) -> bool {
-        let (FoundRecord { location, job: Job { id, key }, is_durable, .. }, index) = (found, &mut scan.index);
+    pub(in crate::jobs) fn scan_record(
+        &mut self,
+        scan: &mut IndexScan,
+        location: JobLocation,
+        job: Job,
+        found: FoundRecord,
+    ) -> bool {
+        let (Job { id, key }, is_durable, index) = (job, found.is_durable, &mut scan.index);
         if index.moved.get(&id) == Some(&None) {
             index.moved.remove(&id);
             index.repeated.insert(id, Some(location));
@@ -138,13 +142,9 @@ impl QueueState {
             let is_dead = found.is_rejected && self.latest_outcome(id) == Some(OutcomeKind::Dead);
             scan.keyed.extend(key.filter(|_| !is_dead).map(|key| (key, id, is_durable)));
             if found.is_reached {
-                self.watch(location, found.job);
-                match key.filter(|_| !found.is_rejected) {
-                    Some(key) if self.turns_from_before_reset.contains(&location) => {
-                        self.turns.add_running(key.hash, location)
-                    }
-                    Some(key) => self.turns.add(key.hash, location),
-                    None => {}
+                self.watch(location, job);
+                if let Some(key) = key.filter(|_| !found.is_rejected) {
+                    self.turns.add(key.hash, location, self.turns_from_before_reset.contains(&location));
                 }
             }
         }
@@ -220,11 +220,16 @@ impl QueueState {
         self.index.iter().flat_map(move |index| index.moved.range(range)).map(|(id, location)| (*id, *location))
     }
 
+    /// Returns whether neither an outcome nor a replacement keeps a job from running.
+    pub(super) fn is_wanted(&self, id: JobId) -> bool {
+        !self.is_ending(id) && self.replacement_of(id).is_none()
+    }
+
     /// Returns the jobs after `after` that the schedule is going to send, earliest first.
     pub(in crate::jobs) fn scheduled_after(&self, after: Option<JobId>) -> Result<impl Iterator<Item = JobId> + '_> {
         self.unread().map_or(Ok(()), |unread| unread.slots.check_none())?;
         let ids = self.moved_after(after).filter(|(_, location)| location.is_none()).map(|(id, _)| id);
-        Ok(ids.filter(|id| !self.is_ending(*id) && self.replacement_of(*id).is_none()))
+        Ok(ids.filter(|id| self.is_wanted(*id)))
     }
 
     pub(super) fn moved_to(&self, records: &PositionSet) -> Vec<JobId> {
@@ -232,10 +237,6 @@ impl QueueState {
             .filter(|(_, at)| at.is_some_and(|at| records.contains(position_of(at))))
             .map(|(id, _)| id)
             .collect()
-    }
-
-    pub(super) fn oldest_moved(&self) -> Option<JobId> {
-        self.moved_after(None).next().map(|(id, _)| id)
     }
 
     /// Reports that a job was stored in the schedule, or was redriven to `location`.
@@ -277,7 +278,7 @@ impl QueueState {
     /// Returns whether a job is in the schedule, and is still going to run.
     pub(in crate::jobs) fn may_send_early(&self, id: JobId) -> Result<bool> {
         self.check_index_is_complete()?; // an unread partition may already have it
-        Ok(self.is_scheduled(id) && !self.is_ending(id) && self.replacement_of(id).is_none())
+        Ok(self.is_scheduled(id) && self.is_wanted(id))
     }
 
     /// Reports that a scheduled job was appended to the queue, although the schedule still has it.
@@ -304,7 +305,7 @@ mod tests {
     use super::*;
     use crate::jobs::headers::KeyHash;
     use crate::jobs::id::QueueTag;
-    use crate::jobs::state::{Answer, ClockReading};
+    use crate::jobs::state::{Answer, WallAndUptime};
     use crate::jobs::status::JobStatus;
     use crate::schedule::ScheduledId;
     use crate::share::{Priority, RecordProgress};
@@ -330,7 +331,7 @@ mod tests {
         for (wall, is_due) in [(49, false), (50, true)] {
             let queue = QueueTag::of(uuid::Uuid::nil());
             let (mut state, partition) = (QueueState::new(queue), Some(Error::storage("unreadable")));
-            state.set_time(ClockReading { wall, uptime: wall, boot: 0 });
+            state.set_time(WallAndUptime { wall, uptime: wall, boot: 0 });
             let key = JobKey {
                 hash: KeyHash::new(uuid::Uuid::nil(), b"k"),
                 mode: KeyMode::Unique { window_ms: 0 },
@@ -367,22 +368,15 @@ mod tests {
             let queue = QueueTag::of(uuid::Uuid::nil());
             let mut state = QueueState::new(queue);
             state.apply(state.declare_index(), 0);
-            state.set_time(ClockReading { wall: 100, uptime: 100, boot: 0 });
+            state.set_time(WallAndUptime { wall: 100, uptime: 100, boot: 0 });
             let job = Job { id: JobId::scheduled(queue, ScheduledId::new(50, 0, 0)), key: None };
             let location = JobLocation { priority: Priority::Normal, partition: 0, offset: 0 };
             state.forget_records(location, std::slice::from_ref(&(0..is_skipped.into())));
 
             let mut scan = IndexScan::default();
             state.scan_scheduled(&mut scan, job);
-            let found = FoundRecord {
-                location,
-                job,
-                is_finished: true,
-                is_rejected: false,
-                is_durable: true,
-                is_reached: true,
-            };
-            state.scan_record(&mut scan, found);
+            let found = FoundRecord { is_finished: true, is_rejected: false, is_durable: true, is_reached: true };
+            state.scan_record(&mut scan, location, job, found);
             state.finish_scan(scan);
             state.on_sent(job.id, location);
             assert_eq!(state.status(job.id, RecordProgress::Finished, Ok(false)).unwrap(), Answer::Settled(expected));

@@ -48,13 +48,13 @@ impl PackedWindow {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct KeyTable {
     /// The newest unfinished job with each key.
     holders: BTreeMap<KeyHash, JobId>,
     windows: BTreeMap<KeyHash, PackedWindow>,
-    /// No window ends before this time.
-    next_window_end: Timestamp,
+    /// No window ends before this time. It is `None` if there is none.
+    next_window_end: Option<Timestamp>,
     windows_checked_at: Timestamp,
     replacements: BTreeMap<JobId, Replacement>,
     replaced_by_key: BTreeMap<KeyHash, BTreeSet<JobId>>,
@@ -63,18 +63,6 @@ pub(super) struct KeyTable {
 }
 
 impl KeyTable {
-    pub(super) fn new() -> Self {
-        KeyTable {
-            holders: BTreeMap::new(),
-            windows: BTreeMap::new(),
-            next_window_end: Timestamp::MAX,
-            windows_checked_at: 0,
-            replacements: BTreeMap::new(),
-            replaced_by_key: BTreeMap::new(),
-            last_sequence: 0,
-        }
-    }
-
     pub(super) fn len(&self) -> usize {
         self.holders.len() + self.windows.len()
     }
@@ -93,7 +81,8 @@ impl KeyTable {
 
     /// Returns when to look for ended windows. That visits all of them, so it gets rarer as they get more.
     pub(super) fn next_window_check(&self) -> Timestamp {
-        self.next_window_end.max(self.windows_checked_at.saturating_add(1000 + self.windows.len() as i64 / 100))
+        let earliest = self.windows_checked_at.saturating_add(1000 + self.windows.len() as i64 / 100);
+        self.next_window_end.map_or(Timestamp::MAX, |end| end.max(earliest))
     }
 }
 
@@ -255,8 +244,8 @@ impl QueueState {
             return;
         };
         self.keys.windows.insert(hash, PackedWindow::new(window));
-        if window.end < self.keys.next_window_end {
-            self.keys.next_window_end = window.end;
+        if window.end < self.keys.next_window_end.unwrap_or(Timestamp::MAX) {
+            self.keys.next_window_end = Some(window.end);
             self.effects.push(Effect::Maintain(1000));
         }
         self.start_expiry();
@@ -270,7 +259,7 @@ impl QueueState {
                 ended.extend((window.end() <= now).then_some(StoredKey::Window(*hash)));
                 now < window.end()
             });
-            keys.next_window_end = keys.windows.values().map(|window| window.end()).min().unwrap_or(Timestamp::MAX);
+            keys.next_window_end = keys.windows.values().map(|window| window.end()).min();
             keys.windows_checked_at = now;
         }
         ended

@@ -58,7 +58,7 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::clock::{ClockReading, SteadyClock};
+pub(super) use self::clock::{SteadyClock, WallAndUptime};
 pub(super) use self::expiry::Copies;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
 pub(super) use self::keys::{Claim, Replacement};
@@ -74,8 +74,8 @@ use crate::share::JobLocation;
 use crate::types::Offset;
 
 /// Everything that is known about the jobs of a queue, beyond the delivery state of their records.
-#[derive(Debug)]
-pub(super) struct QueueState {
+#[derive(Debug, Default)]
+pub(crate) struct QueueState {
     record: QueueRecord,
     is_record_unwritten: bool,
     outcomes: OutcomeTable,
@@ -126,28 +126,10 @@ pub(super) enum Effect {
 impl QueueState {
     /// Returns an empty state. What is applied counts as durable until [`on_durable`](QueueState::on_durable) is first called.
     pub(super) fn new(queue: QueueTag) -> Self {
-        QueueState {
-            record: QueueRecord::default(),
-            is_record_unwritten: false,
-            outcomes: OutcomeTable::new(queue),
-            push_times: PushTimes::default(),
-            undecided: BTreeMap::new(),
-            durable_end: Offset::MAX,
-            index: None,
-            keys: KeyTable::new(),
-            dead_versions: DeadVersions::new(),
-            turns: KeyTurns::default(),
-            turns_from_before_reset: BTreeSet::new(),
-            watched: BTreeMap::new(),
-            overrunning: BTreeMap::new(),
-            dying: BTreeSet::new(),
-            reports: BTreeMap::new(),
-            expiry: expiry::Timing::default(),
-            effects: Vec::new(),
-        }
+        QueueState { outcomes: OutcomeTable::new(queue), durable_end: Offset::MAX, ..QueueState::default() }
     }
 
-    pub(super) fn set_time(&mut self, now: ClockReading) {
+    pub(super) fn set_time(&mut self, now: WallAndUptime) {
         if self.record.clock.advance(now) && self.expiry.is_started {
             self.change_record();
         }
@@ -184,7 +166,7 @@ impl QueueState {
         let has_value = change.1.is_some();
         self.apply(change, offset);
         // Release 58814e4d stores no clock. A wall clock that is behind at the first open must not become the queue's.
-        if let (true, ClockReading { uptime: 0, boot: 0, wall }) = (has_value, &mut self.record.clock.last) {
+        if let (true, WallAndUptime { uptime: 0, boot: 0, wall }) = (has_value, &mut self.record.clock.last) {
             *wall = stored_at;
         }
     }

@@ -37,7 +37,7 @@ pub(super) struct Stored {
     pub(super) detail_units: i64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OutcomeTable {
     queue: QueueTag,
     /// The blocks, by their last keys.

@@ -2,6 +2,8 @@
 //!
 //! A key normally has one job. It has more while the handler of a cancelled one still runs, and if
 //! a reset or a power cut has revived one that had already freed it.
+//!
+//! This key is the one of a unique or replaceable job, and spans all partitions. Share groups separately order jobs by their record keys.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +22,11 @@ pub(super) struct KeyTurns {
 }
 
 impl KeyTurns {
-    /// Adds a record after the others with its key, unless it has a turn already.
-    pub(super) fn add(&mut self, hash: KeyHash, location: JobLocation) {
-        self.insert(hash, location, 1);
-    }
-
-    /// Like [`add`](KeyTurns::add), but before the others, because a worker has had the record since before the open.
-    pub(super) fn add_running(&mut self, hash: KeyHash, location: JobLocation) {
-        self.insert(hash, location, -1);
-    }
-
-    fn insert(&mut self, hash: KeyHash, location: JobLocation, sign: i64) {
+    /// Gives a record a turn, unless it has one. It follows the others with its key, unless a worker has had it since before a reset.
+    pub(super) fn add(&mut self, hash: KeyHash, location: JobLocation, is_running: bool) {
         self.added += 1;
-        self.in_order.insert(*self.by_location.entry(location).or_insert((hash, sign * self.added)), location);
+        let turn = (hash, if is_running { -self.added } else { self.added });
+        self.in_order.insert(*self.by_location.entry(location).or_insert(turn), location);
     }
 
     pub(super) fn first(&self, hash: KeyHash) -> Option<JobLocation> {

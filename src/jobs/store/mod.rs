@@ -18,8 +18,9 @@ use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::schedule::read_record;
 use crate::sync::{Arc, AtomicU64, OnceLock, Ordering};
-use crate::topic::{FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
+use crate::topic::{InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
 use crate::types::{Durability, Offset, Timestamp};
 
 /// The log of job state of all queues.
@@ -239,13 +240,12 @@ impl JobStore {
 
 /// Reads the outcome at `offset` of the store's log. The caller must keep it from being replaced meanwhile.
 pub(super) fn read_status(partition: &Partition, queue: Uuid, id: JobId, offset: Offset) -> Result<JobStatus> {
-    let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?.decode(true)?;
-    let value = records.iter().next().filter(|record| record.offset() == offset).and_then(|record| record.value());
-    match value.map(|value| StoredValue::decode(queue, StoredKey::Outcome(id), value)) {
-        Some(Ok(StoredValue::Outcome(outcome))) => Ok(outcome.to_status()),
-        _ => {
-            let reason = format!("the outcome of job {id} is missing");
-            Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name()))
-        }
-    }
+    let decode = |record: &Record<'_>| match StoredValue::decode(queue, StoredKey::Outcome(id), record.value()?) {
+        Ok(StoredValue::Outcome(outcome)) => Some(outcome.to_status()),
+        _ => None,
+    };
+    read_record(partition, offset, decode)?.flatten().ok_or_else(|| {
+        let reason = format!("the outcome of job {id} is missing");
+        Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name())
+    })
 }

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::jobs::headers::KeyHash;
 use crate::jobs::id::{JobId, QueueTag, Source};
-use crate::jobs::state::{ClockReading, PositionSet, SteadyClock};
+use crate::jobs::state::{PositionSet, SteadyClock, WallAndUptime};
 use crate::jobs::status::JobStatus;
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::{Offset, Timestamp};
@@ -125,7 +125,7 @@ impl QueueRecord {
         if 0 < reader.remaining() {
             (record.lost_before, record.scheduled_since) = (reader.i64()?, reader.i64()?);
             (record.skipped_before, record.marked_before) = (reader.i64()?, reader.i64()?);
-            let last = ClockReading { wall: reader.i64()?, uptime: reader.i64()?, boot: reader.i64()? };
+            let last = WallAndUptime { wall: reader.i64()?, uptime: reader.i64()?, boot: reader.i64()? };
             record.clock = SteadyClock::from_stored(last, reader.i64()?);
             for set in [&mut record.forgotten, &mut finished] {
                 let ranges = (0..reader.array_count()?)
@@ -249,13 +249,10 @@ impl<'a> StoredValue<'a> {
                 writer.i16(attempts);
                 let _ = writer.nullable_bytes(detail); // at most 1 MiB
             }
-            StoredValue::Window(window) => {
-                write_id(&mut writer, window.id);
-                writer.i64(window.end);
-            }
-            StoredValue::DeadVersion(version) => {
-                write_id(&mut writer, version.id);
-                writer.i64(version.done_sequence);
+            StoredValue::Window(Window { id, end: number })
+            | StoredValue::DeadVersion(DeadVersion { id, done_sequence: number }) => {
+                write_id(&mut writer, id);
+                writer.i64(number);
             }
             StoredValue::Recurring(rest) | StoredValue::PushTimes(rest) => bytes.extend_from_slice(rest),
         }
@@ -271,13 +268,9 @@ impl<'a> StoredValue<'a> {
         Ok(match key {
             StoredKey::Queue => StoredValue::Queue(Box::new(QueueRecord::decode(&mut reader)?)),
             StoredKey::Outcome(_) => {
-                let kind = match reader.i8()? {
-                    0 => OutcomeKind::Done,
-                    1 => OutcomeKind::Dead,
-                    2 => OutcomeKind::Cancelled,
-                    3 => OutcomeKind::Replaced,
-                    other => return Err(Malformed::BadVersion { version: other.into() }),
-                };
+                let code = reader.i8()?;
+                let kind = OutcomeKind::ALL.into_iter().find(|it| *it as i8 == code && *it != OutcomeKind::Purged);
+                let kind = kind.ok_or(Malformed::BadVersion { version: code.into() })?;
                 let (ended_at, attempts, detail) = (reader.i64()?, reader.i16()?, reader.nullable_bytes()?);
                 let kind = if (kind, attempts) == (OutcomeKind::Cancelled, -1) { OutcomeKind::Purged } else { kind };
                 StoredValue::Outcome(Outcome { kind, ended_at, attempts, detail })
@@ -337,7 +330,7 @@ mod tests {
         let queue = Uuid::from_u128(0xaa);
         let id = JobId::from_parts(QueueTag::of(queue), 1, 2, 3).unwrap();
         let mark = Some(ExpiryMark { noted_at: 5, due_before: 4, finished: PositionSet::default() });
-        let clock = SteadyClock::from_stored(ClockReading { wall: 6, uptime: 7, boot: 8 }, 9);
+        let clock = SteadyClock::from_stored(WallAndUptime { wall: 6, uptime: 7, boot: 8 }, 9);
         let released = QueueRecord { is_paused: true, lost_before: 2, mark, ..QueueRecord::default() };
         let forgotten = [(1, 2..3)].into_iter().collect();
         let record = QueueRecord { lost_before: 1, marked_before: 2, clock, forgotten, ..released.clone() };

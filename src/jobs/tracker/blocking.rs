@@ -13,13 +13,14 @@ const KEY_HEADER_BYTES_MAX: usize = 4096;
 
 impl Tracker {
     /// Returns whether [`push`](Tracker::push) would have to create something, to free space, or to store the death of a key's holder.
+    ///
+    /// This only chooses the thread. `push` decides each step again, so a stale answer can block an executor, but cannot affect the job.
     pub(crate) fn push_may_sync(&self, job: &NewJob<'_>) -> bool {
         let NewJob { record, priority, due_at, .. } = job;
-        let (topics, usage) = (&self.context.topics, self.context.topics.disk_usage());
+        let topics = &self.context.topics;
         let size = || BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
         let has_level = || matches!((topics.get(&priority.topic_of(self.name())), self.topic()), (Ok(level), Ok(queue)) if level.config() == queue.config());
-        topics.disk_space_reserve().is_disk_full()
-            || usage.limit_bytes().is_some() && !usage.has_space((size() + KEY_HEADER_BYTES_MAX) as u64)
+        self.must_free_space(|| (size() + KEY_HEADER_BYTES_MAX) as u64)
             || *priority != Priority::Normal && !has_level()
             || due_at.is_some_and(|due_at| self.context.schedule.lacks_slot(due_at))
             || job.key.is_some() && self.context.shares.has_pending_dead_letters(self.name())

@@ -1,6 +1,7 @@
 //! Cancellation of jobs, by a caller or by a newer job with the same key.
 
 use super::Tracker;
+use super::locked::Locked;
 use crate::error::Result;
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
@@ -13,11 +14,18 @@ use crate::topic::PendingWrite;
 impl Tracker {
     /// Appends the cancellation of a job, unless it has ended. The caller must wait for the returned write, and then ask
     /// for the job's [status](Tracker::status), which withdraws it.
+    ///
+    /// The job's record must be durable before its outcome, or a power cut could leave the outcome to the next job at that offset. The
+    /// sync runs without the lock, so the decision is made twice: before it, to spare a job that has ended, and after it.
     pub(crate) fn begin_cancel(&self, id: JobId) -> Result<Option<PendingWrite>> {
         self.prepare_lookup(id)?;
-        self.complete_replacements()?; // or a crash could revive a job that this one has replaced
+        let mut locked = self.lock();
+        if locked.replacements().next().is_some() {
+            drop(locked);
+            self.complete_replacements()?; // or a crash could revive a job that this one has replaced
+            locked = self.lock();
+        }
         for is_synced in [false, true] {
-            let mut locked = self.lock();
             if matches!(locked.find(id)?, None | Some(RecordProgress::Finished)) {
                 break;
             }
@@ -30,13 +38,13 @@ impl Tracker {
                 locked.commit([cancellation])?;
                 locked.on_cancelled(job);
             } else {
-                drop(locked);
-                self.sync_records_of([id])?;
+                locked.unlock_and_sync_records_of(&[id])?;
                 self.context.store.create()?;
+                locked = self.lock();
             }
         }
-        let has_outcome = self.lock().latest_outcome(id).is_some();
-        has_outcome.then(|| self.context.store.pending_write()).transpose()
+        locked.settle(); // a job that has just finished may still store its success
+        locked.latest_outcome(id).map(|_| self.context.store.pending_write()).transpose()
     }
 
     /// Durably cancels the jobs that newer ones have replaced, so that their successors can start.
@@ -63,9 +71,9 @@ impl Tracker {
     }
 
     fn cancel_replaced(&self, pending: &[Replacement]) -> Result<()> {
-        self.sync_records_of(pending.iter().map(|replacement| replacement.successor))?;
-        self.end_jobs(&Vec::from_iter(pending.iter().map(|replacement| replacement.replaced)), QueueState::replace)
-            .map(drop)
+        let (successors, replaced): (Vec<_>, Vec<_>) = pending.iter().map(|it| (it.successor, it.replaced)).unzip();
+        self.lock().unlock_and_sync_records_of(&successors)?;
+        self.end_jobs(&replaced, QueueState::replace).map(drop)
     }
 
     /// Syncs the records of some jobs, and then the outcomes that `decide` gives them. Returns the number of those.
@@ -76,7 +84,7 @@ impl Tracker {
     ) -> Result<u64> {
         let mut count = 0;
         for ids in ids.chunks(CHANGES_PER_BATCH.get()) {
-            self.sync_records_of(ids.iter().copied())?;
+            self.lock().unlock_and_sync_records_of(ids)?;
             let mut locked = self.lock();
             let outcomes: Vec<_> = ids.iter().filter_map(|id| decide(&locked, *id)).collect();
             count += outcomes.len() as u64;
@@ -87,11 +95,12 @@ impl Tracker {
         self.on_events();
         Ok(count)
     }
+}
 
-    pub(super) fn sync_records_of(&self, ids: impl IntoIterator<Item = JobId>) -> Result<()> {
-        let locked = self.lock();
-        let records = ids.into_iter().filter_map(|id| locked.record_end(id).transpose()).collect::<Result<Vec<_>>>()?;
-        drop(locked);
+impl Locked<'_> {
+    pub(super) fn unlock_and_sync_records_of(self, ids: &[JobId]) -> Result<()> {
+        let records = ids.iter().filter_map(|id| self.record_end(*id).transpose()).collect::<Result<Vec<_>>>()?;
+        drop(self);
         records.iter().try_for_each(|(partition, end)| partition.sync_to(*end))
     }
 }

@@ -102,7 +102,7 @@ impl Locked<'_> {
         // That a job would be unknown is no reason to fail it if the store has failed.
         let is_writable =
             || self.tracker.context.store.partition().and_then(|log| log.log()?.check_not_failed()).is_ok();
-        let needs_proof = self.needs_proof_of_success(job.id, self.may_be_lost(job.id).unwrap_or(true));
+        let needs_proof = self.needs_proof_of_success(job.id, self.history().may_have_lost(job.id).unwrap_or(true));
         self.succeed(job, result, needs_proof && is_writable())
     }
 }

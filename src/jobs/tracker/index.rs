@@ -147,19 +147,18 @@ impl Locked<'_> {
                 let reached = share.as_ref().filter(|share| offset < share.end_offset());
                 let is_finished = reached.is_some_and(|share| share.next_unfinished_offset(offset) != offset);
                 let progress = reached.filter(|_| !is_finished).map(|share| share.progress_of(offset));
+                let job = Job { key: job.key.filter(|_| has_state), ..job };
                 let found = FoundRecord {
-                    location,
-                    job: Job { key: job.key.filter(|_| has_state), ..job },
                     is_finished,
                     is_rejected: matches!(progress, Some(Ok(RecordProgress::Archiving { .. }))),
                     is_durable: has_state && offset < partition.durable_end_offset(),
                     is_reached: reached.is_some(),
                 };
-                if self.scan_record(&mut scan, found) && !self.has_index() {
+                if self.scan_record(&mut scan, location, job, found) && !self.has_index() {
                     let retained = tracker.context.shares.retain_records(partition, offset..offset + 1);
                     match self.backlog().declaration_end {
                         Some(_) => tracker.context.uncommitted_sends.lock().push(retained), // the wheel may have asked already
-                        None => _ = self.backlog().retained.insert(found.job.id, retained),
+                        None => _ = self.backlog().retained.insert(job.id, retained),
                     }
                 }
             })?;

@@ -117,7 +117,12 @@ impl Locked<'_> {
 
     /// Appends the queue's record if it has changed, and then `changes` atomically.
     pub(super) fn commit<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> Result<()> {
-        let (changes, store) = (Vec::from_iter(changes), &self.tracker.context.store);
+        self.append_and_apply(Vec::from_iter(changes))
+    }
+
+    /// A change is applied only after its append and under the same lock, so a replay of the store arrives at the same state.
+    fn append_and_apply(&mut self, changes: Vec<Change<'_>>) -> Result<()> {
+        let store = &self.tracker.context.store;
         if changes.iter().any(|(key, _)| *key != StoredKey::Queue) {
             self.start_expiry();
         }

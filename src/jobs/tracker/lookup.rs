@@ -1,15 +1,15 @@
 //! Finding out what the logs and the delivery state have of a job.
 
-use super::{Locked, Tracker, is_missing};
+use super::{JobsContext, Locked, Tracker, is_missing};
 use crate::client_types::RecordMetadata;
 use crate::error::{Error, Result};
 use crate::jobs::headers::{Job, JobKey};
 use crate::jobs::id::JobId;
-use crate::jobs::lost::lacks_push_time;
+use crate::jobs::lost::QueueHistory;
 use crate::jobs::state::Answer;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::read_status;
-use crate::jobs::view::{aborted_records, is_gap, read_job_record};
+use crate::jobs::view::{is_gap, read_job};
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
@@ -43,7 +43,7 @@ impl Tracker {
         locked.retry_withdrawals(Some(id))?;
         let found = locked.find(id)?;
         locked.settle();
-        let may_be_lost = found.as_ref().map_or(Ok(true), |_| locked.may_be_lost(id));
+        let may_be_lost = found.as_ref().map_or(Ok(true), |_| locked.history().may_have_lost(id));
         Ok(match locked.status(id, found.unwrap_or(RecordProgress::Finished), may_be_lost)? {
             Answer::Unsettled(status) => (status, false),
             Answer::Settled(status) => (status, true),
@@ -66,12 +66,7 @@ impl Tracker {
     /// Checks that `id` belongs to this queue, and builds the index if the job can only be found through it.
     pub(super) fn prepare_lookup(&self, id: JobId) -> Result<()> {
         self.topic()?;
-        if id.queue() != self.tag() {
-            let name = self.name();
-            return Err(Error::illegal_argument(format!(
-                "job {id} does not belong to queue {name}: it is of another queue, or of a deleted one with this name"
-            )));
-        }
+        id.check_queue(self.name(), self.topic_id())?;
         self.ensure_index_if(id.scheduled_id().is_some())
     }
 
@@ -220,7 +215,7 @@ impl Locked<'_> {
             return Ok(Some(job));
         }
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(None) };
-        read_job_record(&partition, location.offset, |record| Job::of_record(self.tracker.topic_id(), location, record))
+        read_job(self.tracker.topic_id(), &partition, location)
     }
 
     /// Returns the key of an unfinished job. That of a scheduled one can be read only where it was first stored.
@@ -249,28 +244,17 @@ impl Locked<'_> {
         if partition.log_end()? <= offset {
             return partition.availability().loaded().map(|_| None);
         }
-        if self.tracker.limits().skips_aborted_jobs && !aborted_records(&partition, offset..offset + 1)?.is_empty() {
-            return Ok(None);
-        }
-        let progress = match self.job_at(location)? {
-            Some(job) => return (job.id == id).then(|| self.progress_of(id)).transpose(),
-            None if matches!(self.may_be_lost(id), Ok(true)) => return Ok(None),
+        let found = self.job_at(location)?;
+        self.history().confirm(id, &partition, found, self.tracker.limits().skips_aborted_jobs, &|| {
             // After a reset, the offsets of the finished jobs that were removed count as waiting until workers pass them.
-            None if is_gap(&partition, offset) => self.progress_of(id).map(|_| RecordProgress::Finished)?,
-            None => self.progress_of(id)?,
-        };
-        if progress == RecordProgress::Finished && self.is_from_future(id) {
-            return Ok(None);
-        }
-        let is_unproven = || lacks_push_time(&self.tracker.context.topics.restores, self.tracker.name(), self, id);
-        // The id of a record that is not visible yet has not been returned to any caller.
-        let is_hidden = partition.durable_end_offset() <= offset && partition.high_watermark()? <= offset;
-        Ok(Some(progress).filter(|progress| !((is_hidden || *progress == RecordProgress::Finished) && is_unproven())))
+            let is_removed = found.is_none() && is_gap(&partition, offset);
+            self.progress_of(id).map(|progress| if is_removed { RecordProgress::Finished } else { progress })
+        })
     }
 
-    pub(super) fn may_be_lost(&self, id: JobId) -> Result<bool> {
-        let context = &self.tracker.context;
-        context.lost.may_include(&context.topics.restores, self.tracker.name(), id, self.wall_time())
+    pub(super) fn history(&self) -> QueueHistory<'_> {
+        let JobsContext { lost, topics, .. } = &*self.tracker.context;
+        QueueHistory { queue: self.tracker.name(), state: self, lost, restores: &topics.restores }
     }
 
     /// Returns the log that stores a job, and the offset after it. The job is durable once that offset is.

@@ -99,8 +99,8 @@ impl Tracker {
         let needs_rebuild = self.lock().backlog().needs_rebuild;
         let owed: Vec<_> = self.lock().backlog().withdrawals.iter().map(|(id, _)| *id).collect();
         let mut result = if needs_rebuild { self.on_delivery_state_reset() } else { Ok(()) };
-        result =
-            result.and(self.ensure_index_if(false)).and(self.complete_replacements()).and(self.sync_records_of(owed));
+        result = result.and(self.ensure_index_if(false)).and(self.complete_replacements());
+        result = result.and(self.lock().unlock_and_sync_records_of(&owed));
         result = result.and(self.lock().retry_withdrawals(None));
         result = result.and(self.write_record());
         result = result.and(self.lock().delete_ended_windows());
@@ -252,11 +252,11 @@ impl Tracker {
             return Ok(0);
         }
         // While a job's partition fails, the wheel defers its entry to later slots.
-        let report = schedule.scan(&|topic| self.owns_topic(topic), |entry| {
+        let unread = self.scan_schedule(&mut |entry| {
             count = count.saturating_add(1);
             jobs.entry(JobId::scheduled(self.tag(), entry.id)).and_modify(|copies| copies.has_record = true);
         })?;
-        overdue.into_iter().try_for_each(|id| report.unread.check_none_holds(id))?;
+        overdue.into_iter().try_for_each(|id| unread.check_none_holds(id))?;
         Ok(count)
     }
 }

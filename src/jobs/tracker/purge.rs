@@ -7,7 +7,7 @@ use super::relocation::location_in;
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::id::JobId;
-use crate::jobs::lost::reused_offsets;
+use crate::jobs::lost::{record_deleted_jobs, reused_offsets};
 use crate::jobs::state::{PUSH_TIMES_PER_BLOCK, QueueState, store_push_times};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
@@ -101,7 +101,7 @@ impl Tracker {
             let prepared = self.ensure_index_if(false).and_then(|()| self.complete_replacements());
             self.forget(partition, &ranges, prepared)?;
         }
-        self.store_push_times(partition, |error| !error.is_retriable())
+        self.store_push_times(partition, &|error| !error.is_retriable())
     }
 
     /// Implements [`DeletionObserver::before_reclaim`](crate::topic::DeletionObserver::before_reclaim).
@@ -110,12 +110,12 @@ impl Tracker {
             return Ok(false); // only its scan finds the records that keep the schedule from sending their jobs again
         }
         self.forget_aborted_jobs(partition)?;
-        self.store_push_times(partition, |_| is_urgent).map(|()| true)
+        self.store_push_times(partition, &|_| is_urgent).map(|()| true)
     }
 
     /// Durably stores the push times at the reused offsets that workers have reached. After a full disk, or another error that
     /// `may_ignore` accepts, those jobs become unknown when their records are deleted.
-    fn store_push_times(&self, partition: &Partition, may_ignore: impl Fn(&Error) -> bool) -> Result<()> {
+    fn store_push_times(&self, partition: &Partition, may_ignore: &dyn Fn(&Error) -> bool) -> Result<()> {
         let (first, key) = (location_in(partition.name(), 0), (partition.topic_id(), partition.name().partition()));
         let reused = reused_offsets(&self.context.topics.restores, self.name(), first);
         let (false, Ok(Some(share))) = (reused.is_empty(), self.share_of(partition)) else { return Ok(()) };
@@ -185,7 +185,8 @@ impl Tracker {
         drop(locked);
         match prepared.and(deleted).and_then(|()| self.store_record()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull || self.context.store.check_loaded().is_err() => {
-                self.context.record_deletion(self.name(), ranges.last().map(|last| (self.tag(), partition, last.end)))
+                let end = ranges.last().map_or(0, |last| last.end);
+                record_deleted_jobs(self.context.topics.layout(), self.tag(), partition, end)
             }
             result => result,
         }
@@ -201,7 +202,7 @@ impl Tracker {
         self.context
             .store
             .check_loaded()
-            .map_or_else(|_| self.context.record_deletion(self.name(), None), |()| self.store_record())
+            .map_or_else(|_| self.context.record_deletion(self.name()), |()| self.store_record())
     }
 
     /// Handles the deletion of the topic of a priority, which takes its scheduled jobs with it.
@@ -212,7 +213,7 @@ impl Tracker {
         let has_scheduled_jobs = indexed.is_err() || self.lock().has_unsent_jobs();
         match self.on_jobs_lost().and(indexed) {
             Err(error) if has_scheduled_jobs => Err(error),
-            Err(_) => self.context.record_deletion(self.name(), None),
+            Err(_) => self.context.record_deletion(self.name()),
             Ok(()) => Ok(()),
         }
     }

@@ -1,4 +1,8 @@
 //! Adding a job to a queue, directly or through the schedule.
+//!
+//! The tracker's lock is held from the claim of a key, through the append, until the key is assigned. Two pushes therefore cannot both
+//! get a key, and none is the duplicate of a job whose append fails. A scheduled job is indexed under the lock of its append too, so the
+//! wheel cannot send it before the index knows it. A job without a key or a due time takes no lock here.
 
 use super::{Locked, Tracker, Wakeups, is_missing};
 use crate::client_types::{ProducerRecord, partition_for_key};
@@ -8,7 +12,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::push_ack::{PendingPush, Pushed};
 use crate::jobs::state::Claim;
 use crate::record::{BatchBuilder, BatchStamp};
-use crate::schedule::{ScheduleAck, check_record_fits_topic, encode_for_topic};
+use crate::schedule::{NewEntry, ScheduleAck, check_record_fits_topic, encode_for_topic};
 use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, RecordProgress, parse_attempts};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite, Topic};
@@ -41,24 +45,27 @@ impl NewJob<'_> {
     }
 }
 
+/// The result of one attempt to store a job. It is `None` if the claim was [overtaken](Claim::Overtaken).
+type Attempt = Result<Option<PendingPush>>;
+
 impl Tracker {
     /// Stores a job, unless it is a duplicate. Nothing is changed if the job is invalid.
     pub(crate) fn push(self: &Arc<Self>, job: NewJob<'_>) -> Result<PendingPush> {
         let (needs_index, has_own_attempts) = (job.needs_index(), job.has_own_attempts());
-        let NewJob { record, priority, due_at, key, stamp } = job;
+        let NewJob { ref record, priority, due_at, key, .. } = job;
         let (queue, now) = (self.topic()?, self.context.clock.now());
         check_application_headers(record.get_headers().skip(has_own_attempts.into()))?;
         key.map_or(Ok(()), |(key, _)| check_key_len(key))?;
         if let Some(due_at @ ..0) = due_at {
             return Err(Error::illegal_argument(format!("cannot schedule a job for the negative timestamp {due_at}")));
         }
-        check_record_fits_topic(queue.config(), &record, now)?;
+        check_record_fits_topic(queue.config(), record, now)?;
         if needs_index {
             self.ensure_index_if(true)?;
         }
         let topic = self.topic_for(priority)?;
         loop {
-            if let Some(pending) = self.try_push(&topic, &record, due_at, key, now, stamp)? {
+            if let Some(pending) = self.try_push(&topic, &job, now)? {
                 return Ok(pending);
             }
         }
@@ -86,16 +93,9 @@ impl Tracker {
         Ok(None)
     }
 
-    /// Stores a valid job. Returns `None` if its claim was [overtaken](Claim::Overtaken).
-    fn try_push(
-        self: &Arc<Self>,
-        topic: &Topic,
-        record: &ProducerRecord<'_>,
-        due_at: Option<Timestamp>,
-        key: Option<(&[u8], KeyMode)>,
-        now: Timestamp,
-        stamp: Option<BatchStamp>,
-    ) -> Result<Option<PendingPush>> {
+    /// Stores a valid job.
+    fn try_push(self: &Arc<Self>, topic: &Topic, job: &NewJob<'_>, now: Timestamp) -> Attempt {
+        let NewJob { ref record, due_at, key, stamp, .. } = *job;
         let sequence = key.map_or(0, |_| self.last_key_sequence.fetch_add(1, Ordering::Relaxed) + 1);
         let header = key.map(|(key, mode)| JobKey::encode(self.tag(), key, mode, sequence));
         let key = key.map(|(key, mode)| JobKey { hash: KeyHash::new(self.topic_id(), key), mode, sequence });
@@ -104,7 +104,7 @@ impl Tracker {
 
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers()) as u64;
         let attempt = || match due_at {
-            Some(due_at) => self.push_scheduled(&record, due_at, key, stamp),
+            Some(due_at) => self.push_scheduled(self.context.schedule.prepare(&record, None, due_at, stamp)?, key),
             None => self.push_now(topic, &record, now, key, stamp),
         };
         match self.make_space(size).and_then(|()| attempt()) {
@@ -131,7 +131,7 @@ impl Tracker {
         now: Timestamp,
         key: Option<JobKey>,
         stamp: Option<BatchStamp>,
-    ) -> Result<Option<PendingPush>> {
+    ) -> Attempt {
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let Some(key) = key else {
             let (id, write) = self.append_job(topic, record, now, stamp, &mut wakeups)?;
@@ -145,21 +145,14 @@ impl Tracker {
         Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())))
     }
 
-    fn push_scheduled(
-        self: &Arc<Self>,
-        record: &ProducerRecord<'_>,
-        due_at: Timestamp,
-        key: Option<JobKey>,
-        stamp: Option<BatchStamp>,
-    ) -> Result<Option<PendingPush>> {
+    fn push_scheduled(self: &Arc<Self>, mut entry: NewEntry, key: Option<JobKey>) -> Attempt {
         let schedule = &self.context.schedule;
-        let mut entry = schedule.prepare(record, None, due_at, stamp)?;
         loop {
-            let slot = schedule.choose_slot(due_at)?;
+            let slot = schedule.choose_slot(&entry)?;
             let mut locked = self.lock();
             let claim = key.map_or(Ok(Claim::Granted { replaces: None }), |key| locked.claim_key(key))?;
             let Claim::Granted { replaces } = claim else { return self.refuse(&locked, &claim) };
-            locked.wakeups.wake_partition(slot.partition());
+            locked.wakeups.wake_partition(&slot.partition);
             let Some((scheduled, write)) = schedule.try_append(&mut entry, &slot)? else { continue };
             let id = JobId::scheduled(self.tag(), scheduled);
             locked.on_moved(id, None);
@@ -171,28 +164,13 @@ impl Tracker {
     }
 
     /// Schedules a record that a producer has addressed to one of the queue's topics.
-    pub(in crate::jobs) fn schedule_record(
-        &self,
-        record: &ProducerRecord<'_>,
-        partition: Option<i32>,
-        due_at: Timestamp,
-        stamp: Option<BatchStamp>,
-    ) -> Result<ScheduleAck> {
-        let schedule = &self.context.schedule;
-        let mut entry = schedule.prepare(record, partition, due_at, stamp)?;
-        loop {
-            let slot = schedule.choose_slot(due_at)?;
-            let mut locked = self.lock();
-            locked.wakeups.wake_partition(slot.partition());
-            if let Some((scheduled, write)) = schedule.try_append(&mut entry, &slot)? {
-                locked.on_moved(JobId::scheduled(self.tag(), scheduled), None);
-                return Ok(ScheduleAck::new(scheduled, write));
-            }
-        }
+    pub(in crate::jobs) fn schedule_record(self: &Arc<Self>, entry: NewEntry) -> Result<ScheduleAck> {
+        let ack = self.push_scheduled(entry, None)?.and_then(PendingPush::into_schedule_ack);
+        ack.ok_or_else(|| Error::illegal_state("internal error: a record without a job key was not scheduled"))
     }
 
     /// Answers a push whose claim was not granted. A duplicate is acknowledged once what holds the key is durable.
-    fn refuse(self: &Arc<Self>, locked: &Locked<'_>, claim: &Claim) -> Result<Option<PendingPush>> {
+    fn refuse(self: &Arc<Self>, locked: &Locked<'_>, claim: &Claim) -> Attempt {
         let Claim::Held { by: id, is_window } = *claim else { return Ok(None) };
         let write = match if is_window { None } else { locked.record_end(id)? } {
             Some((partition, end)) => PendingWrite::new(partition, end),
@@ -225,11 +203,16 @@ impl Tracker {
         Ok((id, PendingWrite::new(Arc::clone(partition), appended.end_offset)))
     }
 
+    /// Returns whether the disk is full, or the store has no room for `size` more bytes.
+    pub(super) fn must_free_space(&self, size: impl FnOnce() -> u64) -> bool {
+        let (topics, usage) = (&self.context.topics, self.context.topics.disk_usage());
+        topics.disk_space_reserve().is_disk_full() || usage.limit_bytes().is_some() && !usage.has_space(size())
+    }
+
     /// Frees space if the disk or the store is full, and checks that `size` more bytes fit. It can wake tasks.
     pub(in crate::jobs) fn make_space(&self, size: u64) -> Result<()> {
-        let topics = &self.context.topics;
-        if topics.disk_space_reserve().is_disk_full() || !topics.disk_usage().has_space(size) {
-            topics.reclaim_space(size, None);
+        if self.must_free_space(|| size) {
+            self.context.topics.reclaim_space(size, None);
         }
         self.context.schedule.reserve_disk_space(size)
     }

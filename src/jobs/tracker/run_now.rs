@@ -124,7 +124,7 @@ impl Tracker {
         self.make_space(jobs.iter().map(|job| job.size as u64).sum())?;
         // An entry that a power cut could still take would leave its id to another job.
         let ids = Vec::from_iter(jobs.iter().map(|job| JobId::scheduled(self.tag(), job.scheduled)));
-        self.sync_records_of(ids.iter().copied())?;
+        self.lock().unlock_and_sync_records_of(&ids)?;
         // The wheel sends a job again unless its record is durable, so it must wait for the sync.
         let (mut locked, mut partitions) = (self.lock(), Vec::<Arc<Partition>>::new());
         // The loss of a record makes only the jobs with earlier times unknown.

@@ -1,5 +1,7 @@
 //! The view of a queue that a running broker has open.
 
+use std::ops::Deref;
+
 use uuid::Uuid;
 
 use super::Tracker;
@@ -8,13 +10,13 @@ use crate::error::Result;
 use crate::jobs::id::JobId;
 #[cfg(feature = "cron")]
 use crate::jobs::recurring::RecurringJob;
+use crate::jobs::state::QueueState;
 use crate::jobs::status::JobStatus;
 use crate::jobs::view::{QueueView, SCHEDULED_COUNT_MAX};
-use crate::schedule::StoredEntry;
+use crate::schedule::{StoredEntry, UnreadSlots};
 use crate::share::{JobLocation, RecordProgress, UnfinishedOffsets, redrive_tracking_group_id};
 use crate::sync::Arc;
 use crate::topic::{Partition, none_if_unknown};
-use crate::types::Timestamp;
 
 impl Tracker {
     /// Starts to keep track of scheduled jobs, unless nothing was ever scheduled.
@@ -26,12 +28,13 @@ impl Tracker {
     /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
     fn is_target_of_schedule(&self) -> Result<bool> {
         let mut is_target = false;
-        self.context
-            .schedule
-            .scan(&|topic| self.owns_topic(topic), |entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?
-            .unread
-            .check_none()?;
-        Ok(is_target)
+        let unread = self.scan_schedule(&mut |entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?;
+        unread.check_none().map(|()| is_target)
+    }
+
+    /// Visits the entries of this queue in the schedule, and perhaps others.
+    pub(super) fn scan_schedule(&self, visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<UnreadSlots> {
+        Ok(self.context.schedule.scan(&|topic| self.owns_topic(topic), visit)?.unread)
     }
 }
 
@@ -79,8 +82,8 @@ impl QueueView for Tracker {
         location.map_or(Ok(None), |at| Ok((self.progress_at(at)? != RecordProgress::Finished).then_some(at)))
     }
 
-    fn ended_at(&self, id: JobId) -> Option<Timestamp> {
-        self.lock().ended_at(id)
+    fn state(&self) -> Box<dyn Deref<Target = QueueState> + '_> {
+        Box::new(self.lock())
     }
 
     fn scheduled_count(&self) -> Result<Option<u64>> {
@@ -107,12 +110,12 @@ impl QueueView for Tracker {
             }
         }
         if !moved.is_empty() {
-            let scan = schedule.scan(&|topic| self.owns_topic(topic), |entry| {
+            let unread = self.scan_schedule(&mut |entry| {
                 if moved.remove(&entry.id) {
                     visit(entry);
                 }
             })?;
-            moved.into_iter().try_for_each(|id| scan.unread.check_none_holds(id))?;
+            moved.into_iter().try_for_each(|id| unread.check_none_holds(id))?;
         }
         Ok(())
     }
@@ -120,16 +123,6 @@ impl QueueView for Tracker {
     #[cfg(feature = "kafka")]
     fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
         self.context.shares.stored_queue_config(self.name())
-    }
-
-    #[cfg(feature = "kafka")]
-    fn key_window_count(&self) -> u64 {
-        self.lock().key_window_count()
-    }
-
-    #[cfg(feature = "kafka")]
-    fn jobs_with_stored_success(&self) -> Vec<JobId> {
-        self.lock().jobs_with_stored_success()
     }
 
     #[cfg(feature = "cron")]

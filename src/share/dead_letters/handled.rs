@@ -14,7 +14,7 @@ use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
 use crate::share::groups::ShareGroups;
-use crate::share::member::ShareMember;
+use crate::share::in_flight::merge_adjacent;
 use crate::share::partition::SharePartition;
 use crate::share::queue::Priority;
 use crate::share::state::record::{RecordState, StateRange, Update};
@@ -24,16 +24,6 @@ use crate::types::Offset;
 
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
 const DEAD_LETTERS_HANDLED_PER_SYNC: Cap<usize> = Cap::new(500, 2);
-
-/// A temporary membership in the share group that tracks which dead letters were redriven. While it exists, that group
-/// cannot be reset or deleted.
-struct RedriveGroupMemberGuard(Arc<ShareMember>);
-
-impl Drop for RedriveGroupMemberGuard {
-    fn drop(&mut self) {
-        self.0.leave();
-    }
-}
 
 impl ShareGroups {
     /// Returns a function that takes an offset in the dead-letter `partition`, and finds the first dead letter at or
@@ -77,8 +67,8 @@ impl ShareGroups {
             .share_delivery_count_limit(i32::from(i16::MAX))
             .share_retry_backoff(Duration::ZERO)
             .share_partition_max_record_locks(100_000);
-        let membership = RedriveGroupMemberGuard(self.join(&config)?);
-        membership.0.subscribe(&[topic])?;
+        let member = self.join(&config)?; // the group cannot be reset or deleted until this is dropped
+        member.subscribe(&[topic])?;
         let group = self.existing_group(config.get_group_id())?;
         let mut outcome = Ok(());
         for (partition, end) in letters.partitions().iter().zip(ends) {
@@ -142,8 +132,8 @@ impl SharePartition {
     fn handle_dead_letters<T>(
         &self,
         end: Offset,
-        select: &mut impl FnMut(&Partition, &Record<'_>) -> Option<T>,
-        handle: &mut impl FnMut(Vec<T>) -> Vec<bool>,
+        select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
+        handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
         let (mut next, mut outcome) = (0, Ok(()));
         loop {
@@ -191,7 +181,7 @@ impl SharePartition {
         &self,
         selected: Vec<(Offset, T)>,
         mut done: Vec<(Offset, Offset)>,
-        handle: &mut impl FnMut(Vec<T>) -> Vec<bool>,
+        handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
         if selected.is_empty() && done.is_empty() {
             return Ok(());
@@ -228,34 +218,24 @@ impl SharePartition {
         drop(self.lock_state_if_open()?);
         let ranges = acknowledged_ranges(offset_runs);
         writer.append_update(&mut Update { ranges: ranges.clone(), ..Update::default() }, now)?;
-        let (start, done_count) = {
+        let mut summary = {
             let in_flight = &mut self.state.lock().in_flight;
             for range in &ranges {
                 in_flight.finish_without_delivery(range.first, range.last);
             }
-            (Some(in_flight.start()), Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX)))
+            Update::summary_of(in_flight)
         };
-        let end = writer
-            .append_update(&mut Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
-        if writer.needs_snapshot() {
-            // Ignore a failure to write the snapshot. It is attempted again after the next state update.
-            let _ = self.advance_snapshot(&mut writer);
-        }
+        let end = writer.append_update(&mut summary, now)?;
+        self.advance_snapshot_if_due(&mut writer);
         let log = Arc::clone(&writer.log);
         drop(writer);
         log.sync_to(end)
     }
 }
 
-/// Sorts and merges inclusive ranges of finished offsets, and converts them to `Acknowledged` state ranges.
+/// Converts disjoint, inclusive ranges of finished offsets to sorted and merged `Acknowledged` state ranges.
 fn acknowledged_ranges(mut offset_runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
     offset_runs.sort_unstable();
-    let mut ranges: Vec<StateRange> = Vec::new();
-    for (first, last) in offset_runs {
-        match ranges.last_mut() {
-            Some(range) if first <= range.last + 1 => range.last = range.last.max(last),
-            _ => ranges.push(StateRange::new(first, last, RecordState::Acknowledged, 0)),
-        }
-    }
-    ranges
+    let acknowledged = |(first, last)| StateRange::new(first, last, RecordState::Acknowledged, 0);
+    merge_adjacent(offset_runs.into_iter().map(acknowledged).collect())
 }

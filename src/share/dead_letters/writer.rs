@@ -13,7 +13,6 @@ use crate::cap::Cap;
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::{BatchBuilder, Record};
-use crate::share::in_flight::InFlightRecords;
 use crate::share::partition::reader::BufferedRecordReader;
 use crate::share::partition::{SharePartition, SharePartitionState, micros};
 use crate::share::queue::{DeadJob, DeathRecord};
@@ -191,8 +190,8 @@ impl SharePartition {
     /// Reads one record. The result is empty if it is corrupt, and `None` if it no longer exists.
     fn read_failed_record(&self, reader: &mut BufferedRecordReader, failed: &FailedRecord) -> Result<Option<Records>> {
         // Ignore the group's isolation level: the record may have been delivered under other settings.
-        let plan = InFlightRecords::read_only_plan(failed.offset, failed.offset);
-        match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
+        let offsets = failed.offset..=failed.offset;
+        match reader.read(&self.partition, offsets, 1, false, &FetchOptions::new().max_bytes(1)) {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => {
                 // The record was deleted. If it were only archived, its job would count as done.
                 self.advance_to_log_start(&mut self.state.lock()).map(|()| None)

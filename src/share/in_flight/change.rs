@@ -29,6 +29,11 @@ pub(in crate::share) enum StateAfterDelivery {
 }
 
 impl StateAfterDelivery {
+    /// Returns the delivery count that a record has in this state after delivery number `count`.
+    pub(super) fn delivery_count(self, count: i16) -> i16 {
+        count - i16::from(matches!(self, Self::AvailableUncounted | Self::Delayed { counts_as_attempt: false, .. }))
+    }
+
     /// Returns whether a record in this state is finished.
     pub(in crate::share) fn is_finished(self) -> bool {
         matches!(self, StateAfterDelivery::Accepted | StateAfterDelivery::Archived)
@@ -45,23 +50,21 @@ pub(in crate::share) enum StateChange {
 
 impl InFlightRecords {
     /// Starts to end the delivery of the records in `range`, by marking them as having a pending state change. `next`
-    /// chooses their new state. Returns the change, which the caller must write to the share state log.
+    /// is their new state. Returns the change, which the caller must write to the share state log.
     ///
     /// Returns `None` and changes nothing if some of the records are no longer acquired by that delivery.
     pub(in crate::share) fn end_delivery(
         &mut self,
         range: DeliveryRange,
-        next: impl FnOnce(&AcquiredOffsetRun) -> StateAfterDelivery,
+        next: StateAfterDelivery,
     ) -> Option<StateChange> {
         if !self.is_acquired(range) {
             return None;
         }
         self.split_acquired_around(range);
-        let mut runs = delivery_runs_mut(&mut self.acquired, range).peekable();
-        let next = next(runs.peek()?.1);
         let changing = if next.is_finished() { PendingChange::Finishing } else { PendingChange::Updating };
         let mut count = 0;
-        for (first, acquired_run) in runs {
+        for (first, acquired_run) in delivery_runs_mut(&mut self.acquired, range) {
             acquired_run.pending_change = changing;
             acquired_run.has_handler = false;
             count = acquired_run.delivery_count;
@@ -104,19 +107,11 @@ impl InFlightRecords {
             }
             StateChange::Acquired { part: mut range, count, was_interrupted, .. } => {
                 while let Some((first, acquired_run)) = self.remove_next_delivery_run(&mut range) {
-                    let list = if acquired_run.is_poison_suspect {
-                        &mut self.suspected_poison_records
-                    } else {
-                        &mut self.available
+                    let run = AvailableOffsetRun {
+                        was_interrupted_by_crash: was_interrupted,
+                        ..AvailableOffsetRun::new(acquired_run.last, count - 1)
                     };
-                    list.insert(
-                        first,
-                        AvailableOffsetRun {
-                            last: acquired_run.last,
-                            delivery_count: count - 1,
-                            was_interrupted_by_crash: was_interrupted,
-                        },
-                    );
+                    self.make_available(first, run, acquired_run.is_poison_suspect);
                 }
                 true
             }
@@ -159,29 +154,25 @@ impl InFlightRecords {
         len
     }
 
+    pub(super) fn make_available(&mut self, first: Offset, run: AvailableOffsetRun, is_suspect: bool) {
+        let list = if is_suspect { &mut self.suspected_poison_records } else { &mut self.available };
+        list.insert(first, run);
+    }
+
     fn enter_next_state(&mut self, first: Offset, acquired_run: AcquiredOffsetRun, next: StateAfterDelivery) -> bool {
-        let (last, count) = (acquired_run.last, acquired_run.delivery_count);
+        let (last, count) = (acquired_run.last, next.delivery_count(acquired_run.delivery_count));
         match next {
             StateAfterDelivery::Accepted | StateAfterDelivery::Archived => self.finish_and_unblock_keys(first, last),
             StateAfterDelivery::Archiving => {
                 self.archiving.insert(first, ArchivingOffsetRun::new(last, count));
                 false
             }
-            StateAfterDelivery::Available => {
-                self.available.insert(first, AvailableOffsetRun::new(last, count));
+            StateAfterDelivery::Available | StateAfterDelivery::AvailableUncounted | StateAfterDelivery::Suspected => {
+                self.make_available(first, AvailableOffsetRun::new(last, count), next == StateAfterDelivery::Suspected);
                 true
             }
-            StateAfterDelivery::AvailableUncounted => {
-                self.available.insert(first, AvailableOffsetRun::new(last, count - 1));
-                true
-            }
-            StateAfterDelivery::Suspected => {
-                self.suspected_poison_records.insert(first, AvailableOffsetRun::new(last, count));
-                true
-            }
-            StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {
-                let delivery_count = count - i16::from(!counts_as_attempt);
-                self.delayed.insert(first, DelayedOffsetRun { last, due: due_time(until), delivery_count });
+            StateAfterDelivery::Delayed { until, .. } => {
+                self.delayed.insert(first, DelayedOffsetRun { last, due: due_time(until), delivery_count: count });
                 false
             }
         }

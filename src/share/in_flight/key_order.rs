@@ -130,8 +130,7 @@ impl PerKeyOrdering {
             self.blocked_offset_run_count =
                 self.queue_by_key_hash.values().map(|queue| queue.blocked_offset_runs.len()).sum();
         }
-        let ended: Vec<_> = self.key_hash_by_head.keys().filter(|offset| **offset < to).copied().collect();
-        let mut heads: Vec<_> = ended.into_iter().filter_map(|offset| self.finish_and_unblock_next(offset)).collect();
+        let mut heads = self.finish_range_and_unblock_next(0, to - 1);
         heads.sort_unstable();
         heads
     }

@@ -25,21 +25,9 @@ impl InFlightRecords {
             |range: &&StateRange| range.state == RecordState::Available && range.deliver_not_before == Some(LENT);
         for offset in ranges.iter().filter(is_lent).flat_map(|range| range.first.max(0)..log_end.min(range.last + 1)) {
             let Some((_, run)) = self.available.remove_range(offset, offset).pop() else { continue };
-            let held = AcquiredOffsetRun {
-                last: offset,
-                delivery_id: self.new_delivery(offset).delivery_id,
-                acquired_at: now.max(1),
-                lock_expiry: Micros::MAX,
-                member: 0,
-                delivery_count: run.delivery_count,
-                is_poison_suspect: false,
-                has_handler: false,
-                is_overdue: false,
-                is_lent: true,
-                pending_change: PendingChange::Nothing,
-            };
-            self.acquired.insert(offset, held);
-            self.lock_expiries.insert((held.lock_expiry, offset));
+            let lock = LockRequest { since: now.max(1), until: Micros::MAX, is_lent: true, ..LockRequest::default() };
+            let range = self.new_delivery(offset);
+            self.restore_lock(range, run.delivery_count, lock);
         }
     }
 
@@ -67,14 +55,14 @@ impl InFlightRecords {
             run.is_held() && run.delivery_count == delivery_count && run.pending_change == PendingChange::Nothing
         })?;
         (run.member, run.has_handler) = (lock.member, lock.has_handler);
-        let range = DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: run.delivery_id };
+        let range = DeliveryRange::new(offset, offset, run.delivery_id);
         self.renew_lock(range, lock.until).then_some(range)
     }
 
     /// Returns the range of a new delivery that has not acquired its record.
     pub(in crate::share) fn new_delivery(&mut self, offset: Offset) -> DeliveryRange {
         self.last_delivery_id += 1;
-        DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: self.last_delivery_id }
+        DeliveryRange::new(offset, offset, self.last_delivery_id)
     }
 
     pub(in crate::share) fn is_poison_suspect(&self, range: DeliveryRange) -> bool {

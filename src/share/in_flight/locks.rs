@@ -1,9 +1,7 @@
 //! Acquisition locks: which member and delivery own a record, and when the lock expires.
 
 use super::runs::{AcquiredOffsetRun, PendingChange};
-use super::{InFlightRecords, Micros};
-#[cfg(feature = "server")]
-use crate::share::run_map::ConsecutiveOffsets;
+use super::{InFlightRecords, LockRequest, Micros};
 use crate::share::run_map::OffsetRunMap;
 use crate::types::Offset;
 
@@ -18,7 +16,20 @@ pub(crate) struct DeliveryRange {
     pub(crate) delivery_id: u64,
 }
 
+impl DeliveryRange {
+    /// Returns a range without gaps.
+    pub(super) fn new(first: Offset, last: Offset, delivery_id: u64) -> Self {
+        DeliveryRange { first, last, record_count: last - first + 1, delivery_id }
+    }
+}
+
 impl InFlightRecords {
+    /// Marks the records of `range` as acquired, without a change to write.
+    pub(super) fn restore_lock(&mut self, range: DeliveryRange, delivery_count: i16, lock: LockRequest) {
+        self.acquired.insert(range.first, AcquiredOffsetRun::new(range, delivery_count, lock));
+        self.lock_expiries.insert((lock.until, range.first));
+    }
+
     /// Returns each range of consecutive acquired records, with its first offset.
     pub(in crate::share) fn acquired_offset_runs(&self) -> impl Iterator<Item = (Offset, AcquiredOffsetRun)> + '_ {
         self.acquired.iter()
@@ -32,9 +43,9 @@ impl InFlightRecords {
     /// Returns how many delivery attempts the acquired records in `range` have used up, not counting deliveries that
     /// are exempt from the delivery limit.
     pub(in crate::share) fn counted_delivery_attempts_of(&self, range: DeliveryRange) -> i16 {
-        self.acquired
-            .find(range.first)
-            .map_or(0, |(_, acquired)| self.counted_delivery_attempts(range.first, range.last, acquired.delivery_count))
+        self.acquired.find(range.first).map_or(0, |(_, acquired)| {
+            self.with_exemptions(range.first, range.last, acquired.delivery_count).attempts()
+        })
     }
 
     /// If a job handler in this process is processing the record at `offset`, returns the record's acquisition state
@@ -102,13 +113,11 @@ impl InFlightRecords {
         first: Offset,
         last: Offset,
     ) -> impl Iterator<Item = DeliveryRange> + '_ {
-        let acquired =
-            self.acquired.runs_starting_within(self.acquired.find(first).map_or(first, |(from, _)| from), last);
+        let acquired = self.acquired.runs_overlapping(first, last);
         let delivery_runs = acquired.filter(move |(_, acquired)| {
             acquired.member == member && acquired.pending_change == PendingChange::Nothing
         });
-        delivery_runs
-            .map(move |(from, acquired)| delivery_range(from.max(first), acquired.with_last(acquired.last.min(last))))
+        delivery_runs.map(move |(from, run)| DeliveryRange::new(from.max(first), run.last.min(last), run.delivery_id))
     }
 
     /// Sets the lock expiry of `range` to `until`. Returns false if the records are no longer acquired by its delivery.
@@ -192,10 +201,5 @@ pub(super) fn delivery_runs_mut(
 }
 
 fn delivery_range(first: Offset, acquired_run: AcquiredOffsetRun) -> DeliveryRange {
-    DeliveryRange {
-        first,
-        last: acquired_run.last,
-        record_count: acquired_run.last - first + 1,
-        delivery_id: acquired_run.delivery_id,
-    }
+    DeliveryRange::new(first, acquired_run.last, acquired_run.delivery_id)
 }

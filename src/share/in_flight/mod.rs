@@ -28,11 +28,13 @@ use self::delayed::DelayedRuns;
 use self::key_order::PerKeyOrdering;
 pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
+pub(super) use self::ranges::merge_adjacent;
 use self::ready::ReadyQueue;
 use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DueTime, PendingChange, due_time};
+pub(super) use self::waits::RecordWaits;
 use self::withdrawn::RecordMarks;
 pub(crate) use self::withdrawn::RecordProgress;
-use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use super::run_map::OffsetRunMap;
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
 use crate::types::{Offset, Timestamp};
@@ -43,12 +45,12 @@ pub(super) type Micros = u64;
 
 /// The current time by both clocks. Locks and delays use the monotonic clock, and the state log stores wall-clock times.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ClockReading {
+pub(super) struct DeliveryTime {
     pub(super) monotonic: Micros,
     pub(super) wall: Timestamp,
 }
 
-impl ClockReading {
+impl DeliveryTime {
     fn wall_time_of(self, due: DueTime) -> Timestamp {
         self.wall.saturating_add(due.saturating_sub(due_time(self.monotonic)) / 1000)
     }
@@ -85,6 +87,21 @@ pub(super) struct InFlightRecords {
     /// log.
     pending_finished_count: i64,
     last_delivery_id: u64,
+}
+
+/// Calls a method on the runs of each unfinished state, whose types differ, and returns the results as an array.
+macro_rules! in_each_state {
+    ($records:ident, $method:ident($($argument:expr),*)) => {
+        [
+            $records.delayed.runs().$method($($argument),*),
+            $records.available.$method($($argument),*),
+            $records.suspected_poison_records.$method($($argument),*),
+            $records.due_retries_and_unblocked.runs().$method($($argument),*),
+            $records.key_ordering.blocked().$method($($argument),*),
+            $records.acquired.$method($($argument),*),
+            $records.archiving.$method($($argument),*),
+        ]
+    };
 }
 
 impl InFlightRecords {
@@ -199,6 +216,11 @@ impl InFlightRecords {
         offset < self.end && self.first_unfinished_range_from(offset).is_none_or(|(first, _)| offset < first)
     }
 
+    /// Returns the first unfinished offset at or after `from`, which may be beyond the end of the log.
+    pub(super) fn next_unfinished_offset(&self, from: Offset) -> Offset {
+        self.first_unfinished_range_from(from).map_or(self.end.max(from), |(first, _)| first)
+    }
+
     /// Returns the ranges of records that wait to be delivered. Each tuple holds the first offset, the last offset, the
     /// due time and the delivery count.
     ///
@@ -207,21 +229,21 @@ impl InFlightRecords {
     pub(super) fn offset_runs_awaiting_delivery(
         &self,
     ) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
-        let available = self
-            .available
-            .iter()
-            .chain(self.suspected_poison_records.iter())
-            .map(|(first, run)| (first, run.last, run.delivery_count));
-        let ready =
-            self.due_retries_and_unblocked.runs().iter().map(|(first, run)| (first, run.last, run.delivery_count));
-        let runnable = available.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
+        let available = self.available_runs().map(|(first, run)| (first, run.last, Some(0), run.delivery_count));
+        let ready = self.due_retries_and_unblocked.runs().iter();
+        let ready = ready.map(|(first, run)| (first, run.last, Some(0), run.delivery_count));
         let by_time = self
             .delayed
             .runs()
             .iter()
             .map(|(first, run)| (first, run.last, Some(run.available_at()), run.delivery_count));
         let blocked = self.key_ordering.blocked().iter().map(|(first, run)| (first, run.last, None, run.value));
-        runnable.chain(by_time).chain(blocked)
+        available.chain(ready).chain(by_time).chain(blocked)
+    }
+
+    /// Returns the available records, including the suspected poison records.
+    fn available_runs(&self) -> impl Iterator<Item = (Offset, AvailableOffsetRun)> + '_ {
+        self.available.iter().chain(self.suspected_poison_records.iter())
     }
 
     /// Returns the offset ranges whose dead letters are being written, each as first offset, last offset and delivery
@@ -242,10 +264,7 @@ impl InFlightRecords {
         }
         let mut heads = self.key_ordering.finish_range_and_unblock_next(first, last);
         heads.sort_unstable();
-        for (offset, count) in &heads {
-            self.due_retries_and_unblocked.push_unblocked_record(*offset, *count, self.log_end);
-        }
-        !heads.is_empty()
+        self.due_retries_and_unblocked.push_unblocked(heads, self.log_end)
     }
 
     /// Marks the records from `first` to `last` as finished without delivering them. The range may extend beyond the
@@ -306,42 +325,21 @@ impl InFlightRecords {
             self.pending_finished_count -=
                 if archiving.is_archive_write_pending { archiving.last - first + 1 } else { 0 };
         }
-        for (offset, count) in self.key_ordering.advance_start(to) {
-            self.due_retries_and_unblocked.push_unblocked_record(offset, count, self.log_end);
-        }
+        self.due_retries_and_unblocked.push_unblocked(self.key_ordering.advance_start(to), self.log_end);
         self.end = self.end.max(to);
         lost - self.unfinished_count()
     }
 
     /// Returns the first and last offset of the first range of consecutive unfinished records at or after `from`.
     pub(super) fn first_unfinished_range_from(&self, from: Offset) -> Option<(Offset, Offset)> {
-        let candidates = [
-            self.available.first_range_from(from),
-            self.suspected_poison_records.first_range_from(from),
-            self.due_retries_and_unblocked.runs().first_range_from(from),
-            self.delayed.runs().first_range_from(from),
-            self.key_ordering.blocked().first_range_from(from),
-            self.acquired.first_range_from(from),
-            self.archiving.first_range_from(from),
-        ];
+        let candidates = in_each_state!(self, first_range_from(from));
         candidates.into_iter().flatten().min().map(|(first, last)| (first.max(from), last))
     }
 
     /// Returns the unfinished offsets within `offsets`, including those that no record has yet. The ranges are sorted, and not adjacent.
     pub(super) fn unfinished_ranges(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
-        fn ranges_of<T: ConsecutiveOffsets>(
-            runs: &OffsetRunMap<T>,
-            offsets: &Range<Offset>,
-        ) -> impl Iterator<Item = Range<Offset>> {
-            runs.clipped_to(offsets).map(|(first, run)| first..run.last() + 1)
-        }
-        let mut ranges: Vec<_> = ranges_of(self.delayed.runs(), &offsets).collect();
-        ranges.extend(ranges_of(&self.available, &offsets));
-        ranges.extend(ranges_of(&self.suspected_poison_records, &offsets));
-        ranges.extend(ranges_of(self.due_retries_and_unblocked.runs(), &offsets));
-        ranges.extend(ranges_of(self.key_ordering.blocked(), &offsets));
-        ranges.extend(ranges_of(&self.acquired, &offsets));
-        ranges.extend(ranges_of(&self.archiving, &offsets));
+        let mut ranges = Vec::new();
+        in_each_state!(self, list_ranges(&offsets, &mut ranges));
         ranges.extend(Some(self.end.max(offsets.start)..offsets.end).filter(|range| !range.is_empty()));
         ranges.sort_unstable_by_key(|range| range.start);
         ranges.dedup_by(|next, range| (range.end == next.start).then(|| range.end = next.end).is_some());
@@ -351,34 +349,17 @@ impl InFlightRecords {
     /// Returns the end of the longest range from `start` that has at most `count` runs in each state. Work on all records proceeds
     /// in such ranges, so that it holds no lock for long.
     pub(super) fn end_of_runs_from(&self, start: Offset, count: usize) -> Offset {
-        let ends = [
-            self.available.end_of_runs_from(start, count),
-            self.suspected_poison_records.end_of_runs_from(start, count),
-            self.due_retries_and_unblocked.runs().end_of_runs_from(start, count),
-            self.delayed.runs().end_of_runs_from(start, count),
-            self.key_ordering.blocked().end_of_runs_from(start, count),
-            self.acquired.end_of_runs_from(start, count),
-            self.archiving.end_of_runs_from(start, count),
-        ];
-        ends.into_iter().fold(Offset::MAX, Offset::min)
+        in_each_state!(self, end_of_runs_from(start, count)).into_iter().fold(Offset::MAX, Offset::min)
     }
 
     /// Returns the number of runs of unfinished records.
     pub(super) fn run_count(&self) -> usize {
-        let runnable = self.available.run_count()
-            + self.suspected_poison_records.run_count()
-            + self.due_retries_and_unblocked.runs().run_count();
-        let waiting = self.delayed.runs().run_count() + self.key_ordering.blocked().run_count();
-        runnable + waiting + self.acquired.run_count() + self.archiving.run_count()
+        in_each_state!(self, run_count()).iter().sum()
     }
 
     /// Sets how many unfinished records of one key may be delivered. Returns whether that has unblocked any.
     pub(super) fn set_key_concurrency(&mut self, limit: usize) -> bool {
-        let unblocked = self.key_ordering.set_concurrency(limit);
-        for (offset, count) in &unblocked {
-            self.due_retries_and_unblocked.push_unblocked_record(*offset, *count, self.log_end);
-        }
-        !unblocked.is_empty()
+        self.due_retries_and_unblocked.push_unblocked(self.key_ordering.set_concurrency(limit), self.log_end)
     }
 
     /// Returns the number of acquired records with the key hash `key`.

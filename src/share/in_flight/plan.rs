@@ -41,8 +41,8 @@ impl ReadPlan {
     }
 }
 
-/// The owner and the duration of a new acquisition lock.
-#[derive(Clone, Copy, Debug)]
+/// The owner and the duration of a new acquisition lock. The default has no owner, and has expired.
+#[derive(Clone, Copy, Debug, Default)]
 pub(in crate::share) struct LockRequest {
     pub(in crate::share) member: u32,
     pub(in crate::share) since: Micros,
@@ -71,19 +71,13 @@ impl InFlightRecords {
             };
             let count = self.with_exemptions(first, free.last, free.delivery_count);
             let is_suspect = count.caution_after_crash(rules.delivery_limit) != Caution::None;
-            let list = if is_suspect { &mut self.suspected_poison_records } else { &mut self.available };
-            list.insert(first, free);
+            self.make_available(first, free, is_suspect);
         }
         self.split_available_by_delivery_limit();
         let is_exhausted = |(first, free): &(Offset, AvailableOffsetRun)| {
-            self.delivery_limit_of(*first, rules).is_reached(self.counted_delivery_attempts(
-                *first,
-                free.last,
-                free.delivery_count,
-            ))
+            self.is_exhausted(*first, free.last, free.delivery_count, rules)
         };
-        let exhausted: Vec<_> =
-            self.available.iter().chain(self.suspected_poison_records.iter()).filter(is_exhausted).collect();
+        let exhausted: Vec<_> = self.available_runs().filter(is_exhausted).collect();
         let changes = exhausted.into_iter().map(|(first, free)| {
             let _ = self.available.remove(first).or_else(|| self.suspected_poison_records.remove(first));
             if free.was_interrupted_by_crash {
@@ -100,33 +94,14 @@ impl InFlightRecords {
 
     /// Returns the ranges of records whose delivery limit can be applied without another acquisition.
     pub(in crate::share) fn ranges_that_may_be_exhausted(&self) -> Vec<(Offset, Offset)> {
-        let available = self.available.iter().chain(self.suspected_poison_records.iter());
+        let available = self.available_runs();
         let available = available.filter(|(_, run)| 0 < run.delivery_count).map(|(first, run)| (first, run.last));
         available.chain(self.acquired.iter().map(|(first, run)| (first, run.last))).collect()
     }
 
-    /// Archives the records from `first` to `last` of a plan if they have no attempts left, because the limit was lowered while they
-    /// were waiting.
-    pub(in crate::share) fn archive_if_exhausted(
-        &mut self,
-        plan: &ReadPlan,
-        (first, last): (Offset, Offset),
-        rules: &GroupRules,
-    ) -> Option<StateChange> {
-        if !self.delivery_limit_of(first, rules).is_reached(self.counted_delivery_attempts(
-            first,
-            last,
-            plan.delivery_count,
-        )) {
-            return None;
-        }
-        self.remove_planned_offsets(plan, last + 1);
-        Some(self.archive(first, last, plan.delivery_count, rules.state_after_rejection()))
-    }
-
-    /// Returns how many of `delivery_count` deliveries of a range of records count towards the delivery limit.
-    pub(in crate::share) fn counted_delivery_attempts(&self, first: Offset, last: Offset, delivery_count: i16) -> i16 {
-        self.with_exemptions(first, last, delivery_count).attempts()
+    /// Returns whether a range of records has no attempts left after `count` deliveries.
+    pub(in crate::share) fn is_exhausted(&self, first: Offset, last: Offset, count: i16, rules: &GroupRules) -> bool {
+        self.delivery_limit_of(first, rules).is_reached(self.with_exemptions(first, last, count).attempts())
     }
 
     /// Returns the deliveries of a range of records that was delivered `total` times.
@@ -183,16 +158,17 @@ impl InFlightRecords {
         self.due_retries_and_unblocked.set_log_end_at_retry_due_time(log_end);
     }
 
-    /// Archives the corrupt record at `offset`, which was hit while reading `plan`. The offsets in `plan` before it
-    /// hold no record, and are marked as finished.
-    pub(in crate::share) fn archive_unreadable(
+    /// Archives the records from `first` to `last` of `plan` without a delivery. The offsets in `plan` before them hold no record, and
+    /// are marked as finished.
+    pub(in crate::share) fn archive_planned(
         &mut self,
         plan: &ReadPlan,
-        offset: Offset,
-        rules: &GroupRules,
+        first: Offset,
+        last: Offset,
+        next: StateAfterDelivery,
     ) -> StateChange {
-        self.remove_planned_offsets(plan, offset + 1);
-        self.archive(offset, offset, plan.delivery_count, rules.state_after_rejection())
+        self.remove_planned_offsets(plan, last + 1);
+        self.archive(first, last, plan.delivery_count, next)
     }
 
     /// Starts archiving the records from `first` to `last`, which enter the state `next`, and returns the change to
@@ -205,24 +181,13 @@ impl InFlightRecords {
         next: StateAfterDelivery,
     ) -> StateChange {
         self.last_delivery_id += 1;
-        let range = DeliveryRange { first, last, record_count: last - first + 1, delivery_id: self.last_delivery_id };
+        let range = DeliveryRange::new(first, last, self.last_delivery_id);
         let changing =
             if next == StateAfterDelivery::Archived { PendingChange::Finishing } else { PendingChange::Updating };
         self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
-        let held = AcquiredOffsetRun {
-            last,
-            delivery_id: range.delivery_id,
-            acquired_at: 0,
-            lock_expiry: 0, // if the write fails, the lock expires and it is retried
-            member: 0,
-            delivery_count,
-            is_poison_suspect: false,
-            has_handler: false,
-            is_overdue: false,
-            is_lent: false,
-            pending_change: changing,
-        };
-        self.acquired.insert(first, held);
+        // If the write fails, the lock expires and it is retried.
+        let held = AcquiredOffsetRun::new(range, delivery_count, LockRequest::default());
+        self.acquired.insert(first, AcquiredOffsetRun { pending_change: changing, ..held });
         StateChange::DeliveryEnded { part: range, count: delivery_count, next }
     }
 
@@ -288,20 +253,6 @@ impl InFlightRecords {
         last.is_some_and(|last| plan.last <= last)
     }
 
-    /// Returns a plan for reading a range of records without acquiring them.
-    pub(in crate::share) fn read_only_plan(first: Offset, last: Offset) -> ReadPlan {
-        ReadPlan {
-            first,
-            last,
-            delivery_count: 0,
-            max_records: i64::MAX,
-            is_unbatched: false,
-            is_poison_suspect: false,
-            was_interrupted: false,
-            source: ReadPlanSource::Available,
-        }
-    }
-
     /// Returns whether a suspected poison record is acquired.
     pub(in crate::share) fn has_suspected_poison_record_in_flight(&self) -> bool {
         self.acquired.iter().any(|(_, held)| held.is_poison_suspect)
@@ -364,16 +315,9 @@ impl InFlightRecords {
             range.record_count += last - first + 1;
             let held = AcquiredOffsetRun {
                 last: *last,
-                delivery_id: range.delivery_id,
-                acquired_at: lock.since,
-                lock_expiry: lock.until,
-                member: lock.member,
-                delivery_count: plan.delivery_count.saturating_add(1),
                 is_poison_suspect: plan.is_poison_suspect,
-                has_handler: lock.has_handler,
-                is_overdue: false,
-                is_lent: lock.is_lent,
                 pending_change: PendingChange::Updating,
+                ..AcquiredOffsetRun::new(range, plan.delivery_count.saturating_add(1), lock)
             };
             self.acquired.insert(*first, held);
         }
@@ -418,21 +362,8 @@ impl InFlightRecords {
             return false;
         }
         self.remove_delayed_and_available(range.first, range.first);
-        let held = AcquiredOffsetRun {
-            last: range.first,
-            delivery_id: range.delivery_id,
-            acquired_at: now,
-            lock_expiry: now,
-            member: 0,
-            delivery_count,
-            is_poison_suspect: false,
-            has_handler: false,
-            is_overdue: false,
-            is_lent: false,
-            pending_change: PendingChange::Nothing,
-        };
-        self.acquired.insert(range.first, held);
-        self.lock_expiries.insert((now, range.first));
+        let lock = LockRequest { since: now, until: now, ..LockRequest::default() };
+        self.restore_lock(DeliveryRange { last: range.first, ..range }, delivery_count, lock);
         true
     }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::delayed::DelayedRuns;
 use super::lent::LENT;
 use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, due_time};
-use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
+use super::{DeliveryRange, DeliveryTime, InFlightRecords, Micros, StateAfterDelivery, StateChange};
 use crate::share::run_map::OffsetRunMap;
 use crate::share::state::annotations::AnnotationMap;
 use crate::share::state::record::{RecordState, StateRange};
@@ -14,7 +14,7 @@ use crate::types::{Offset, Timestamp};
 impl InFlightRecords {
     /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
     /// `max_delay` caps the remaining delay of any record.
-    pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: ClockReading, max_delay: Micros) -> Self {
+    pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: DeliveryTime, max_delay: Micros) -> Self {
         let (mut state, mut delayed) = (InFlightRecords::new(start), OffsetRunMap::default());
         for range in ranges.iter().filter(|range| start <= range.last) {
             let (first, last, delivery_count) = (range.first.max(start), range.last, range.delivery_count);
@@ -62,7 +62,7 @@ impl InFlightRecords {
     }
 
     /// Returns the ranges that a snapshot has for `offsets`.
-    pub(in crate::share) fn snapshot_ranges(&self, offsets: Range<Offset>, now: ClockReading) -> Vec<StateRange> {
+    pub(in crate::share) fn snapshot_ranges(&self, offsets: Range<Offset>, now: DeliveryTime) -> Vec<StateRange> {
         let offsets = &(offsets.start.max(self.start())..offsets.end.min(self.end));
         let free = self.available.clipped_to(offsets).chain(self.suspected_poison_records.clipped_to(offsets));
         let free = free.map(|(first, free)| {
@@ -116,12 +116,10 @@ impl StateChange {
                 StateAfterDelivery::Accepted => StateRange::new(first, last, RecordState::Acknowledged, count),
                 StateAfterDelivery::Archived => StateRange::new(first, last, RecordState::Archived, count),
                 StateAfterDelivery::Archiving => StateRange::new(first, last, RecordState::Archiving, count),
-                StateAfterDelivery::Available => available(first, last, count, Some(0)),
-                StateAfterDelivery::AvailableUncounted => available(first, last, count - 1, Some(0)),
-                StateAfterDelivery::Suspected => available(first, last, count, Some(0)),
-                StateAfterDelivery::Delayed { not_before, counts_as_attempt, .. } => {
-                    available(first, last, count - i16::from(!counts_as_attempt), Some(not_before))
+                StateAfterDelivery::Delayed { not_before, .. } => {
+                    available(first, last, next.delivery_count(count), Some(not_before))
                 }
+                _ => available(first, last, next.delivery_count(count), Some(0)),
             },
             StateChange::DeadLettered { first, last, count } => {
                 StateRange::new(first, last, RecordState::Archived, count)
@@ -135,7 +133,7 @@ fn available(first: Offset, last: Offset, delivery_count: i16, deliver_not_befor
 }
 
 /// Merges adjacent ranges that have the same state.
-fn merge_adjacent(mut ranges: Vec<StateRange>) -> Vec<StateRange> {
+pub(in crate::share) fn merge_adjacent(mut ranges: Vec<StateRange>) -> Vec<StateRange> {
     ranges.dedup_by(|range, previous| {
         let can_merge = previous.last + 1 == range.first
             && *previous == StateRange { first: previous.first, last: previous.last, ..*range };
@@ -153,7 +151,7 @@ mod tests {
 
     #[test]
     fn retry_that_became_due_while_the_clock_was_ahead_is_due_after_a_restart() {
-        let (ahead, corrected) = (ClockReading { monotonic: 0, wall: 9000 }, ClockReading { monotonic: 0, wall: 1000 });
+        let (ahead, corrected) = (DeliveryTime { monotonic: 0, wall: 9000 }, DeliveryTime { monotonic: 0, wall: 1000 });
         let before = InFlightRecords::load(0, &[available(0, 0, 1, Some(8000))], ahead, Micros::MAX);
         let after = InFlightRecords::load(0, &before.snapshot_ranges(0..i64::MAX, corrected), corrected, Micros::MAX);
         assert!(after.due_retries_and_unblocked.runs().find(0).is_some());

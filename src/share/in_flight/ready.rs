@@ -11,8 +11,9 @@
 
 use std::collections::VecDeque;
 
+use super::runs::DelayedOffsetRun;
 use crate::cap::Cap;
-use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use crate::share::run_map::{OffsetRunMap, consecutive_offsets};
 use crate::types::{Offset, Timestamp};
 
 /// The number of runs of due retries that are queued. The others stay among the delayed records, where they need less memory.
@@ -30,19 +31,7 @@ pub(super) struct DeliverableOffsetRun {
     sequence: u64,
 }
 
-impl ConsecutiveOffsets for DeliverableOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        DeliverableOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, _: &Self) -> bool {
-        false // each run has its own queue entry
-    }
-}
+consecutive_offsets!(DeliverableOffsetRun); // each run has its own queue entry
 
 /// The position of a range of deliverable records in the delivery order.
 #[derive(Clone, Copy, Debug)]
@@ -103,34 +92,24 @@ impl ReadyQueue {
         self.has_retry_backlog = has_backlog;
     }
 
-    pub(super) fn push_retry(
-        &mut self,
-        first: Offset,
-        last: Offset,
-        delivery_count: i16,
-        due_at: Timestamp,
-        log_end: Option<Offset>,
-    ) {
-        let entry = self.insert(first, last, delivery_count, due_at.max(1), log_end);
-        self.retries.push_back(entry);
+    pub(super) fn push_retry(&mut self, first: Offset, run: DelayedOffsetRun, due_at: Timestamp, end: Option<Offset>) {
+        let entry = self.insert(first, run.last, run.delivery_count, due_at.max(1));
+        self.retries.push_back(DeliveryOrderEntry { log_end_when_ready: end, ..entry });
     }
 
-    pub(super) fn push_unblocked_record(&mut self, offset: Offset, delivery_count: i16, log_end: Offset) {
-        let entry = self.insert(offset, offset, delivery_count, 0, Some(log_end));
-        self.unblocked_by_key.push_back(entry);
+    /// Queues records that their keys no longer block, each with its delivery count. Returns whether there are any.
+    pub(super) fn push_unblocked(&mut self, records: Vec<(Offset, i16)>, log_end: Offset) -> bool {
+        for &(offset, delivery_count) in &records {
+            let entry = self.insert(offset, offset, delivery_count, 0);
+            self.unblocked_by_key.push_back(DeliveryOrderEntry { log_end_when_ready: Some(log_end), ..entry });
+        }
+        !records.is_empty()
     }
 
-    fn insert(
-        &mut self,
-        first: Offset,
-        last: Offset,
-        delivery_count: i16,
-        due_at: i64,
-        log_end: Option<Offset>,
-    ) -> DeliveryOrderEntry {
+    fn insert(&mut self, first: Offset, last: Offset, delivery_count: i16, due_at: Timestamp) -> DeliveryOrderEntry {
         self.last_sequence += 1;
         self.runs.insert(first, DeliverableOffsetRun { last, delivery_count, due_at, sequence: self.last_sequence });
-        DeliveryOrderEntry { first, last, sequence: self.last_sequence, log_end_when_ready: log_end }
+        DeliveryOrderEntry { first, last, sequence: self.last_sequence, log_end_when_ready: None }
     }
 
     /// Decides whether to deliver a queued record (a due retry, or one whose key was unblocked) or never-delivered

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use super::runs::{AvailableOffsetRun, DelayedOffsetRun, due_time};
-use super::{ClockReading, InFlightRecords, Micros};
+use super::{DeliveryTime, InFlightRecords, Micros};
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::Offset;
 
 impl InFlightRecords {
     /// Queues the retries that are due, as far as the queue has room. Returns whether idle members must be woken.
-    pub(in crate::share) fn queue_due_retries(&mut self, now: ClockReading) -> bool {
+    pub(in crate::share) fn queue_due_retries(&mut self, now: DeliveryTime) -> bool {
         let queue = &self.due_retries_and_unblocked;
         let (is_late, had_retry) = (queue.has_retry_backlog(), queue.has_retry());
         // Of a retry that has waited for room, only its time tells which new records are older.
@@ -18,14 +18,14 @@ impl InFlightRecords {
     }
 
     /// Queues the due retries behind the new records below `log_end`, and returns whether there were any.
-    pub(super) fn queue_due_retries_behind(&mut self, log_end: Option<Offset>, now: ClockReading) -> bool {
+    pub(super) fn queue_due_retries_behind(&mut self, log_end: Option<Offset>, now: DeliveryTime) -> bool {
         let (queue, mut has_queued) = (&mut self.due_retries_and_unblocked, false);
         loop {
             let next = self.delayed.earliest().filter(|(due, _)| *due <= due_time(now.monotonic));
             queue.set_retry_backlog(next.is_some());
             let Some((due, first)) = next.filter(|_| queue.has_room_for_retry()) else { return has_queued };
             let Some(run) = self.delayed.remove(first) else { return has_queued };
-            queue.push_retry(first, run.last, run.delivery_count, now.wall_time_of(due), log_end);
+            queue.push_retry(first, run, now.wall_time_of(due), log_end);
             has_queued = true;
         }
     }
@@ -57,7 +57,7 @@ impl InFlightRecords {
     }
 
     /// Makes the retries within `offsets` due now. Returns the ranges that the state log must store.
-    pub(in crate::share) fn end_delays(&mut self, offsets: Range<Offset>, now: ClockReading) -> Vec<StateRange> {
+    pub(in crate::share) fn end_delays(&mut self, offsets: Range<Offset>, now: DeliveryTime) -> Vec<StateRange> {
         let (due, mut ranges) = (due_time(now.monotonic), Vec::new());
         for (first, run) in self.delayed.remove_range(offsets.start, offsets.end - 1) {
             if run.due <= due || self.is_deferred(first) {

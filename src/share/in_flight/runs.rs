@@ -1,7 +1,7 @@
 //! The states of unfinished records. Each value describes a run of consecutive records in the same state.
 
-use super::Micros;
-use crate::share::run_map::ConsecutiveOffsets;
+use super::{DeliveryRange, LockRequest, Micros};
+use crate::share::run_map::consecutive_offsets;
 use crate::types::Offset;
 
 /// A range of consecutive records that any member may acquire.
@@ -75,6 +75,25 @@ impl AvailableOffsetRun {
     }
 }
 
+impl AcquiredOffsetRun {
+    /// Creates the run that ends with `range`, without a pending change.
+    pub(super) fn new(range: DeliveryRange, delivery_count: i16, lock: LockRequest) -> Self {
+        AcquiredOffsetRun {
+            last: range.last,
+            delivery_id: range.delivery_id,
+            acquired_at: lock.since,
+            lock_expiry: lock.until,
+            member: lock.member,
+            delivery_count,
+            is_poison_suspect: false,
+            has_handler: lock.has_handler,
+            is_overdue: false,
+            is_lent: lock.is_lent,
+            pending_change: PendingChange::Nothing,
+        }
+    }
+}
+
 impl DelayedOffsetRun {
     /// Returns the due time, or 0 if that was before the broker was opened.
     pub(super) fn available_at(&self) -> Micros {
@@ -89,59 +108,7 @@ impl ArchivingOffsetRun {
     }
 }
 
-impl ConsecutiveOffsets for AvailableOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        AvailableOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        (self.delivery_count, self.was_interrupted_by_crash) == (other.delivery_count, other.was_interrupted_by_crash)
-    }
-}
-
-impl ConsecutiveOffsets for DelayedOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        DelayedOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, _: &Self) -> bool {
-        false // each run has its own due time
-    }
-}
-
-impl ConsecutiveOffsets for AcquiredOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        AcquiredOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, _: &Self) -> bool {
-        false // each run has its own lock
-    }
-}
-
-impl ConsecutiveOffsets for ArchivingOffsetRun {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        ArchivingOffsetRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        (self.delivery_count, self.is_dead_letter_written, self.is_archive_write_pending)
-            == (other.delivery_count, other.is_dead_letter_written, other.is_archive_write_pending)
-    }
-}
+consecutive_offsets!(AvailableOffsetRun, merged_by(delivery_count, was_interrupted_by_crash));
+consecutive_offsets!(DelayedOffsetRun); // each run has its own due time
+consecutive_offsets!(AcquiredOffsetRun); // each run has its own lock
+consecutive_offsets!(ArchivingOffsetRun, merged_by(delivery_count, is_dead_letter_written, is_archive_write_pending));

@@ -167,8 +167,8 @@ impl Simulation {
         1_700_000_000_000 + (self.now / 1000) as Timestamp
     }
 
-    fn clock_reading(&self) -> ClockReading {
-        ClockReading { monotonic: self.now, wall: self.wall_clock() }
+    fn clock_reading(&self) -> DeliveryTime {
+        DeliveryTime { monotonic: self.now, wall: self.wall_clock() }
     }
 
     fn step(&mut self) {
@@ -389,15 +389,19 @@ impl Simulation {
         let (archived, limit, wait) =
             (self.rules.state_after_rejection(), self.rules.delivery_limit, self.random.below(9000));
         let (until, not_before) = (self.now + wait * 1000, self.wall_clock() + wait as Timestamp);
-        let change = self.actual.end_delivery(part, |held| match choice {
-            0 | 1 => StateAfterDelivery::Accepted,
-            2 => archived,
-            3 => StateAfterDelivery::AvailableUncounted,
-            4 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: false },
-            _ if limit.is_reached(held.delivery_count) => archived,
-            5 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: true },
-            _ => StateAfterDelivery::Available,
-        });
+        let count = self.actual.acquired.find(part.first).map_or(0, |(_, held)| held.delivery_count);
+        let change = self.actual.end_delivery(
+            part,
+            match choice {
+                0 | 1 => StateAfterDelivery::Accepted,
+                2 => archived,
+                3 => StateAfterDelivery::AvailableUncounted,
+                4 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: false },
+                _ if limit.is_reached(count) => archived,
+                5 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: true },
+                _ => StateAfterDelivery::Available,
+            },
+        );
         assert_eq!(change.is_some(), own.is_some());
         let (Some(change), Some(own)) = (change, own) else { return };
         let StateChange::DeliveryEnded { next, .. } = change else { panic!("{change:?}") };
@@ -689,7 +693,7 @@ fn late_acknowledgement_invalidates_a_concurrent_read_of_the_record() {
             &StateChange::Acquired { part, count, was_interrupted: false, is_lent: false },
             true,
         );
-        let release = state.end_delivery(part, |_| StateAfterDelivery::Available).unwrap();
+        let release = state.end_delivery(part, StateAfterDelivery::Available).unwrap();
         state.apply_or_roll_back_change(&release, true);
 
         let plan = state.plan_next_read(&rules, true, false).unwrap();

@@ -1,6 +1,6 @@
 //! What the records that are not acquired are waiting for.
 
-use super::{ClockReading, InFlightRecords};
+use super::{DeliveryTime, InFlightRecords};
 use crate::types::{Offset, Timestamp};
 
 /// The waits of one record, or of all.
@@ -21,7 +21,7 @@ pub(in crate::share) struct RecordWaits {
 
 impl InFlightRecords {
     /// Returns the waits of all records below `log_end`, in logarithmic time.
-    pub(in crate::share) fn waits(&self, log_end: Offset, now: ClockReading) -> RecordWaits {
+    pub(in crate::share) fn waits(&self, log_end: Offset, now: DeliveryTime) -> RecordWaits {
         let ready = &self.due_retries_and_unblocked;
         let first_new = Some(self.first_not_withdrawn_from(self.end)).filter(|offset| *offset < log_end);
         let other = self.available.first_offset().or(ready.runs().first_offset().filter(|_| !ready.has_retry()));
@@ -41,7 +41,7 @@ impl InFlightRecords {
     }
 
     /// Returns the wait of the record at `offset`.
-    pub(in crate::share) fn waits_of(&self, offset: Offset, now: ClockReading) -> RecordWaits {
+    pub(in crate::share) fn waits_of(&self, offset: Offset, now: DeliveryTime) -> RecordWaits {
         let none = RecordWaits::default();
         let queued = self.due_retries_and_unblocked.runs().find(offset).map(|(_, run)| run.due_at);
         let delayed = self.delayed.runs().find(offset).map(|(_, run)| now.wall_time_of(run.due));

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
-use super::{ClockReading, DeliveryRange, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
+use super::{DeliveryRange, DeliveryTime, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
 use crate::share::attempts::AttemptLimit;
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::share::settings::rules::GroupRules;
@@ -68,8 +68,7 @@ pub(crate) enum RecordProgress {
 impl InFlightRecords {
     pub(in crate::share) fn set_delivery_limit(&mut self, offset: Offset, limit: i16) {
         if !self.is_finished(offset) {
-            self.marks.delivery_limits.remove_range(offset, offset);
-            self.marks.delivery_limits.insert(offset, ValueRun { last: offset, value: limit });
+            self.marks.delivery_limits.overwrite(offset, ValueRun { last: offset, value: limit });
         }
     }
 
@@ -104,8 +103,7 @@ impl InFlightRecords {
         if !self.is_finished(offset) {
             let signals_handler =
                 signals_handler && self.acquired.find(offset).is_some() || self.is_handler_signalled(offset);
-            self.marks.withdrawn.remove_range(offset, offset);
-            self.marks.withdrawn.insert(offset, ValueRun { last: offset, value: signals_handler });
+            self.marks.withdrawn.overwrite(offset, ValueRun { last: offset, value: signals_handler });
         }
     }
 
@@ -132,8 +130,7 @@ impl InFlightRecords {
             return None;
         }
         let last = self.last_of_withdrawn_run(first, plan.last);
-        self.remove_planned_offsets(plan, last + 1);
-        Some(self.archive(first, last, plan.delivery_count, StateAfterDelivery::Archived))
+        Some(self.archive_planned(plan, first, last, StateAfterDelivery::Archived))
     }
 
     pub(super) fn first_not_withdrawn_from(&self, offset: Offset) -> Offset {
@@ -146,7 +143,7 @@ impl InFlightRecords {
 
     /// Splits an acquired range into parts that are either one withdrawn record, or have none. The flag marks the former.
     pub(in crate::share) fn split_at_withdrawn(&self, range: DeliveryRange) -> Vec<(DeliveryRange, bool)> {
-        let part = |first, last| DeliveryRange { first, last, record_count: last - first + 1, ..range };
+        let part = |first, last| DeliveryRange::new(first, last, range.delivery_id);
         let mut parts = Vec::new();
         let runs = self.acquired.runs_overlapping(range.first, range.last);
         for (first, run) in runs.filter(|(_, run)| run.delivery_id == range.delivery_id) {
@@ -184,7 +181,7 @@ impl InFlightRecords {
     }
 
     /// Returns the state of the record at `offset`, in logarithmic time.
-    pub(in crate::share) fn progress_of(&self, offset: Offset, now: ClockReading) -> RecordProgress {
+    pub(in crate::share) fn progress_of(&self, offset: Offset, now: DeliveryTime) -> RecordProgress {
         let reason = || self.annotations.failure_reason(offset);
         if let Some((_, run)) = self.acquired.find(offset) {
             let (delivery_id, attempt) = (run.delivery_id, run.delivery_count);

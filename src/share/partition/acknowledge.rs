@@ -6,7 +6,7 @@ use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
 use crate::share::TIMEOUT_REASON;
 use crate::share::attempts::{Blame, Setback};
-use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery, StateChange};
+use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -122,7 +122,7 @@ impl SharePartition {
         if !matches!(action, AckAction::Accept) && state.in_flight.first_withdrawn(range.first, range.last).is_some() {
             for (part, is_withdrawn) in state.in_flight.split_at_withdrawn(range) {
                 if is_withdrawn {
-                    let change = state.in_flight.end_delivery(part, |_| StateAfterDelivery::Archived);
+                    let change = state.in_flight.end_delivery(part, StateAfterDelivery::Archived);
                     state.unwritten_changes.extend(change);
                 } else {
                     self.mark_delivery_ended(state, part, action.clone(), rules, now);
@@ -153,58 +153,32 @@ impl SharePartition {
         let attempts = if uses_attempt { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
         let is_exhausted = uses_attempt
             && rules.is_some_and(|rules| state.in_flight.delivery_limit_of(range.first, rules).is_reached(attempts));
-        let mut reason = None;
-        let change = match action {
-            AckAction::Accept => {
-                state.counters.accepted += len;
-                state.in_flight.end_delivery(range, |_| StateAfterDelivery::Accepted)
-            }
-            AckAction::Release => {
-                state.counters.released += len;
-                reason = Some("the consumer released it".to_owned());
-                state
-                    .in_flight
-                    .end_delivery(range, |_| if is_exhausted { rejected_state } else { StateAfterDelivery::Available })
-            }
+        match action {
+            AckAction::Accept => state.counters.accepted += len,
+            AckAction::Reject(_) => state.counters.rejected += len,
+            _ => state.counters.released += len,
+        }
+        let (next, reason) = match action {
+            AckAction::Accept => (StateAfterDelivery::Accepted, None),
+            AckAction::Release => (StateAfterDelivery::Available, Some("the consumer released it".to_owned())),
             AckAction::Fail(message) => {
-                state.counters.released += len;
-                reason = Some(message);
-                state.in_flight.end_delivery(range, |_| {
-                    let seed = range.first.cast_unsigned() ^ range.delivery_id.rotate_left(32);
-                    let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
-                    if is_exhausted { rejected_state } else { self.delayed_retry_state(wait, true, now) }
-                })
+                let seed = range.first.cast_unsigned() ^ range.delivery_id.rotate_left(32);
+                let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
+                (self.delayed_retry_state(wait, true, now), Some(message))
             }
-            AckAction::RetryAfter(delay, message) => {
-                state.counters.released += len;
-                reason = Some(message);
-                let next = if is_exhausted { rejected_state } else { self.delayed_retry_state(delay, true, now) };
-                state.in_flight.end_delivery(range, |_| next)
-            }
-            AckAction::Postpone(delay) => {
-                state.counters.released += len;
-                state.in_flight.end_delivery(range, |_| self.delayed_retry_state(delay, false, now))
-            }
-            AckAction::ReleaseUncounted => {
-                state.counters.released += len;
-                state.in_flight.end_delivery(range, |_| StateAfterDelivery::AvailableUncounted)
-            }
+            AckAction::RetryAfter(delay, message) => (self.delayed_retry_state(delay, true, now), Some(message)),
+            AckAction::Postpone(delay) => (self.delayed_retry_state(delay, false, now), None),
+            AckAction::ReleaseUncounted => (StateAfterDelivery::AvailableUncounted, None),
             AckAction::WorkerCrashed(blame) => {
-                state.counters.released += len;
                 let text = || format!("the worker's process ended or stopped responding during attempt {attempts}");
-                reason = uses_attempt.then(text);
                 let limit = rules.map(|rules| rules.delivery_limit);
-                let next = state.in_flight.state_after_worker_crash(range, blame, limit);
-                state.in_flight.end_delivery(range, |_| if is_exhausted { rejected_state } else { next })
+                (state.in_flight.state_after_worker_crash(range, blame, limit), uses_attempt.then(text))
             }
-            AckAction::Reject(message) => {
-                state.counters.rejected += len;
-                reason = Some(message);
-                state.in_flight.end_delivery(range, |_| rejected_state)
-            }
+            AckAction::Reject(message) => (rejected_state, Some(message)),
         };
-        let is_finished = matches!(change, Some(StateChange::DeliveryEnded { next, .. }) if next.is_finished());
-        if let Some(reason) = reason.filter(|_| !is_finished) {
+        let next = if is_exhausted { rejected_state } else { next };
+        let change = state.in_flight.end_delivery(range, next);
+        if let Some(reason) = reason.filter(|_| change.is_none() || !next.is_finished()) {
             state.in_flight.annotations_mut().set_failure_reason(range.first, range.last, &reason);
         }
         state.unwritten_changes.extend(change);
@@ -213,8 +187,7 @@ impl SharePartition {
     /// Decides whether the only suspect in a crash is its culprit, and allows a new search.
     #[cold]
     fn settle_blame(&self, state: &SharePartitionState, range: DeliveryRange, blame: Blame, now: Micros) -> Blame {
-        let crash_count =
-            state.in_flight.annotations().largest_exemption_within(range.first, range.last).exempted_delivery_count;
+        let crash_count = state.in_flight.with_exemptions(range.first, range.last, 0).exempt;
         let had_search_ended = self.group.context.poison_record_isolation.on_worker_crashed(now, crash_count);
         blame.settle(crash_count, had_search_ended)
     }
@@ -239,68 +212,58 @@ impl SharePartition {
     /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
         let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // complete the acquisitions that are still pending
-        let (round, len) = {
-            let mut state = self.lock_state_if_open()?;
-            let held = state.in_flight.ranges_acquired_by(member);
-            if held.is_empty() {
-                return Ok(0);
+        let mut state = self.lock_state_if_open()?;
+        let held = state.in_flight.ranges_acquired_by(member);
+        if held.is_empty() {
+            return Ok(0);
+        }
+        let now = self.now();
+        let rules = self.group.rules();
+        let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
+        for range in held {
+            if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
             }
-            let now = self.now();
-            let rules = self.group.rules();
-            let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
-            for range in held {
-                if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
-                    state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
-                }
-                let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
-                self.mark_delivery_ended(&mut state, range, action, rules.as_deref(), now);
-            }
-            (Arc::clone(&state.next_write), len)
-        };
-        self.write_state_changes(&round).map(|_| len)
+            let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
+            self.mark_delivery_ended(&mut state, range, action, rules.as_deref(), now);
+        }
+        self.unlock_and_write(state).map(|()| len)
     }
 
     pub(super) fn expire_locks(&self, now: Micros) -> Result<()> {
         let (mut overrunning, mut abandoned) = (Vec::new(), Vec::new());
-        let round = {
-            let mut state = self.state.lock();
-            let expired = state.in_flight.ranges_with_expired_locks(now);
-            if expired.is_empty() {
-                return Ok(());
+        let mut state = self.state.lock();
+        let expired = state.in_flight.ranges_with_expired_locks(now);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let rules = self.group.rules();
+        for range in expired {
+            if state.in_flight.is_held(range.first) {
+                let end = state.unclaimed_end.clone().unwrap_or(AckAction::ReleaseUncounted);
+                self.mark_delivery_ended(&mut state, range, end, rules.as_deref(), now);
+                continue;
             }
-            let rules = self.group.rules();
-            for range in expired {
-                if state.in_flight.is_held(range.first) {
-                    let end = state.unclaimed_end.clone().unwrap_or(AckAction::ReleaseUncounted);
-                    self.mark_delivery_ended(&mut state, range, end, rules.as_deref(), now);
+            if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                overrunning.push(range.first);
+                // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock
+                // would dead-letter the record, which could not be undone if the handler then succeeded. A handler in
+                // another process keeps it too, so that the next broker knows of the handler.
+                let is_last = |rules| state.in_flight.is_exhausted(range.first, range.last, held.delivery_count, rules);
+                if held.is_lent || rules.as_deref().is_some_and(is_last) {
+                    let elapsed = now.saturating_sub(held.acquired_at).max(1);
+                    state.in_flight.keep_overdue_lock(range, now.saturating_add(elapsed));
                     continue;
                 }
-                if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
-                    overrunning.push(range.first);
-                    // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock
-                    // would dead-letter the record, which could not be undone if the handler then succeeded. A handler in
-                    // another process keeps it too, so that the next broker knows of the handler.
-                    if held.is_lent
-                        || rules.as_ref().is_some_and(|rules| {
-                            let attempts = state.in_flight.counted_delivery_attempts_of(range);
-                            state.in_flight.delivery_limit_of(range.first, rules).is_reached(attempts)
-                        })
-                    {
-                        let elapsed = now.saturating_sub(held.acquired_at).max(1);
-                        state.in_flight.keep_overdue_lock(range, now.saturating_add(elapsed));
-                        continue;
-                    }
-                    state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
-                } else if state.in_flight.acquired_at(range.first) != Some(0) {
-                    abandoned.push(range.first);
-                }
-                state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
-                let reason = TIMEOUT_REASON.to_owned();
-                self.mark_delivery_ended(&mut state, range, AckAction::Fail(reason), rules.as_deref(), now);
+                state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
+            } else if state.in_flight.acquired_at(range.first) != Some(0) {
+                abandoned.push(range.first);
             }
-            Arc::clone(&state.next_write)
-        };
-        let written = self.write_state_changes(&round); // first, because a subscriber of the log can panic
+            state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
+            let reason = TIMEOUT_REASON.to_owned();
+            self.mark_delivery_ended(&mut state, range, AckAction::Fail(reason), rules.as_deref(), now);
+        }
+        let written = self.unlock_and_write(state); // first, because a subscriber of the log can panic
         for offset in abandoned {
             let (group, partition) = (&*self.group.name, self.name());
             tracing::warn!(group, %partition, offset, "a delivery has failed, because its acquisition lock expired");
@@ -314,7 +277,7 @@ impl SharePartition {
                  the same key is delivered again"
             );
         }
-        written.map(drop)
+        written
     }
 
     fn delayed_retry_state(&self, wait: Duration, counts_as_attempt: bool, now: Micros) -> StateAfterDelivery {

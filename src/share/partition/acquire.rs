@@ -9,7 +9,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::record::Record;
 use crate::share::attempts::needs_isolation;
-use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
+use crate::share::in_flight::{DeliveryRange, LockRequest, Micros, ReadPlan, StateChange};
 use crate::share::queue::{Admission, JobLocation, KeySlots, SlotDecision, delivery_limit_of, has_job_headers};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
@@ -73,6 +73,14 @@ pub(crate) struct AcquireRequest {
     pub(crate) is_lent: bool,
 }
 
+impl AcquireRequest {
+    pub(super) fn lock_from(&self, since: Micros) -> LockRequest {
+        let until = since.saturating_add(micros(self.lock_duration));
+        let has_handler = self.is_for_in_process_handler;
+        LockRequest { member: self.member_number, since, until, has_handler, is_lent: self.is_lent }
+    }
+}
+
 /// The maximum number of bytes that one fetch reads from a partition.
 const FETCH_BYTES: Cap<usize> = Cap::new(1 << 20, 300);
 
@@ -115,8 +123,8 @@ impl SharePartition {
                 reader.discard_buffer(); // the group may stay idle
                 return Ok(());
             };
-            let plan = InFlightRecords::read_only_plan(first, last);
-            let records = match reader.read(&self.partition, &plan, MAX_RECORD_KEYS_PER_READ.get(), false, &options) {
+            let count = MAX_RECORD_KEYS_PER_READ.get();
+            let records = match reader.read(&self.partition, first..=last, count, false, &options) {
                 Err(_) if first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => {
                     let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
@@ -158,21 +166,21 @@ impl SharePartition {
     ) -> Result<Option<StagedAcquisition>> {
         let _rules = self.group.read_lock_rules();
         let Some(rules) = &*self.group.borrow_rules() else { return Ok(None) };
-        let staged = |acquired, round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired, round });
+        let staged = |round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired: None, round });
         let mut reader = self.reader.lock();
         reader.set_isolation_level(rules.isolation_level);
         let (mut may_have_new_records, mut attempts) = (true, 0);
         loop {
             attempts += 1;
             if 2 < attempts && SKIPS_PER_STEP.get() < attempts {
-                return Ok(staged(None, None));
+                return Ok(staged(None));
             }
             if reader.is_closed() {
                 return Ok(None);
             }
             let plan = match self.plan_next_read(rules, may_have_new_records)? {
                 None => return Ok(None),
-                Some(NextStep::Archive(round)) => return Ok(staged(None, Some(round))),
+                Some(NextStep::Archive(round)) => return Ok(staged(Some(round))),
                 Some(NextStep::Read(plan)) => plan,
             };
             if plan.is_unbatched && !request.is_first_record_of_poll {
@@ -191,10 +199,11 @@ impl SharePartition {
                 }
             }
             let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES.get()));
-            let mut records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
+            let mut records = match reader.read(&self.partition, plan.first..=plan.last, count, whole_batches, &options)
+            {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => {
-                    return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, Some(round)));
+                    return self.archive_unreadable(rules, &plan, error).map(|round| staged(Some(round)));
                 }
                 Ok(records) => records,
             };
@@ -212,99 +221,101 @@ impl SharePartition {
                 self.state.lock().in_flight.mark_withdrawn(record.offset(), false);
                 continue; // the next plan archives it
             }
-            let has_claimed =
-                plan.is_poison_suspect && !records.is_empty() && self.group.try_acquire_poison_delivery_permit();
-            if plan.is_poison_suspect && !records.is_empty() && !has_claimed {
+            let needs_permit = plan.is_poison_suspect && !records.is_empty();
+            if needs_permit && !self.group.try_acquire_poison_delivery_permit() {
                 continue; // another member was faster
             }
-            if has_claimed && !self.pause_other_groups_for_poison_record(plan.first) {
+            if needs_permit && !self.pause_other_groups_for_poison_record(plan.first) {
                 self.group.release_poison_delivery_permit();
                 return Ok(None);
             }
-            let first_key_hash = || Some(self.group.hash_key(records.iter().next()?.key()?));
-            let key = if rules.is_ordered_by_key { first_key_hash() } else { None };
-            let now = self.now();
-            let until = now.saturating_add(micros(request.lock_duration));
-            let lock = LockRequest {
-                member: request.member_number,
-                since: now,
-                until,
-                has_handler: request.is_for_in_process_handler,
-                is_lent: request.is_lent,
-            };
-            let mut key_admission =
-                key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
-            let is_key_busy =
-                key_admission.as_mut().filter(|_| admission == Admission::Deliver).is_some_and(|(key, slots)| {
-                    let job = records.iter().next().and_then(|record| self.queue_location(record.offset()));
-                    job.is_some_and(|(_, job)| self.must_wait_for_key(slots, *key, job, &lock, rules))
-                });
-            let mut state = self.state.lock();
-            let mut rate = rules.rate_limit.map(|limit| (limit, self.group.rate_limiter.lock()));
-            if state.terminal_error.is_some()
-                || state.is_admission_stale
-                || !state.in_flight.is_plan_still_valid(&plan)
-                || state.in_flight.first_withdrawn(plan.first, records.next_offset() - 1).is_some()
-                || rate
-                    .as_mut()
-                    .is_some_and(|(limit, limiter)| limiter.permits(*limit, self.now()).unwrap_or(0) < records.len())
-                || self.is_paused_for_poison_isolation()
-            {
-                if has_claimed {
-                    self.group.release_poison_delivery_permit();
-                }
-                continue; // the plan is out of date
+            let locked = self.lock_records(&request, rules, &plan, records, admission);
+            if needs_permit && locked.as_ref().is_none_or(|locked| locked.acquired.is_none()) {
+                self.group.release_poison_delivery_permit();
             }
-            let (offset_runs, next) = (consecutive_offset_runs(&records, plan.first), records.next_offset());
-            self.skip_records_missing_from_log(&mut state, &plan, &offset_runs, next);
-            if 0 < plan.delivery_count
-                && let Some(change) =
-                    offset_runs.first().and_then(|run| state.in_flight.archive_if_exhausted(&plan, *run, rules))
-            {
-                if has_claimed {
-                    self.group.release_poison_delivery_permit();
-                }
-                state.unwritten_changes.push(change);
-                return Ok(staged(None, Some(Arc::clone(&state.next_write))));
+            if locked.is_some() {
+                return Ok(locked);
             }
-            let is_deferred = offset_runs.first().is_some_and(|&(offset, _)| {
-                (admission == Admission::Defer || is_key_busy)
-                    && self.defer_for_other_job(&mut state, &plan, offset, key, now)
-                    || request.is_for_in_process_handler
-                        && self.defer_if_handler_conflicts(&mut state, &plan, offset, key, now)
-            });
-            let delivery =
-                if is_deferred { None } else { state.in_flight.acquire(&plan, &offset_runs, next, key, lock) };
-            let Some((part, count)) = delivery else {
-                if has_claimed {
-                    self.group.release_poison_delivery_permit();
-                }
-                continue;
-            };
-            if let Some((limit, limiter)) = &mut rate {
-                limiter.consume(*limit, records.len());
-            }
-            if plan.is_poison_suspect {
-                state.holds_poison_delivery_permit = true;
-                self.group.context.poison_record_isolation.on_suspect_delivered(now);
-                if let Some(crash_count) = state.in_flight.crash_count_of_next_suspect() {
-                    self.has_search_ended(&mut state, crash_count); // for the members that were idle before it started
-                }
-            }
-            (state.last_activity, state.last_delivery) = (now, now);
-            state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
-            let (was_interrupted, is_lent) = (plan.was_interrupted, request.is_lent);
-            state.unwritten_changes.push(StateChange::Acquired { part, count, was_interrupted, is_lent });
-            let acquired = Box::new(AcquiredRecords {
-                share_partition: Arc::clone(self),
-                records,
-                range: part,
-                delivery_count: count,
-                lock_expiry: until,
-                must_be_delivered_alone: plan.is_unbatched,
-            });
-            return Ok(staged(Some(acquired), Some(Arc::clone(&state.next_write))));
         }
+    }
+
+    /// Marks the `records` that were read for `plan` as acquired, or starts to archive them if a lowered limit leaves them no attempts.
+    /// Returns `None` if they must wait, or if the plan is out of date. The caller must hold the `reader` lock.
+    fn lock_records(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        rules: &GroupRules,
+        plan: &ReadPlan,
+        records: Records,
+        admission: Admission,
+    ) -> Option<StagedAcquisition> {
+        let staged = |acquired, round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired, round });
+        let first_key_hash = || Some(self.group.hash_key(records.iter().next()?.key()?));
+        let key = if rules.is_ordered_by_key { first_key_hash() } else { None };
+        let now = self.now();
+        let lock = request.lock_from(now);
+        let mut key_admission = key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
+        let is_key_busy =
+            key_admission.as_mut().filter(|_| admission == Admission::Deliver).is_some_and(|(key, slots)| {
+                let job = records.iter().next().and_then(|record| self.queue_location(record.offset()));
+                job.is_some_and(|(_, job)| self.must_wait_for_key(slots, *key, job, &lock, rules))
+            });
+        let state = &mut *self.state.lock();
+        let mut rate = rules.rate_limit.map(|limit| (limit, self.group.rate_limiter.lock()));
+        if state.terminal_error.is_some()
+            || state.is_admission_stale
+            || !state.in_flight.is_plan_still_valid(plan)
+            || state.in_flight.first_withdrawn(plan.first, records.next_offset() - 1).is_some()
+            || rate
+                .as_mut()
+                .is_some_and(|(limit, limiter)| limiter.permits(*limit, self.now()).unwrap_or(0) < records.len())
+            || self.is_paused_for_poison_isolation()
+        {
+            return None;
+        }
+        let (offset_runs, next) = (consecutive_offset_runs(&records, plan.first), records.next_offset());
+        if state.in_flight.skip_records_missing_from_log(plan, &offset_runs, next) {
+            self.wake_members_soon(state);
+        }
+        if let Some(&(first, last)) = offset_runs.first() {
+            if 0 < plan.delivery_count && state.in_flight.is_exhausted(first, last, plan.delivery_count, rules) {
+                let change = state.in_flight.archive_planned(plan, first, last, rules.state_after_rejection());
+                return staged(None, Some(state.stage(change)));
+            }
+            let mut defer = |until| state.in_flight.defer_delivery(plan, first, key, until);
+            let overruns = &mut state.handlers_outliving_delivery;
+            if (admission == Admission::Defer || is_key_busy) && defer(now + JOB_CONFLICT_DELAY_MICROS)
+                || lock.has_handler
+                    && overruns.defer_if_handler_conflicts(first, key, now + HANDLER_CONFLICT_DELAY_MICROS, defer)
+            {
+                self.schedule_timer(state);
+                return None;
+            }
+        }
+        let (part, count) = state.in_flight.acquire(plan, &offset_runs, next, key, lock)?;
+        if let Some((limit, limiter)) = &mut rate {
+            limiter.consume(*limit, records.len());
+        }
+        if plan.is_poison_suspect {
+            state.holds_poison_delivery_permit = true;
+            self.group.context.poison_record_isolation.on_suspect_delivered(now);
+            if let Some(crash_count) = state.in_flight.crash_count_of_next_suspect() {
+                self.has_search_ended(state, crash_count); // for the members that were idle before it started
+            }
+        }
+        (state.last_activity, state.last_delivery) = (now, now);
+        state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
+        let (was_interrupted, is_lent) = (plan.was_interrupted, request.is_lent);
+        let round = state.stage(StateChange::Acquired { part, count, was_interrupted, is_lent });
+        let acquired = Box::new(AcquiredRecords {
+            share_partition: Arc::clone(self),
+            records,
+            range: part,
+            delivery_count: count,
+            lock_expiry: lock.until,
+            must_be_delivered_alone: plan.is_unbatched,
+        });
+        staged(Some(acquired), Some(round))
     }
 
     /// Chooses the next records to read. The caller must hold the `reader` lock.
@@ -321,8 +332,7 @@ impl SharePartition {
         self.advance_to_log_start(&mut state)?;
         let has_unblocked = rules.is_ordered_by_key && state.in_flight.set_key_concurrency(rules.key_concurrency);
         if self.queue_due_retries(&mut state) || has_unblocked {
-            state.must_wake_members = true; // the timer wakes the other members
-            self.schedule_timer(&state);
+            self.wake_members_soon(&mut state);
         }
         if let Some(due) = state.in_flight.retry_due_time_with_unknown_log_end() {
             drop(state); // the lookup may read from disk
@@ -343,8 +353,7 @@ impl SharePartition {
         };
         plan.is_poison_suspect &= !has_search_ended;
         if let Some(change) = state.in_flight.exclude_withdrawn(&mut plan) {
-            state.unwritten_changes.push(change);
-            return Ok(Some(NextStep::Archive(Arc::clone(&state.next_write))));
+            return Ok(Some(NextStep::Archive(state.stage(change))));
         }
         match rules.rate_limit.map(|limit| self.group.rate_limiter.lock().permits(limit, self.now())) {
             None => {}
@@ -386,7 +395,7 @@ impl SharePartition {
         match (records.iter().next().filter(|_| index == 0), queue.controls.observer()) {
             (Some(record), Some(observer)) => {
                 self.note_delivery_limit(&record);
-                observer.admit(&queue.controls, self, queue.location(record.offset()), &record)
+                observer.admit(self, &record)
             }
             _ => Admission::Deliver,
         }
@@ -408,8 +417,7 @@ impl SharePartition {
         let ranges = self.state.lock().in_flight.ranges_that_may_be_exhausted();
         let (mut reader, options) = (BufferedRecordReader::default(), FetchOptions::new().max_bytes(1));
         for offset in ranges.into_iter().flat_map(|(first, last)| first..=last) {
-            let records =
-                reader.read(&self.partition, &InFlightRecords::read_only_plan(offset, offset), 1, false, &options);
+            let records = reader.read(&self.partition, offset..=offset, 1, false, &options);
             records.iter().flatten().for_each(|record| self.note_delivery_limit(&record));
         }
     }
@@ -444,22 +452,6 @@ impl SharePartition {
         decision != SlotDecision::Start
     }
 
-    /// Delays a record that must wait for another job. Returns false if it must wait for an earlier record with its key
-    /// anyway.
-    fn defer_for_other_job(
-        &self,
-        state: &mut SharePartitionState,
-        plan: &ReadPlan,
-        offset: Offset,
-        key: Option<u64>,
-        now: Micros,
-    ) -> bool {
-        let is_deferred =
-            state.in_flight.defer_delivery(plan, offset, key, now.saturating_add(JOB_CONFLICT_DELAY_MICROS));
-        self.schedule_timer(state);
-        is_deferred
-    }
-
     /// Returns the offset that the next acquisition will fetch, unless its records are known to be in the page cache.
     pub(in crate::share) fn next_uncached_offset(&self) -> Option<Offset> {
         let (rules, reader) = (self.group.rules()?, self.reader.lock());
@@ -484,8 +476,7 @@ impl SharePartition {
     /// Pauses the other groups if the suspected poison record at `offset` needs isolation. Returns whether it may be
     /// delivered now.
     fn pause_other_groups_for_poison_record(&self, offset: Offset) -> bool {
-        let exemptions =
-            self.state.lock().in_flight.annotations().largest_exemption_within(offset, offset).exempted_delivery_count;
+        let exemptions = self.state.lock().in_flight.with_exemptions(offset, offset, 0).exempt;
         if !needs_isolation(exemptions) {
             return true;
         }
@@ -497,39 +488,10 @@ impl SharePartition {
         may_deliver
     }
 
-    /// Delays a record if a handler from an earlier delivery is still processing that record, or another record with
-    /// the same key. Returns whether the record was delayed.
-    fn defer_if_handler_conflicts(
-        &self,
-        state: &mut SharePartitionState,
-        plan: &ReadPlan,
-        offset: Offset,
-        key: Option<u64>,
-        now: Micros,
-    ) -> bool {
-        let until = now.saturating_add(HANDLER_CONFLICT_DELAY_MICROS);
-        let SharePartitionState { handlers_outliving_delivery: overruns, in_flight, .. } = state;
-        let is_deferred = overruns
-            .defer_if_handler_conflicts(offset, key, until, || in_flight.defer_delivery(plan, offset, key, until));
-        if is_deferred {
-            self.schedule_timer(state);
-        }
-        is_deferred
-    }
-
-    /// Handles records that `plan` selected but that are no longer in the log, by unblocking later records with the
-    /// same keys.
-    fn skip_records_missing_from_log(
-        &self,
-        state: &mut SharePartitionState,
-        plan: &ReadPlan,
-        offset_runs: &[(Offset, Offset)],
-        next: Offset,
-    ) {
-        if state.in_flight.skip_records_missing_from_log(plan, offset_runs, next) {
-            state.must_wake_members = true;
-            self.schedule_timer(state);
-        }
+    /// Lets the timer wake the members, which the caller cannot do under its locks.
+    pub(super) fn wake_members_soon(&self, state: &mut SharePartitionState) {
+        state.must_wake_members = true;
+        self.schedule_timer(state);
     }
 
     /// Archives a corrupt record, which could never be delivered and would block later records.
@@ -542,8 +504,10 @@ impl SharePartition {
         let mut state = self.lock_state_if_open()?;
         if state.in_flight.is_plan_still_valid(plan) {
             tracing::error!(group = &*self.group.name, "archiving a record that cannot be read: {error}");
-            self.skip_records_missing_from_log(&mut state, plan, &[(offset, offset)], offset + 1);
-            let change = state.in_flight.archive_unreadable(plan, offset, rules);
+            if state.in_flight.skip_records_missing_from_log(plan, &[(offset, offset)], offset + 1) {
+                self.wake_members_soon(&mut state);
+            }
+            let change = state.in_flight.archive_planned(plan, offset, offset, rules.state_after_rejection());
             state.counters.rejected += 1;
             state.in_flight.annotations_mut().set_failure_reason(offset, offset, &error.to_string());
             state.unwritten_changes.push(change);

@@ -85,8 +85,7 @@ impl SharePartition {
 
     /// Returns the first unfinished offset at or after `from`, which may be beyond the end of the log.
     pub(crate) fn next_unfinished_offset(&self, from: Offset) -> Offset {
-        let in_flight = &self.state.lock().in_flight;
-        in_flight.first_unfinished_range_from(from).map_or(in_flight.end().max(from), |(first, _)| first)
+        self.state.lock().in_flight.next_unfinished_offset(from)
     }
 
     /// Returns the share-partition end offset. No record at or above it has been acquired.
@@ -140,9 +139,7 @@ impl SharePartition {
                 count += ranges.iter().map(|range| range.last.abs_diff(range.first) + 1).sum::<u64>();
                 let appended = writer.append_update(&mut Update { ranges, ..Update::default() }, now.wall);
                 appended.inspect_err(|_| self.state.lock().has_unwritten_due_times = true)?;
-                if writer.needs_snapshot() {
-                    let _ = self.advance_snapshot(&mut writer); // the next update tries again
-                }
+                self.advance_snapshot_if_due(&mut writer);
             }
         }
         if std::mem::take(&mut self.state.lock().has_unwritten_due_times) {
@@ -175,8 +172,7 @@ impl SharePartition {
             wakeups.wake_delivery_watchers(&self.group);
         }
         if let Some(change) = state.in_flight.withdraw(offset, signals_handler) {
-            state.unwritten_changes.push(change);
-            let round = Arc::clone(&state.next_write);
+            let round = state.stage(change);
             drop(state);
             let _ = self.write_state_changes_deferring(&round, wakeups); // the timer retries a failed write
         }
@@ -336,8 +332,7 @@ impl SharePartition {
         state.must_wake_handlers |= state.in_flight.acquired_offset_runs().any(|(offset, _)| offset < to);
         let count = state.in_flight.advance_start(to);
         self.release_poison_permit_if_unused(state);
-        state.must_wake_members = true; // records may have waited for their keys; the timer also dispatches the event
-        self.schedule_timer(state);
+        self.wake_members_soon(state); // records may have waited for their keys; the timer also dispatches the event
         count
     }
 

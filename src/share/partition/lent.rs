@@ -7,7 +7,7 @@ use super::{AckAction, AcquireRequest, AcquiredRecords, SharePartition, micros};
 use crate::error::Result;
 use crate::record::Record;
 use crate::share::attempts::Blame;
-use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest};
+use crate::share::in_flight::{DeliveryRange, LockRequest};
 use crate::sync::Arc;
 use crate::types::Offset;
 
@@ -40,19 +40,16 @@ impl SharePartition {
         let Some(rules) = self.group.rules() else { return Ok(None) };
         let mut reader = self.reader.lock();
         reader.set_isolation_level(rules.isolation_level);
-        let plan = InFlightRecords::read_only_plan(offset, offset);
-        let records = reader.read(&self.partition, &plan, 1, false, &fetch_options(&rules))?;
+        let records = reader.read(&self.partition, offset..=offset, 1, false, &fetch_options(&rules))?;
         let Some(record) = records.iter().next().filter(|record| record.offset() == offset).filter(is_same_job) else {
             return Ok(None);
         };
         let key = record.key().filter(|_| rules.is_ordered_by_key).map(|key| self.group.hash_key(key));
         let (mut state, since) = (self.lock_state_if_open()?, self.now());
-        let (member, has_handler) = (request.member_number, request.is_for_in_process_handler);
-        let until = since.saturating_add(micros(request.lock_duration));
-        let lock = LockRequest { member, since, until, has_handler, is_lent: true };
+        let lock = LockRequest { is_lent: true, ..request.lock_from(since) };
         let range = match may_be_held.then(|| state.in_flight.reclaim(offset, delivery_count, lock)).flatten() {
             Some(range) => range,
-            None if !has_handler || state.in_flight.is_finished(offset) => return Ok(None),
+            None if !lock.has_handler || state.in_flight.is_finished(offset) => return Ok(None),
             None => {
                 delivery_count = state.in_flight.count_for_late_success(offset, delivery_count);
                 let range = state.in_flight.new_delivery(offset);
@@ -66,7 +63,7 @@ impl SharePartition {
             records,
             range,
             delivery_count,
-            lock_expiry: until,
+            lock_expiry: lock.until,
             must_be_delivered_alone: true,
         }))
     }

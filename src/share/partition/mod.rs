@@ -31,7 +31,7 @@ use self::overruns::HandlersOutlivingDelivery;
 use self::reader::BufferedRecordReader;
 pub(super) use self::waits::WaitFacts;
 use super::group::ShareGroup;
-use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
+use super::in_flight::{DeliveryTime, InFlightRecords, Micros, StateChange};
 use super::queue::{QueueEvent, QueueLink};
 use super::settings::rules::GroupRules;
 use super::state::log::{PART_INTERVAL, StateWriter};
@@ -128,6 +128,12 @@ pub(super) struct SharePartitionState {
 }
 
 impl SharePartitionState {
+    /// Adds a pending change, and returns the write that will contain it.
+    fn stage(&mut self, change: StateChange) -> Arc<BatchedStateWrite> {
+        self.unwritten_changes.push(change);
+        Arc::clone(&self.next_write)
+    }
+
     /// Returns whether so many records are acquired or waiting that no new records may be acquired.
     pub(super) fn is_at_capacity(&self, rules: Option<&GroupRules>) -> bool {
         rules.is_some_and(|rules| self.reached_limit(rules).is_some())
@@ -314,9 +320,8 @@ impl SharePartition {
                 self.schedule_timer(&state);
                 must_wake_members
             };
-            if outcome.is_ok() && writer.needs_snapshot() {
-                // Ignore a failure to write the snapshot. It is attempted again after the next state update.
-                let _ = self.advance_snapshot(&mut writer);
+            if outcome.is_ok() {
+                self.advance_snapshot_if_due(&mut writer);
             }
             let written =
                 |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.state_log.durability);
@@ -337,6 +342,13 @@ impl SharePartition {
         outcome
     }
 
+    /// Writes the changes that are pending in `state`, like [`write_state_changes`](SharePartition::write_state_changes).
+    fn unlock_and_write(&self, state: RankedGuard<'_, SharePartitionState>) -> Result<()> {
+        let round = Arc::clone(&state.next_write);
+        drop(state);
+        self.write_state_changes(&round).map(drop)
+    }
+
     fn refresh_log_end_offset(&self, state: &mut SharePartitionState) {
         if let Ok(end) = self.partition.high_watermark() {
             state.in_flight.set_log_end_offset(end);
@@ -353,16 +365,13 @@ impl SharePartition {
             return false;
         };
         self.refresh_log_end_offset(state);
-        state.in_flight.queue_due_retries(ClockReading { monotonic: now, wall: self.group.context.clock.now() })
+        state.in_flight.queue_due_retries(DeliveryTime { monotonic: now, wall: self.group.context.clock.now() })
     }
 
     /// Exempts the deliveries that a crash has interrupted from the delivery limit, and appends that to the state log.
     pub(super) fn exempt_interrupted_from_delivery_limit(&self) -> Result<()> {
-        let round = {
-            let mut state = self.state.lock();
-            state.in_flight.exempt_interrupted_from_delivery_limit().then(|| Arc::clone(&state.next_write))
-        };
-        round.map(|round| self.write_state_changes(&round)).transpose().map(drop)
+        let mut state = self.state.lock();
+        if state.in_flight.exempt_interrupted_from_delivery_limit() { self.unlock_and_write(state) } else { Ok(()) }
     }
 
     /// Returns the number of unfinished offsets, in constant time.
@@ -380,9 +389,15 @@ impl SharePartition {
         (state.in_flight.backlog(log_end) - if is_dropped { archiving } else { 0 }).max(0)
     }
 
+    pub(super) fn advance_snapshot_if_due(&self, writer: &mut StateWriter) {
+        if writer.needs_snapshot() {
+            let _ = self.advance_snapshot(writer); // the next update tries again
+        }
+    }
+
     /// Appends a small snapshot, or the next part of a large one.
     #[cold]
-    pub(super) fn advance_snapshot(&self, writer: &mut StateWriter) -> Result<()> {
+    fn advance_snapshot(&self, writer: &mut StateWriter) -> Result<()> {
         let now = self.group.context.read_clocks();
         let step = writer.next_snapshot_step(&self.state.lock().in_flight, now);
         writer.append_snapshot_step(step, now.wall)
@@ -517,19 +532,16 @@ impl SharePartition {
     /// Archives records whose dead letters are durable, and appends that change to the state log. Each run is the first and the last
     /// offset of consecutive records with one delivery count.
     pub(super) fn archive_dead_lettered(&self, runs: impl Iterator<Item = (Offset, Offset)>) -> Result<()> {
-        let round = {
-            let mut state = self.state.lock();
-            let has_topic = self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_some());
-            for (first, last) in runs {
-                let change = state.in_flight.mark_dead_lettered(first, last);
-                if has_topic {
-                    state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
-                }
-                state.unwritten_changes.extend(change);
+        let mut state = self.state.lock();
+        let has_topic = self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_some());
+        for (first, last) in runs {
+            let change = state.in_flight.mark_dead_lettered(first, last);
+            if has_topic {
+                state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
             }
-            Arc::clone(&state.next_write)
-        };
-        self.write_state_changes(&round).map(drop)
+            state.unwritten_changes.extend(change);
+        }
+        self.unlock_and_write(state)
     }
 }
 

@@ -38,11 +38,11 @@ impl HandlersOutlivingDelivery {
         offset: Offset,
         key: Option<u64>,
         until: Micros,
-        defer: impl FnOnce() -> bool,
+        defer: impl FnOnce(Micros) -> bool,
     ) -> bool {
         let conflict = self.0.iter_mut().find(|other| other.offset == offset || key.is_some() && other.key_hash == key);
         conflict
-            .filter(|_| defer())
+            .filter(|_| defer(until))
             .map(|overrun| overrun.deferred_offset_and_deadline = Some((offset, until)))
             .is_some()
     }

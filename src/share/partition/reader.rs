@@ -1,11 +1,12 @@
 //! Reading of the records in a read plan.
 
+use std::ops::RangeInclusive;
+
 #[cfg(feature = "server")]
 use super::buffer_budget::{BufferBudget, BufferReservation};
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{CompletedFetch, Records};
-use crate::share::in_flight::ReadPlan;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
@@ -25,40 +26,41 @@ pub(in crate::share) struct BufferedRecordReader {
 }
 
 impl BufferedRecordReader {
-    /// Reads up to `count` of the records that `plan` selects. With `whole_batches`, it continues to the end of the
+    /// Reads up to `count` of the records at `offsets`. With `whole_batches`, it continues to the end of the
     /// last record's batch. A selected offset that is below the result's `next_offset` but missing from the result
     /// holds no record.
     pub(in crate::share) fn read(
         &mut self,
         partition: &Partition,
-        plan: &ReadPlan,
+        offsets: RangeInclusive<Offset>,
         count: usize,
         whole_batches: bool,
         options: &FetchOptions,
     ) -> Result<Records> {
-        if self.next_offset != plan.first {
+        let (first, last) = offsets.into_inner();
+        if self.next_offset != first {
             self.discard_buffer();
         }
         let queue = match &mut self.queue {
             Some(queue) => queue,
-            empty => empty.insert(CompletedFetch::new(partition.fetch(plan.first, options)?, true)),
+            empty => empty.insert(CompletedFetch::new(partition.fetch(first, options)?, true)),
         };
         let taken = if whole_batches { queue.take_to_batch_end(count) } else { queue.take(count) };
         match &taken {
             // An empty buffer would pin a deleted segment.
-            Ok(records) if records.next_offset() - 1 <= plan.last && !queue.is_empty() => {
+            Ok(records) if records.next_offset() - 1 <= last && !queue.is_empty() => {
                 self.next_offset = records.next_offset();
                 return taken;
             }
             _ => self.discard_buffer(),
         }
         let mut records = taken?;
-        if plan.last < records.next_offset() - 1 {
-            let within = records.iter().take_while(|record| record.offset() <= plan.last).count();
+        if last < records.next_offset() - 1 {
+            let within = records.iter().take_while(|record| record.offset() <= last).count();
             records = match within {
-                0 => Records::empty(partition.name().clone(), plan.last + 1),
+                0 => Records::empty(partition.name().clone(), last + 1),
                 _ if within < records.len() => records.split_to(within),
-                _ => records.with_next_offset(plan.last + 1),
+                _ => records.with_next_offset(last + 1),
             };
         }
         Ok(records)

@@ -3,7 +3,7 @@
 use super::{SharePartition, SharePartitionState};
 use crate::error::{Error, Result};
 use crate::share::description::oldest_record_timestamp;
-use crate::share::in_flight::Micros;
+use crate::share::in_flight::{Micros, RecordWaits};
 use crate::share::queue::WaitReason;
 use crate::share::settings::rules::GroupRules;
 use crate::types::{Offset, Timestamp};
@@ -22,8 +22,7 @@ pub(in crate::share) struct WaitFacts {
     pub(in crate::share) runnable_since: Option<Timestamp>,
     /// Why an idle worker would not get that record.
     pub(in crate::share) obstacle: Option<WaitReason>,
-    pub(in crate::share) next_retry: Option<Timestamp>,
-    pub(in crate::share) waits_for_key: bool,
+    pub(in crate::share) waits: RecordWaits,
     /// The error of the last write, if that has failed and a record needs another.
     pub(in crate::share) failure: Option<Error>,
 }
@@ -81,13 +80,7 @@ impl SharePartition {
         let runnable_since =
             [waits.first_new.map(pushed_at), waits.retry_due_since, available_since].into_iter().flatten().min();
         let failure = if runnable_since.is_some() { write_failure } else { letter_failure };
-        Ok(WaitFacts {
-            runnable_since,
-            obstacle,
-            next_retry: waits.next_retry,
-            waits_for_key: waits.waits_for_key,
-            failure,
-        })
+        Ok(WaitFacts { runnable_since, obstacle, waits, failure })
     }
 
     /// Warns if a limit keeps an idle member from a record.

@@ -26,7 +26,7 @@ impl ShareGroups {
     /// acquisitions that are in progress. The caller must not hold a lock that `admit` takes.
     pub(crate) fn start_inspecting_jobs(&self, queue: &QueueControls) {
         queue.start_inspecting_jobs();
-        for share in self.find(queue.name()).iter().flat_map(|group| group.share_partitions()) {
+        for share in self.partitions_of(queue.name()) {
             share.wait_for_acquisition();
         }
     }
@@ -71,12 +71,11 @@ impl ShareGroups {
 
     /// Makes all acknowledgements of a group durable. The caller must not hold a lock.
     pub(crate) fn sync_delivery_state(&self, group: &str) -> Result<()> {
-        self.find(group).iter().flat_map(|group| group.share_partitions()).try_for_each(|share| share.sync_state())
+        self.partitions_of(group).iter().try_for_each(|share| share.sync_state())
     }
 
     pub(crate) fn has_pending_dead_letters(&self, group: &str) -> bool {
-        let shares = self.find(group).map(|group| group.share_partitions()).unwrap_or_default();
-        shares.iter().any(|share| 0 < share.state.lock().in_flight.archiving_count())
+        self.partitions_of(group).iter().any(|share| 0 < share.state.lock().in_flight.archiving_count())
     }
 
     pub(crate) fn is_share_group(&self, name: &str) -> bool {

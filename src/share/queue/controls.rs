@@ -12,7 +12,7 @@ use crate::topic::{Partition, Topic, Topics};
 use crate::types::Offset;
 
 /// The in-memory state of one queue. A queue that is deleted and created again gets a new one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct QueueControls {
     name: Arc<str>,
     topic_id: Uuid,
@@ -164,13 +164,7 @@ impl QueueRegistry {
                 name: Arc::clone(topic.name()),
                 topic_id: topic.id(),
                 observer: Arc::clone(&self.observer),
-                is_paused: AtomicBool::new(false),
-                unavailable: OnceLock::new(),
-                inspects_jobs: AtomicBool::new(false),
-                reports_finished: AtomicBool::new(false),
-                has_priority_topics: AtomicBool::new(false),
-                key_admission: Ranked::default(),
-                events: Ranked::default(),
+                ..QueueControls::default()
             })
         };
         Arc::clone(self.by_topic_id.lock().entry(topic.id()).or_insert_with(create))

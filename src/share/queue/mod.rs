@@ -24,7 +24,7 @@ pub use wait::{Wait, WaitReason};
 use super::SharePartition;
 use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
-use crate::record::Record;
+use crate::record::{Headers, Record};
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 pub(crate) use crate::types::JOB_HEADER_PREFIX;
@@ -43,10 +43,14 @@ pub(crate) fn parse_attempts(value: &[u8]) -> Option<i16> {
     str::from_utf8(value).ok()?.parse().ok().filter(|count| 0 < *count)
 }
 
+/// Returns the value of one of the leading job headers.
+pub(crate) fn job_header<'a>(headers: Headers<'a>, name: &str) -> Option<&'a [u8]> {
+    let mut leading = headers.take_while(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()));
+    leading.find(|header| header.key_bytes() == name.as_bytes())?.value()
+}
+
 pub(super) fn delivery_limit_of(record: &Record<'_>) -> Option<i16> {
-    let mut leading =
-        record.headers().take_while(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()));
-    parse_attempts(leading.find(|header| header.key_bytes() == ATTEMPTS_HEADER.as_bytes())?.value()?)
+    parse_attempts(job_header(record.headers(), ATTEMPTS_HEADER)?)
 }
 
 /// The position of a record in the topics of a queue.
@@ -93,13 +97,7 @@ pub(crate) trait QueueObserver: Send + Sync {
     /// Decides whether a record with [job headers](has_job_headers) may be delivered now.
     ///
     /// The caller holds the share-partition's `reader` lock, so this must neither sync nor wake a task.
-    fn admit(
-        &self,
-        queue: &QueueControls,
-        share: &SharePartition,
-        location: JobLocation,
-        record: &Record<'_>,
-    ) -> Admission;
+    fn admit(&self, share: &SharePartition, record: &Record<'_>) -> Admission;
 
     /// Consumes the queue's [events](QueueControls::take_events).
     fn on_events(&self, queue: &QueueControls);

@@ -135,9 +135,12 @@ impl ShareGroups {
             (None, Some(_)) if !has_worker => Some(WaitReason::NoWorker),
             (None, Some(next)) => Some(next.obstacle.clone().unwrap_or(WaitReason::WorkersBusy)),
             (None, None) => {
-                let retry =
-                    facts.iter().filter_map(|facts| facts.next_retry).min().map(|until| WaitReason::Retry { until });
-                let is_key_busy = |facts: &WaitFacts| facts.waits_for_key;
+                let retry = facts
+                    .iter()
+                    .filter_map(|facts| facts.waits.next_retry)
+                    .min()
+                    .map(|until| WaitReason::Retry { until });
+                let is_key_busy = |facts: &WaitFacts| facts.waits.waits_for_key;
                 retry.or_else(|| facts.iter().any(is_key_busy).then_some(WaitReason::KeyBusy))
             }
         };

@@ -15,8 +15,31 @@ pub(super) trait ConsecutiveOffsets: Clone {
     fn with_last(self, last: Offset) -> Self;
 
     /// Returns whether two runs can be merged if they are adjacent.
-    fn can_merge(&self, other: &Self) -> bool;
+    fn can_merge(&self, _other: &Self) -> bool {
+        false
+    }
 }
+
+/// Implements [`ConsecutiveOffsets`] for a struct with a field `last`. Adjacent runs are merged if the listed fields are equal, and
+/// never if there is no list.
+macro_rules! consecutive_offsets {
+    ($run:ident $(<$value:ident>)? $(, merged_by($($field:ident),+))?) => {
+        impl$(<$value: Clone + PartialEq>)? $crate::share::run_map::ConsecutiveOffsets for $run$(<$value>)? {
+            fn last(&self) -> Offset {
+                self.last
+            }
+
+            fn with_last(self, last: Offset) -> Self {
+                Self { last, ..self }
+            }
+
+            $(fn can_merge(&self, other: &Self) -> bool {
+                $(self.$field == other.$field)&&+
+            })?
+        }
+    };
+}
+pub(super) use consecutive_offsets;
 
 /// A run of offsets that all have the same value. Adjacent runs with equal values are merged.
 #[derive(Clone, Debug)]
@@ -25,19 +48,7 @@ pub(super) struct ValueRun<T> {
     pub(super) value: T,
 }
 
-impl<T: Clone + PartialEq> ConsecutiveOffsets for ValueRun<T> {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        ValueRun { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        self.value == other.value
-    }
-}
+consecutive_offsets!(ValueRun<T>, merged_by(value));
 
 /// A map of non-overlapping runs, keyed by their first offsets.
 #[derive(Clone, Debug)]
@@ -134,6 +145,11 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         runs.map(move |(first, run)| (first.max(start), run.clone().with_last(run.last().min(last))))
     }
 
+    /// Adds the parts of the runs that lie within `offsets` to `ranges`.
+    pub(super) fn list_ranges(&self, offsets: &Range<Offset>, ranges: &mut Vec<Range<Offset>>) {
+        ranges.extend(self.clipped_to(offsets).map(|(first, run)| first..run.last() + 1));
+    }
+
     /// Returns the end of the longest range from `start` that has at most `count` runs, which must be at least 1.
     pub(super) fn end_of_runs_from(&self, start: Offset, count: usize) -> Offset {
         self.runs.iter_from(self.position_from(start)).nth(count).map_or(Offset::MAX, |(first, _)| *first)
@@ -223,14 +239,6 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
     }
 }
 
-impl<T: ConsecutiveOffsets> FromIterator<(Offset, T)> for OffsetRunMap<T> {
-    fn from_iter<I: IntoIterator<Item = (Offset, T)>>(runs: I) -> Self {
-        let mut map = OffsetRunMap::default();
-        runs.into_iter().for_each(|(first, run)| map.insert(first, run));
-        map
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -264,7 +272,8 @@ mod tests {
                         model.extend((first..=last).map(|offset| (offset, kind)));
                     }
                     let single = model.iter().map(|(offset, kind)| (*offset, ValueRun { last: *offset, value: *kind }));
-                    let rebuilt: OffsetRunMap<_> = single.collect();
+                    let mut rebuilt = OffsetRunMap::default();
+                    single.for_each(|(first, run)| rebuilt.insert(first, run));
                     assert_eq!(runs.run_count(), rebuilt.run_count());
                     for runs in [&runs, &rebuilt] {
                         let found =

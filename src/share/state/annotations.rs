@@ -85,10 +85,7 @@ impl AnnotationMap {
     pub(in crate::share) fn apply(&mut self, Annotation { first, last, kind }: Annotation) {
         match kind {
             AnnotationKind::Reason(text) => self.reasons.set(&Reason { first, last, text }),
-            AnnotationKind::DeliveryLimitExemption(value) => {
-                self.exemptions.remove_range(first, last);
-                self.exemptions.insert(first, ValueRun { last, value });
-            }
+            AnnotationKind::DeliveryLimitExemption(value) => self.exemptions.overwrite(first, ValueRun { last, value }),
         }
     }
 

@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationKind, DeliveryLimitExemption};
 use super::reasons::ReasonBlock;
+use crate::group::TopicWithShareState;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp};
@@ -135,21 +136,10 @@ impl From<Malformed> for MalformedState {
 }
 
 impl RecordState {
-    const ALL: [RecordState; 5] = [
-        RecordState::Available,
-        RecordState::Acquired,
-        RecordState::Acknowledged,
-        RecordState::Archiving,
-        RecordState::Archived,
-    ];
-
-    fn id(self) -> i8 {
-        self as i8
-    }
+    const ALL: [Self; 5] = [Self::Available, Self::Acquired, Self::Acknowledged, Self::Archiving, Self::Archived];
 
     fn from_id(id: i8) -> Result<Self, MalformedState> {
-        let state = usize::try_from(id).ok().and_then(|id| Self::ALL.get(id).copied());
-        state.ok_or(MalformedState::UnknownState(id))
+        Self::ALL.into_iter().find(|state| *state as i8 == id).ok_or(MalformedState::UnknownState(id))
     }
 }
 
@@ -163,6 +153,12 @@ impl StateRange {
 impl StateKey {
     pub(in crate::share) fn new(group: &str, partition: &Partition) -> Self {
         StateKey { group: group.to_owned(), topic_id: partition.topic_id(), partition: partition.name().partition() }
+    }
+
+    /// Returns the keys of the partitions that `topic` lists.
+    pub(in crate::share) fn all_of(group: &str, topic: &TopicWithShareState) -> Vec<Self> {
+        let key = |&partition| StateKey { group: group.to_owned(), topic_id: topic.topic_id, partition };
+        topic.partitions.iter().map(key).collect()
     }
 
     /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
@@ -314,7 +310,7 @@ fn encode_ranges(ranges: &[StateRange], writer: &mut Writer<'_>) -> Result<(), T
     for range in ranges {
         writer.i64(range.first);
         writer.i64(range.last);
-        writer.i8(range.state.id());
+        writer.i8(range.state as i8);
         writer.i16(range.delivery_count);
         match range.deliver_not_before {
             Some(time) => writer.end_of_struct(&[(NON_KAFKA_FIELDS_TAG, &time.to_be_bytes())])?,

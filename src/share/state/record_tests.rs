@@ -47,7 +47,7 @@ fn value_text(epochs: &str, start: Option<Offset>, done: Option<i32>, times: &st
     let start = start.unwrap_or(-1);
     let done = done.map_or(String::new(), |done| format!(r#","deliveryCompleteCount":{done}"#));
     let range = |StateRange { first, last, state, delivery_count: count, .. }: &StateRange| {
-        let state = state.id();
+        let state = *state as i8;
         format!(r#"{{"firstOffset":{first},"lastOffset":{last},"deliveryState":{state},"deliveryCount":{count}}}"#)
     };
     let ranges = ranges.iter().map(range).collect::<Vec<_>>().join(",");

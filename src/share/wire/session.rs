@@ -199,12 +199,11 @@ impl ShareSession {
         });
         self.partitions_rejected_in_last_fetch.lock().clone_from(&rejected);
         let _rules = member.group.read_lock_rules();
-        let ShareFetchLimits { max_records: count, max_bytes: bytes, whole_batches: is_whole } = limits;
         let mut request = AcquireRequest {
             member_number: self.lock_owner_member_number,
-            max_records: count,
-            max_bytes: bytes,
-            whole_batches: is_whole,
+            max_records: limits.max_records,
+            max_bytes: limits.max_bytes,
+            whole_batches: limits.whole_batches,
             is_first_record_of_poll: true,
             lock_duration: self.lock_duration(),
             is_for_in_process_handler: false,
@@ -236,7 +235,7 @@ impl ShareSession {
             return;
         }
         self.partitions.lock().clear();
-        for share in self.group().iter().flat_map(|group| group.share_partitions()) {
+        for share in self.members.groups.partitions_of(self.group_name()) {
             share.discard_charged_buffer();
             // If the release cannot be written, the records are redelivered when their locks expire.
             let _ = share.release_all(Some(self.lock_owner_member_number), !self.members.is_shutting_down());

@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::config::ShareConsumerConfig;
-use crate::error::{Error, ErrorKind, Result};
-use crate::share::groups::{ShareGroups, check_dead_letter_topic};
+use crate::error::Result;
+use crate::share::groups::{DEAD_LETTER_TOPIC_KEY, ShareGroups, check_dead_letter_topic, invalid_config};
 use crate::share::settings::queue::{self, IN_PROCESS_SETTING_KEY_PREFIX as LOCAL, QUEUE_SETTING_KEY_PREFIX as QUEUE};
 use crate::share::settings::rules::GroupRules;
 use crate::share::settings::stored::{SettingsMap, to_text};
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 
-/// The setting that names the group's dead-letter topic.
-pub(crate) const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 const SESSION_TIMEOUT_KEY: &str = "share.session.timeout.ms";
 const HEARTBEAT_INTERVAL_KEY: &str = "share.heartbeat.interval.ms";
 
@@ -235,8 +233,4 @@ fn alterable_settings(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> 
     all.insert(SESSION_TIMEOUT_KEY, timing.session_timeout.as_millis().to_string());
     all.insert(HEARTBEAT_INTERVAL_KEY, timing.heartbeat_interval.as_millis().to_string());
     all
-}
-
-fn invalid_config(key: &str, value: &str, expected: &'static str) -> Error {
-    Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }

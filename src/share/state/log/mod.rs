@@ -26,8 +26,8 @@ use crate::error::{Error, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::groups::ShareGroups;
-use crate::share::in_flight::{ClockReading, InFlightRecords};
-use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
+use crate::share::in_flight::{DeliveryTime, InFlightRecords};
+use crate::share::run_map::{OffsetRunMap, consecutive_offsets};
 use crate::sync::{Arc, LeafMutex, LockRank, Mutex, OnceLock, Ranked, Weak};
 use crate::topic::{
     self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics,
@@ -110,6 +110,11 @@ pub(in crate::share) struct SnapshotEpochsAndSizes {
 }
 
 impl SnapshotEpochsAndSizes {
+    /// Returns the progress after the first record of a snapshot, whose value has `snapshot_len` bytes.
+    fn after(&Snapshot { snapshot_epoch, state_epoch, created_at, .. }: &Snapshot, snapshot_len: usize) -> Self {
+        SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created: created_at, snapshot_len, update_bytes: 0 }
+    }
+
     /// Returns the size of the live state: the latest snapshot plus the updates after it.
     pub(in crate::share) fn snapshot_and_update_bytes(&self) -> u64 {
         (self.snapshot_len + self.update_bytes) as u64
@@ -121,20 +126,7 @@ impl SnapshotEpochsAndSizes {
     }
 }
 
-impl ConsecutiveOffsets for StateRange {
-    fn last(&self) -> Offset {
-        self.last
-    }
-
-    fn with_last(self, last: Offset) -> Self {
-        StateRange { last, ..self }
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        (self.state, self.delivery_count, self.deliver_not_before)
-            == (other.state, other.delivery_count, other.deliver_not_before)
-    }
-}
+consecutive_offsets!(StateRange, merged_by(state, delivery_count, deliver_not_before));
 
 impl StoredState {
     pub(in crate::share) fn ranges(&self) -> Vec<StateRange> {
@@ -149,7 +141,7 @@ impl StoredState {
         &self,
         partition: &Partition,
         end: Offset,
-        now: ClockReading,
+        now: DeliveryTime,
     ) -> InFlightRecords {
         let start = self.start.unwrap_or_else(|| partition.log_start().unwrap_or(0));
         let mut ranges = self.ranges();
@@ -286,11 +278,14 @@ impl StateLog {
         unavailable.map(|(number, _)| TopicPartition::new(SHARE_STATE_TOPIC, *number)).collect()
     }
 
-    /// Fails if the partition of the state topic that stores `key` is unavailable.
-    fn check_available(&self, key: &StateKey) -> Result<()> {
+    /// Fails if the partition of the state topic that stores `key` is corrupt in a way that `matters`.
+    fn check_partition(&self, key: &StateKey, matters: &dyn Fn(&CorruptStatePartition) -> bool) -> Result<()> {
         let Some(number) = self.partition_number_of(key)? else { return Ok(()) };
-        let corrupt = self.corrupt.lock();
-        corrupt.get(&number).filter(|found| found.is_unavailable).map_or(Ok(()), |found| Err(found.error.clone()))
+        self.corrupt.lock().get(&number).filter(|found| matters(found)).map_or(Ok(()), |found| Err(found.error.clone()))
+    }
+
+    fn check_available(&self, key: &StateKey) -> Result<()> {
+        self.check_partition(key, &|corrupt| corrupt.is_unavailable)
     }
 
     /// Fails if one of the matching states is in an unavailable partition, with which it would come back after a deletion.
@@ -304,18 +299,9 @@ impl StateLog {
         Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.partitioning_key(), topic.partition_count())))
     }
 
-    /// Returns the corruption error of the state topic partition that stores `key`. Returns `None` if that partition is
-    /// intact, or if it has a snapshot for `key` after the corrupt data.
-    fn corruption_affecting(&self, key: &StateKey) -> Option<Error> {
-        let number = match self.partition_number_of(key) {
-            Ok(number) => number?,
-            Err(error) => return Some(error),
-        };
-        self.corrupt
-            .lock()
-            .get(&number)
-            .filter(|corrupt| !corrupt.intact_states.contains(key))
-            .map(|corrupt| corrupt.error.clone())
+    /// Fails if the partition of the state topic that stores `key` is corrupt, and has no snapshot for `key` after the corrupt data.
+    fn check_intact(&self, key: &StateKey) -> Result<()> {
+        self.check_partition(key, &|corrupt| !corrupt.intact_states.contains(key))
     }
 
     /// Determines which states the corruption has destroyed. Called once, after the replay.
@@ -329,12 +315,9 @@ impl StateLog {
         }
         let mut lost = BTreeMap::new();
         for (group, topics) in coordinator.topics_with_share_state_by_group() {
-            for TopicWithShareState { topic_id, name, partitions } in
-                topics.into_iter().filter(|topic| may_exist(&topic.topic_id))
-            {
-                let keys =
-                    partitions.into_iter().map(|partition| StateKey { group: group.clone(), topic_id, partition });
-                lost.extend(keys.filter(|key| self.corruption_affecting(key).is_some()).map(|key| (key, name.clone())));
+            for topic in topics.iter().filter(|topic| may_exist(&topic.topic_id)) {
+                let keys = StateKey::all_of(&group, topic).into_iter();
+                lost.extend(keys.filter(|key| self.check_intact(key).is_err()).map(|key| (key, topic.name.clone())));
             }
         }
         *self.lost_states.lock() = lost;
@@ -377,7 +360,7 @@ impl StateLog {
     /// The corruption that has destroyed the state.
     pub(in crate::share) fn check_state_not_lost(&self, key: &StateKey) -> Result<()> {
         let may_be_lost = !self.are_all_groups_loaded || self.lost_states.lock().contains_key(key);
-        if may_be_lost { self.corruption_affecting(key).map_or(Ok(()), Err) } else { Ok(()) }
+        if may_be_lost { self.check_intact(key) } else { Ok(()) }
     }
 
     /// Preserves the state of a topic whose metadata file cannot be read.
@@ -434,12 +417,8 @@ impl StateLog {
                 for time in ranges.iter_mut().filter_map(|range| range.deliver_not_before.as_mut()) {
                     *time = latest.min(*time);
                 }
-                let content = SnapshotContent {
-                    start: stored.start,
-                    ranges,
-                    done_count: 0,
-                    annotations: stored.annotations.within(0..Offset::MAX),
-                };
+                let annotations = stored.annotations.within(0..Offset::MAX);
+                let content = Update { start: stored.start, ranges, annotations, ..Update::starting_at(0) };
                 writer.append_snapshot(content, false, now)?;
                 stored.progress = writer.progress;
             }
@@ -491,29 +470,25 @@ impl StateLog {
     }
 }
 
-/// The state of a share-partition that a snapshot stores.
-#[derive(Debug)]
-pub(in crate::share) struct SnapshotContent {
-    start: Option<Offset>,
-    ranges: Vec<StateRange>,
-    /// The number of finished records above the start offset.
-    done_count: i64,
-    annotations: Vec<Annotation>,
-}
-
-impl SnapshotContent {
+/// The content of a snapshot is the update that leads to it from an empty state.
+impl Update {
     /// Returns the state of a share-partition that starts at `start` and has delivered nothing.
     pub(in crate::share) fn starting_at(start: Offset) -> Self {
-        SnapshotContent { start: Some(start), ranges: Vec::new(), done_count: 0, annotations: Vec::new() }
+        Update { start: Some(start), delivery_complete_count: Some(0), ..Update::default() }
+    }
+
+    /// Returns an update with only the start offset and the number of finished records of `in_flight`.
+    pub(in crate::share) fn summary_of(in_flight: &InFlightRecords) -> Self {
+        let delivery_complete_count = Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX));
+        Update { start: Some(in_flight.start()), delivery_complete_count, ..Update::default() }
     }
 
     /// Captures the current state of `in_flight`.
-    pub(in crate::share) fn capture(in_flight: &InFlightRecords, now: ClockReading) -> Self {
-        SnapshotContent {
-            start: Some(in_flight.start()),
+    pub(in crate::share) fn capture(in_flight: &InFlightRecords, now: DeliveryTime) -> Self {
+        Update {
             ranges: in_flight.snapshot_ranges(0..Offset::MAX, now),
-            done_count: in_flight.finished_count(),
             annotations: in_flight.annotations().within(0..Offset::MAX),
+            ..Update::summary_of(in_flight)
         }
     }
 }
@@ -579,18 +554,14 @@ impl StateWriter {
     /// because the new state does not continue the previous one.
     pub(in crate::share) fn append_snapshot(
         &mut self,
-        content: SnapshotContent,
+        content: Update,
         is_reset: bool,
         now: Timestamp,
     ) -> Result<Offset> {
-        let SnapshotContent { start, ranges, done_count, annotations } = content;
-        let mut chunks = ranges.chunks(MAX_RANGES_PER_STATE_RECORD.get()).map(<[StateRange]>::to_vec);
-        let ranges = chunks.next().unwrap_or_default();
-        let parts: Vec<_> = chunks
-            .map(|ranges| Update { ranges, ..Update::default() })
-            .chain(annotation_updates(&annotations))
-            .collect();
-        let head = SnapshotContent { start, ranges, done_count, annotations: Vec::new() };
+        let (first, rest) = content.ranges.split_at(content.ranges.len().min(MAX_RANGES_PER_STATE_RECORD.get()));
+        let mut parts = range_updates(rest);
+        parts.extend(annotation_updates(&content.annotations));
+        let head = Update { ranges: first.to_vec(), ..content };
         let (mut progress, mut end) = self.append_snapshot_head(head, parts.len(), is_reset, now)?;
         for part in parts {
             end = self.append_continuation(part, &mut progress, now)?;
@@ -603,29 +574,25 @@ impl StateWriter {
     /// offset of the log.
     fn append_snapshot_head(
         &mut self,
-        SnapshotContent { start, ranges, done_count, .. }: SnapshotContent,
+        Update { start, ranges, delivery_complete_count, .. }: Update,
         continuation_count: usize,
         is_reset: bool,
         now: Timestamp,
     ) -> Result<(SnapshotEpochsAndSizes, Offset)> {
         self.partial_snapshot = None;
-        let snapshot_epoch = self.progress.snapshot_epoch.wrapping_add(1);
-        let state_epoch = self.progress.state_epoch.wrapping_add(i32::from(is_reset));
-        let created = if self.progress.created == 0 { now } else { self.progress.created };
         let snapshot = Snapshot {
-            snapshot_epoch,
-            state_epoch,
+            snapshot_epoch: self.progress.snapshot_epoch.wrapping_add(1),
+            state_epoch: self.progress.state_epoch.wrapping_add(i32::from(is_reset)),
             leader_epoch: 0,
             start,
-            created_at: created,
+            created_at: if self.progress.created == 0 { now } else { self.progress.created },
             written_at: now,
             ranges,
-            delivery_complete_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
+            delivery_complete_count,
             continuation_update_count: i32::try_from(continuation_count).unwrap_or(i32::MAX),
         };
         self.encode_record(SNAPSHOT_RECORD_TYPE, now, |value| snapshot.encode(value))?;
-        let (end, snapshot_len) = (self.append(now)?, self.buffers.1.len());
-        Ok((SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 }, end))
+        Ok((SnapshotEpochsAndSizes::after(&snapshot, self.buffers.1.len()), self.append(now)?))
     }
 
     fn append_continuation(
@@ -680,22 +647,21 @@ impl StateWriter {
 /// advance unless all the other records were written.
 fn split_off_excess(update: &mut Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
-    let annotations =
-        update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD.get()));
-    let mut parts: Vec<_> = annotation_updates(annotations.as_slice()).collect();
-    drop(annotations);
-    let ranges = update.ranges.drain(
-        ..update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD.get() * MAX_RANGES_PER_STATE_RECORD.get(),
-    );
-    let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD.get());
-    parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
+    let excess = update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD.get());
+    let mut parts = annotation_updates(update.annotations.drain(..excess).as_slice());
+    let full_parts = update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD.get();
+    parts.extend(range_updates(update.ranges.drain(..full_parts * MAX_RANGES_PER_STATE_RECORD.get()).as_slice()));
     parts
 }
 
-fn annotation_updates(annotations: &[Annotation]) -> impl Iterator<Item = Update> + '_ {
-    annotations
-        .chunks(MAX_ANNOTATIONS_PER_STATE_RECORD.get())
-        .map(|annotations| Update { annotations: annotations.to_vec(), ..Update::default() })
+fn annotation_updates(annotations: &[Annotation]) -> Vec<Update> {
+    let chunks = annotations.chunks(MAX_ANNOTATIONS_PER_STATE_RECORD.get());
+    chunks.map(|annotations| Update { annotations: annotations.to_vec(), ..Update::default() }).collect()
+}
+
+fn range_updates(ranges: &[StateRange]) -> Vec<Update> {
+    let chunks = ranges.chunks(MAX_RANGES_PER_STATE_RECORD.get());
+    chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }).collect()
 }
 
 fn too_long_error(cause: crate::primitive::TooLong) -> Error {
@@ -776,13 +742,7 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
             let mut stored = StoredState { has_snapshot: true, ..StoredState::default() };
             stored.apply(&snapshot.ranges, snapshot.start, written_at);
             stored.changed_at = (snapshot.created_at != written_at || states.contains_key(&key)).then_some(written_at);
-            stored.progress = SnapshotEpochsAndSizes {
-                snapshot_epoch: snapshot.snapshot_epoch,
-                state_epoch: snapshot.state_epoch,
-                created: snapshot.created_at,
-                snapshot_len: len,
-                update_bytes: 0,
-            };
+            stored.progress = SnapshotEpochsAndSizes::after(&snapshot, len);
             match snapshot.continuation_update_count {
                 parts @ 1.. => states.entry(key).or_default().incomplete_snapshot = Some((Box::new(stored), parts)),
                 _ => _ = states.insert(key, stored),

@@ -7,10 +7,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{SnapshotContent, SnapshotEpochsAndSizes, StateWriter};
+use super::{SnapshotEpochsAndSizes, StateWriter};
 use crate::cap::Cap;
 use crate::error::Result;
-use crate::share::in_flight::{ClockReading, InFlightRecords};
+use crate::share::in_flight::{DeliveryTime, InFlightRecords};
 use crate::share::state::annotations::Annotation;
 use crate::share::state::record::Update;
 use crate::types::{Offset, Timestamp};
@@ -50,12 +50,9 @@ pub(super) struct PartialSnapshot {
 
 /// The next write of a snapshot. It is captured under the lock of the state, and appended without that.
 #[derive(Debug)]
-pub(in crate::share) struct SnapshotStep(Step);
-
-#[derive(Debug)]
-enum Step {
-    Whole(SnapshotContent),
-    Head { content: SnapshotContent, parts: usize, offsets: Range<Offset> },
+pub(in crate::share) enum SnapshotStep {
+    Whole(Update),
+    Head { content: Update, parts: usize, offsets: Range<Offset> },
     Part { content: Update, end: Offset },
 }
 
@@ -104,19 +101,16 @@ impl StateWriter {
 
     /// Captures the next step of the snapshot in progress, or of a new one. That takes a short time, unless a single update has been
     /// too large for a part.
-    pub(in crate::share) fn next_snapshot_step(&self, in_flight: &InFlightRecords, now: ClockReading) -> SnapshotStep {
+    pub(in crate::share) fn next_snapshot_step(&self, in_flight: &InFlightRecords, now: DeliveryTime) -> SnapshotStep {
         let (runs, annotations) = (PART_RUNS.get(), in_flight.annotations());
-        let whole = || Step::Whole(SnapshotContent::capture(in_flight, now));
+        let whole = || SnapshotStep::Whole(Update::capture(in_flight, now));
         let Some(partial) = &self.partial_snapshot else {
             let parts = in_flight.run_count() / runs + annotations.part_count(runs, PART_REASON_BYTES) + 1;
             if parts <= WHOLE_SNAPSHOT_PARTS_MAX {
-                return SnapshotStep(whole());
+                return whole();
             }
-            let content = SnapshotContent {
-                done_count: in_flight.finished_count(),
-                ..SnapshotContent::starting_at(in_flight.start())
-            };
-            return SnapshotStep(Step::Head { content, parts, offsets: in_flight.start()..in_flight.end() });
+            let content = Update::summary_of(in_flight);
+            return SnapshotStep::Head { content, parts, offsets: in_flight.start()..in_flight.end() };
         };
         let Range { start, mut end } = partial.offsets_left;
         if 1 < partial.parts_left && start < end {
@@ -124,22 +118,16 @@ impl StateWriter {
             end = end.min(annotations.end_of_part_from(start, runs, PART_REASON_BYTES));
         }
         let (annotations, reason_blocks) = annotations.compact_within(start..end);
-        let content = Update {
-            start: Some(in_flight.start()),
-            ranges: in_flight.snapshot_ranges(start..end, now),
-            delivery_complete_count: Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX)),
-            annotations,
-            reason_blocks,
-            ..Update::default()
-        };
-        SnapshotStep(if partial.has_room_for(&content) { Step::Part { content, end } } else { whole() })
+        let ranges = in_flight.snapshot_ranges(start..end, now);
+        let content = Update { ranges, annotations, reason_blocks, ..Update::summary_of(in_flight) };
+        if partial.has_room_for(&content) { SnapshotStep::Part { content, end } } else { whole() }
     }
 
     /// Appends a step. No update may have been appended since it was captured. After an error, the snapshot starts again.
     pub(in crate::share) fn append_snapshot_step(&mut self, step: SnapshotStep, now: Timestamp) -> Result<()> {
-        match (step.0, self.partial_snapshot.take()) {
-            (Step::Whole(content), _) => _ = self.append_snapshot(content, false, now)?,
-            (Step::Head { content, parts, offsets }, _) => {
+        match (step, self.partial_snapshot.take()) {
+            (SnapshotStep::Whole(content), _) => _ = self.append_snapshot(content, false, now)?,
+            (SnapshotStep::Head { content, parts, offsets }, _) => {
                 let (progress, end) = self.append_snapshot_head(content, parts, false, now)?;
                 let partial = PartialSnapshot {
                     progress,
@@ -152,7 +140,7 @@ impl StateWriter {
                 };
                 self.partial_snapshot = Some(Box::new(partial));
             }
-            (Step::Part { content, end }, Some(mut partial)) => {
+            (SnapshotStep::Part { content, end }, Some(mut partial)) => {
                 let Update { mut ranges, mut annotations, .. } = std::mem::take(&mut partial.changes);
                 ranges.extend(content.ranges);
                 annotations.extend(content.annotations);
@@ -165,7 +153,7 @@ impl StateWriter {
                     _ => self.partial_snapshot = Some(partial),
                 }
             }
-            (Step::Part { .. }, None) => {}
+            (SnapshotStep::Part { .. }, None) => {}
         }
         Ok(())
     }

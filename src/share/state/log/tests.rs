@@ -53,10 +53,10 @@ fn partly_written_snapshot_never_loads_as_a_mixed_state() {
     let log = StateLog::new(&broker.engine().topics, &broker.engine().coordinator, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
     let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), SnapshotEpochsAndSizes::default());
-    writer.append_snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
+    writer.append_snapshot(Update { ranges: ranges(3), ..Update::starting_at(0) }, false, 0).unwrap();
     writer.append_update(&mut Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();
-    writer.append_snapshot(SnapshotContent { ranges: ranges(2), ..SnapshotContent::starting_at(9) }, false, 0).unwrap();
+    writer.append_snapshot(Update { ranges: ranges(2), ..Update::starting_at(9) }, false, 0).unwrap();
     let new = writer.log.size().unwrap();
 
     // Copy the directory and truncate the log, as a crash during the snapshot would leave it.
@@ -97,7 +97,7 @@ fn large_snapshot_advances_by_time_or_by_changes_but_not_with_each_update() {
         delivery_count: 1,
         deliver_not_before: None,
     };
-    let now = ClockReading { monotonic: 0, wall: 0 };
+    let now = DeliveryTime { monotonic: 0, wall: 0 };
     let in_flight = InFlightRecords::load(0, &Vec::from_iter((0..20_000).step_by(2).map(range)), now, 0);
     let mut updates_until_next_part = |time| {
         writer.append_snapshot_step(writer.next_snapshot_step(&in_flight, now), 1000).unwrap();
