@@ -49,6 +49,8 @@ mod endings;
 mod expiry;
 mod index;
 mod keys;
+#[cfg(test)]
+mod model_tests;
 mod outcomes;
 mod positions;
 mod push_times;
