@@ -84,6 +84,10 @@ impl Error {
         Error::new(ErrorKind::Timeout { what: what.into() })
     }
 
+    pub(crate) fn unknown_topic(topic: &str) -> Self {
+        Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
+    }
+
     pub(crate) fn illegal_state(reason: impl Into<String>) -> Self {
         Error::new(ErrorKind::IllegalState { reason: reason.into() })
     }

@@ -6,7 +6,7 @@ use super::consumer::{Consumer, ConsumerBackend, dispatch};
 use super::records::ConsumerRecords;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::types::{Offset, TopicPartition};
 
 /// The timeout of each poll while no position advances.
@@ -70,7 +70,7 @@ impl Consumer {
     pub fn assign_from_beginning(&mut self, topic: &str) -> Result<Vec<(TopicPartition, Offset)>> {
         let partitions = self.partitions_for(topic)?;
         if partitions.is_empty() {
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None }));
+            return Err(Error::unknown_topic(topic));
         }
         self.assign(&partitions)?;
         self.seek_to_beginning(&partitions)?;
