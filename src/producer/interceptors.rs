@@ -1,5 +1,6 @@
 //! The chain of producer interceptors.
 
+use super::ack::Ack;
 use crate::client_types::{OwnedRecord, ProducerInterceptor, ProducerRecord, RecordMetadata, call_interceptor};
 use crate::config::ProducerConfig;
 use crate::error::Result;
@@ -31,6 +32,19 @@ impl Interceptors {
             let given = record.clone();
             call_interceptor(number, "on_send", || interceptor.on_send(given)).unwrap_or(record)
         })
+    }
+
+    /// Reports the result of sending `record`: an error at once, and an acknowledgement when it resolves.
+    pub(super) fn report_result(&self, record: OwnedRecord, sent: Result<Ack>) -> Result<Ack> {
+        let headers = record.headers;
+        match &sent {
+            Ok(ack) => {
+                let interceptors = self.clone();
+                ack.duplicate().on_complete(move |outcome| interceptors.on_acknowledgement(&outcome, &headers));
+            }
+            Err(error) => self.on_acknowledgement(&Err(error.clone()), &headers),
+        }
+        sent
     }
 
     /// Reports a record's result and headers to every interceptor. Call it before the application sees the result.

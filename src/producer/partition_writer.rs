@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::local::accumulator::{BatchLimits, append_unbatched, encoding_error};
+use super::local::accumulator::{BatchLimits, append_unbatched, encoding_error, push_record};
 use super::local::producer::LocalProducer;
 use super::local::sending::negative_error;
 use super::local::topic_queues::{TopicPartitionQueues, batch_limits};
@@ -225,11 +225,7 @@ impl PartitionWriter {
             }
             queues.limits.validate_record_and_estimate_size(record, timestamp, now)?;
         }
-        if self
-            .builder
-            .push_if_fits(queues.limits.batch_size_max(), timestamp, record.key, record.value, &record.headers)
-            .is_some()
-        {
+        if push_record(&mut self.builder, queues.limits.batch_size_max(), timestamp, record).is_some() {
             return Ok(());
         }
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());

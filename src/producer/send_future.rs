@@ -260,7 +260,7 @@ impl LocalSend<'_> {
             None => outcome, // an error that `send` returns directly
         };
         Poll::Ready(match self.intercepted_record.take() {
-            Some(owned) => self.core.report_result_to_interceptors(owned, sent),
+            Some(owned) => self.core.interceptors.report_result(owned, sent),
             None => sent,
         })
     }

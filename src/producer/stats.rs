@@ -9,9 +9,8 @@ use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 
 /// A producer's counters. They are updated per batch, not per record, by the thread that writes it. They guard no other
 /// data, so reading a stale value is equivalent to having read earlier.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ProducerCounters {
-    created_at: Instant,
     records: AtomicU64,
     errors: AtomicU64,
     batches: AtomicU64,
@@ -52,30 +51,6 @@ impl DirectAppendCounts {
 }
 
 impl ProducerCounters {
-    pub(super) fn new(created_at: Instant) -> Self {
-        let zero = || AtomicU64::new(0);
-        ProducerCounters {
-            created_at,
-            records: zero(),
-            errors: zero(),
-            batches: zero(),
-            retries: zero(),
-            splits: zero(),
-            uncompressed_bytes: zero(),
-            batch_bytes: zero(),
-            queued_ns: zero(),
-            append_ns: zero(),
-            memory_wait_ns: zero(),
-            flush_ns: zero(),
-            txn_init_ns: zero(),
-            txn_begin_ns: zero(),
-            txn_send_offsets_ns: zero(),
-            txn_commit_ns: zero(),
-            txn_abort_ns: zero(),
-            direct_append_counts: Mutex::default(),
-        }
-    }
-
     /// Creates and registers the direct-append counters for a partition.
     pub(super) fn register_partition(&self) -> Arc<DirectAppendCounts> {
         let counts = Arc::<DirectAppendCounts>::default();
@@ -138,6 +113,11 @@ impl ProducerCounters {
         add(&self.errors, 1);
     }
 
+    /// Counts a record whose result a transport has reported.
+    pub(super) fn record_delivery(&self, is_stored: bool) {
+        add(if is_stored { &self.records } else { &self.errors }, 1);
+    }
+
     pub(super) fn record_memory_wait(&self, time: Duration) {
         add(&self.memory_wait_ns, nanos(time));
     }
@@ -157,7 +137,7 @@ impl ProducerCounters {
         add(counter, nanos(time));
     }
 
-    pub(super) fn snapshot(&self, now: Instant, available: usize, limit: usize) -> ProducerStats {
+    pub(super) fn snapshot(&self, age: Duration, available: usize, limit: usize) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counted = self.direct_append_counts.lock();
         let add = |(records, bytes), counts: &Arc<DirectAppendCounts>| {
@@ -170,7 +150,7 @@ impl ProducerCounters {
             (get(&self.uncompressed_bytes) + direct_bytes, get(&self.batch_bytes) + direct_bytes);
         ProducerStats {
             record_send_total: records,
-            record_send_rate: records as f64 / now.saturating_duration_since(self.created_at).as_secs_f64().max(1e-9),
+            record_send_rate: records as f64 / age.as_secs_f64().max(1e-9),
             record_error_total: get(&self.errors),
             record_retry_total: get(&self.retries),
             batch_size_avg: average(compressed as f64, batches),

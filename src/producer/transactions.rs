@@ -145,3 +145,10 @@ pub(super) fn wrong_phase_error(phase: TxnPhase) -> Error {
         }
     })
 }
+
+/// Fails if the transaction has had a `failure`. Unless that is fatal, the error asks for an abort.
+pub(super) fn check_no_failure(failure: Option<Error>) -> Result<()> {
+    let Some(error) = failure else { return Ok(()) };
+    let is_classified = is_fatal(&error) || matches!(error.kind(), ErrorKind::TransactionAbortable { .. });
+    Err(if is_classified { error } else { abortable_error(error) })
+}

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::ack::{Ack, DeliveryReport};
 use super::interceptors::Interceptors;
 use super::local::callbacks::is_in_callback;
+use super::local::sending::negative_error;
 use super::partitioner::{StickyPartitioner, choose_partition};
 use super::producer::{Producer, ProducerBackend};
 use super::schedule::{check_can_schedule, must_choose_partition_when_scheduling};
@@ -25,7 +26,7 @@ use crate::schedule::ScheduleAck;
 #[cfg(feature = "kafka")]
 use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
 use crate::wait::{CompletionFuture, Deadlines, OneShot, block_on, check_may_wait_for_replies};
@@ -118,16 +119,9 @@ pub(super) struct TransportProducer {
     /// transport. The transport never saw that record, so this producer must fail the commit itself.
     first_rejection: Mutex<Option<Error>>,
     created_at: Instant,
-    /// Only the transaction timings are recorded in these counters.
-    counters: ProducerCounters,
-    delivery_counts: Arc<DeliveryCounts>,
+    /// Only deliveries, errors and transaction timings are recorded in these counters.
+    counters: Arc<ProducerCounters>,
     transport: Box<dyn ProducerTransport>,
-}
-
-#[derive(Debug, Default)]
-struct DeliveryCounts {
-    records: AtomicU64,
-    errors: AtomicU64,
 }
 
 /// Cached metadata of a topic.
@@ -172,8 +166,7 @@ impl Producer {
             closed: AtomicBool::new(false),
             first_rejection: Mutex::default(),
             created_at: SystemClock.instant(),
-            counters: ProducerCounters::new(SystemClock.instant()),
-            delivery_counts: Arc::default(),
+            counters: Arc::default(),
             transport: writer,
         })))
     }
@@ -256,15 +249,8 @@ impl TransportProducer {
 
     /// Returns the statistics. Values that only a local producer can measure are 0.
     pub(super) fn stats(&self) -> ProducerStats {
-        let elapsed = SystemClock.instant().saturating_duration_since(self.created_at).as_secs_f64().max(1e-9);
-        let records = self.delivery_counts.records.load(Ordering::Relaxed);
-        ProducerStats {
-            record_send_total: records,
-            record_send_rate: records as f64 / elapsed,
-            record_error_total: self.delivery_counts.errors.load(Ordering::Relaxed),
-            buffer_total_bytes: self.config.get_buffer_memory(),
-            ..self.counters.snapshot(self.created_at, 0, 0)
-        }
+        let age = SystemClock.instant().saturating_duration_since(self.created_at);
+        ProducerStats { buffer_total_bytes: self.config.get_buffer_memory(), ..self.counters.snapshot(age, 0, 0) }
     }
 
     pub(super) fn flush(&self) -> Result<()> {
@@ -314,14 +300,7 @@ impl TransportProducer {
         }
         let owned = self.interceptors.on_send(record);
         let sent = self.finish_send(self.partition_and_enqueue(&owned.as_record(), may_wait).await, may_wait);
-        match &sent {
-            Ok(ack) => {
-                let (interceptors, headers) = (self.interceptors.clone(), owned.headers);
-                ack.duplicate().on_complete(move |outcome| interceptors.on_acknowledgement(&outcome, &headers));
-            }
-            Err(error) => self.interceptors.on_acknowledgement(&Err(error.clone()), &owned.headers),
-        }
-        sent
+        self.interceptors.report_result(owned, sent)
     }
 
     /// Decides whether an error is returned directly from `send`, or becomes a failed acknowledgement.
@@ -335,7 +314,7 @@ impl TransportProducer {
                     ErrorKind::Closed | ErrorKind::IllegalArgument { .. } | ErrorKind::IllegalState { .. }
                 ) =>
             {
-                self.delivery_counts.errors.fetch_add(1, Ordering::Relaxed);
+                self.counters.record_rejection();
                 Ok(self.reject(error))
             }
             sent => sent,
@@ -349,20 +328,17 @@ impl TransportProducer {
 
     async fn partition_and_enqueue(&self, record: &ProducerRecord<'_>, may_wait: bool) -> Result<Ack> {
         if let Some(number) = record.partition.filter(|number| *number < 0) {
-            return Err(Error::illegal_argument(format!("invalid partition {number}: it must not be negative")));
+            return Err(negative_error("partition", number.into()));
         }
         if let Some(timestamp) = record.timestamp.filter(|timestamp| *timestamp < 0) {
-            return Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")));
+            return Err(negative_error("timestamp", timestamp));
         }
         let deadline = if may_wait { self.max_block_deadline() } else { Some(SystemClock.instant()) };
         let topic = self.topic(record.topic, record.partition, deadline).await?;
         let choice = choose_partition(record, &self.config, &topic.sticky, topic.partitions)?;
         let delivery = Arc::<DeliveryReport>::default();
-        let sent = Arc::clone(&self.delivery_counts);
-        delivery.on_complete(Box::new(move |outcome| {
-            let count = if outcome.is_ok() { &sent.records } else { &sent.errors };
-            count.fetch_add(1, Ordering::Relaxed);
-        }));
+        let counters = Arc::clone(&self.counters);
+        delivery.on_complete(Box::new(move |outcome| counters.record_delivery(outcome.is_ok())));
         while !self.transport.enqueue(record, choice.partition, &delivery)? {
             let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
@@ -422,8 +398,7 @@ impl TransportProducer {
                     crate::topic::unknown_partition_error(name, partition.unwrap_or(0), partitions)
                 }
                 Ok(None) => {
-                    let missing =
-                        Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
+                    let missing = Error::unknown_topic(name);
                     if self.is_own_queue_deleted(name, deadline).await {
                         return Err(missing);
                     }

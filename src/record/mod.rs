@@ -94,7 +94,7 @@ pub(crate) use crc::{crc32c, crc32c_append};
 pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
 #[cfg(feature = "kafka")]
 pub(crate) use fingerprint::RecordFingerprint;
-pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
+pub(crate) use header::{BatchHeader, Compression, HEADER_LEN, add_to_sequence};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};

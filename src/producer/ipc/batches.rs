@@ -17,6 +17,7 @@ use crate::config::{Acks, ProducerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{CallId, Client};
 use crate::producer::ack::DeliveryReport;
+use crate::producer::local::accumulator::push_record;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
 use crate::producer::transactions::{TxnOperation, is_fatal, not_transactional_error};
 use crate::producer::transport::{PartitionCount, ProducerTransport};
@@ -24,7 +25,7 @@ use crate::record::BatchBuilder;
 use crate::schedule::ScheduleAck;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
-use crate::topic::TopicDescription;
+use crate::topic::{TopicDescription, none_if_unknown};
 use crate::types::{Compression, Durability, Timestamp, TopicPartition};
 use crate::wait::{Deadlines, OneShot, check_may_wait_for_replies};
 
@@ -274,14 +275,8 @@ impl ProducerTransport for IpcTransport {
         sender.watch_topics(&mut sender.state.lock(), None); // first, so that no later change is missed
         let result = Arc::clone(&count);
         let on_response = move |topic: Result<TopicDescription>| {
-            result.complete(match topic {
-                Ok(topic) => {
-                    sender.remember_topic(&topic);
-                    Ok(Some(topic.partitions()))
-                }
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-                Err(error) => Err(error),
-            });
+            let count = topic.inspect(|topic| sender.remember_topic(topic)).map(|topic| topic.partitions());
+            result.complete(none_if_unknown(count));
         };
         let request = DescribeTopic { name: topic.into() };
         if let Err(error) = self.0.client.submit(&request, on_response) {
@@ -311,8 +306,7 @@ impl ProducerTransport for IpcTransport {
         let mut guard = sender.state.lock();
         let state = &mut *guard;
         state.transaction.as_ref().map_or(Ok(()), Transaction::check_can_send)?;
-        let unknown =
-            || Error::new(ErrorKind::UnknownTopicOrPartition { topic: record.topic.to_owned(), partition: None });
+        let unknown = || Error::unknown_topic(record.topic);
         let (topic, timestamp) = (state.topics.get(record.topic).ok_or_else(unknown)?, record.timestamp.unwrap_or(now));
         let size = RECORD_OVERHEAD_BYTES + topic.limits.validate_record_and_estimate_size(record, timestamp, now)?;
         if 0 < state.buffered_bytes && sender.config.get_buffer_memory() < (state.buffered_bytes + size) as u64 {
@@ -321,10 +315,8 @@ impl ProducerTransport for IpcTransport {
         state.buffered_bytes += size;
         let name = TopicPartition::new(Arc::clone(&topic.name), partition);
         let waiting = &mut state.queues.entry(name.clone()).or_default().waiting;
-        let push = |builder: &mut BatchBuilder, len_max| {
-            builder.push_if_fits(len_max, timestamp, record.key, record.value, &record.headers).is_some()
-        };
-        if !waiting.back_mut().is_some_and(|open| push(&mut open.builder, topic.batch_size)) {
+        let push = |open: &mut WaitingBatch| push_record(&mut open.builder, topic.batch_size, timestamp, record);
+        if waiting.back_mut().and_then(push).is_none() {
             state.last_batch_number += 1;
             let (number, mut builder, compression) = (state.last_batch_number, BatchBuilder::new(), topic.compression);
             builder.push(timestamp, record.key, record.value, record.headers.iter().copied());

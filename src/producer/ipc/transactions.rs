@@ -10,7 +10,7 @@ use super::calls::{EndTransaction, InitTransactions};
 use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::transactions::{TxnOperation, TxnPhase, abortable_error, is_fatal, wrong_phase_error};
+use crate::producer::transactions::{TxnOperation, TxnPhase, check_no_failure, is_fatal, wrong_phase_error};
 use crate::producer::transport::ProducerTransport;
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
@@ -59,13 +59,7 @@ impl Transaction {
     }
 
     fn check_not_failed(&self) -> Result<()> {
-        match self.failure.clone() {
-            None => Ok(()),
-            Some(error) if is_fatal(&error) || matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) => {
-                Err(error)
-            }
-            Some(error) => Err(abortable_error(error)),
-        }
+        check_no_failure(self.failure.clone())
     }
 
     pub(super) fn record_failure(&mut self, error: &Error) {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::error::{Error, ErrorKind};
 use crate::record::BatchBuilder;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, MutexGuard, Ordering};
 use crate::wait::Waiter;
 
 /// The buffer pool for a producer's batches.
@@ -22,7 +22,7 @@ pub(crate) struct BufferPool {
     waiting_sender_count: AtomicUsize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct PoolState {
     /// Bytes that are not reserved by any batch.
     available: usize,
@@ -62,14 +62,7 @@ pub(crate) struct BufferReservation {
 
 impl BufferPool {
     pub(crate) fn new(limit: usize) -> Self {
-        let (queue, spare, compression_buffers) = (VecDeque::new(), Vec::new(), Vec::new());
-        let state = PoolState {
-            available: limit,
-            reusable_builders: spare,
-            reusable_builder_bytes: 0,
-            queue,
-            compression_buffers,
-        };
+        let state = PoolState { available: limit, ..PoolState::default() };
         BufferPool { limit, state: Mutex::new(state), waiting_sender_count: AtomicUsize::new(0) }
     }
 
@@ -112,9 +105,7 @@ impl BufferPool {
         let mut state = self.state.lock();
         state.queue.push_back(Arc::clone(&request));
         self.waiting_sender_count.fetch_add(1, Ordering::Relaxed);
-        let granted = self.grant_waiting_requests(&mut state); // memory may have been released in the meantime
-        drop(state);
-        wake(granted);
+        self.grant_and_wake(state); // memory may have been released in the meantime
         MemoryWait { memory: self, request }
     }
 
@@ -149,6 +140,11 @@ impl BufferPool {
     fn release_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.available += bytes;
+        self.grant_and_wake(state);
+    }
+
+    /// Grants the requests that fit now, and wakes their senders after releasing the lock.
+    fn grant_and_wake(&self, mut state: MutexGuard<'_, PoolState>) {
         let granted = self.grant_waiting_requests(&mut state);
         drop(state);
         wake(granted);
@@ -287,14 +283,12 @@ impl Drop for MemoryWait<'_> {
         let mut state = self.memory.state.lock();
         let before = state.queue.len();
         state.queue.retain(|request| !Arc::ptr_eq(request, &self.request));
-        let has_left = state.queue.len() < before;
-        if has_left {
+        if state.queue.len() < before {
             self.memory.waiting_sender_count.fetch_sub(1, Ordering::Relaxed);
+            self.memory.grant_and_wake(state); // smaller requests after this one may fit
+        } else {
+            drop(state);
         }
-        // A large request at the front of the queue may have been blocking smaller ones.
-        let granted = if has_left { self.memory.grant_waiting_requests(&mut state) } else { Vec::new() };
-        drop(state);
-        wake(granted);
         if self.request.granted.swap(false, Ordering::AcqRel) {
             self.memory.release_bytes(self.request.bytes);
         }

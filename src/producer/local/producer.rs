@@ -57,7 +57,7 @@ impl LocalProducer {
         core.check_open()?;
         let owned = core.interceptors.on_send(record);
         let sent = core.send(&owned.as_record());
-        core.report_result_to_interceptors(owned, sent)
+        core.interceptors.report_result(owned, sent)
     }
 
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
@@ -68,7 +68,7 @@ impl LocalProducer {
         }
         let owned = core.interceptors.on_send(record);
         let result = core.try_send(&owned.as_record());
-        core.report_result_to_interceptors(owned, result)
+        core.interceptors.report_result(owned, result)
     }
 
     pub(in crate::producer) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
@@ -95,7 +95,7 @@ impl LocalProducer {
                     sent_in,
                     &mut HashSet::default(),
                 );
-                self.core.report_result_to_interceptors(owned, ack)
+                self.core.interceptors.report_result(owned, ack)
             };
             for record in records {
                 sent.push(send(record).unwrap_or_else(rejected), &[]);
@@ -142,7 +142,8 @@ impl LocalProducer {
 
     pub(in crate::producer) fn stats(&self) -> ProducerStats {
         let core = &*self.core;
-        core.stats.snapshot(core.engine.clock.instant(), core.memory.available(), core.memory.limit())
+        let age = core.engine.clock.instant().saturating_duration_since(core.created_at);
+        core.stats.snapshot(age, core.memory.available(), core.memory.limit())
     }
 
     pub(in crate::producer) fn flush(&self) -> Result<()> {

@@ -10,7 +10,7 @@ use super::producer_core::ProducerCore;
 use super::store_limit::ensure_store_space;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::{TxnNumber, transaction_ended_error};
-use crate::client_types::{OwnedRecord, ProducerRecord};
+use crate::client_types::ProducerRecord;
 use crate::collections::HashSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
@@ -312,23 +312,6 @@ impl ProducerCore {
         )
     }
 
-    /// Arranges for the interceptors to see the record's result before the application does.
-    pub(in crate::producer) fn report_result_to_interceptors(
-        &self,
-        record: OwnedRecord,
-        sent: Result<Ack>,
-    ) -> Result<Ack> {
-        let headers = record.headers;
-        match &sent {
-            Ok(ack) => {
-                let interceptors = self.interceptors.clone();
-                ack.duplicate().on_complete(move |outcome| interceptors.on_acknowledgement(&outcome, &headers));
-            }
-            Err(error) => self.interceptors.on_acknowledgement(&Err(error.clone()), &headers),
-        }
-        sent
-    }
-
     /// Performs the checks whose errors `send` returns directly. Returns the record's timestamp and transaction.
     #[inline(always)]
     pub(in crate::producer) fn check_record(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, TxnNumber)> {
@@ -482,13 +465,7 @@ impl ProducerCore {
             // The topic was deleted, or the producer closed.
             PushError::Retired => match self.check_open() {
                 Err(error) => SendFailure::Rejected(error),
-                Ok(()) => {
-                    let topic = queue.name.topic().to_owned();
-                    SendFailure::Blocked(NeededResource::Topic(Error::new(ErrorKind::UnknownTopicOrPartition {
-                        topic,
-                        partition: None,
-                    })))
-                }
+                Ok(()) => SendFailure::Blocked(NeededResource::Topic(Error::unknown_topic(queue.name.topic()))),
             },
         })
     }
@@ -534,7 +511,9 @@ impl ProducerCore {
     pub(super) fn wait_for_memory(&self, bytes: usize, deadline: Option<Instant>) -> Result<BufferReservation> {
         let started = self.engine.clock.instant();
         let wait = self.memory.enqueue(bytes);
-        self.start_flush();
+        for queue in self.queues.all() {
+            queue.start_flush(self);
+        }
         let reservation = wait.block(deadline, || self.check_open().is_err());
         self.stats.record_memory_wait(self.engine.clock.instant().saturating_duration_since(started));
         match (self.check_open(), reservation) {
@@ -557,13 +536,6 @@ impl ProducerCore {
         }
         self.memory.wake_all(); // waiting senders cannot count on memory being released
         self.abandon_transaction();
-    }
-
-    /// Writes the batches of all partitions, except where another thread is already writing.
-    pub(super) fn start_flush(&self) {
-        for queue in self.queues.all() {
-            queue.start_flush(self);
-        }
     }
 
     /// Schedules the timer thread to write the batches of all partitions now.

@@ -209,8 +209,7 @@ impl TopicEntry {
 
     /// Retires the queues of a deleted topic, failing their unwritten batches.
     fn close_partition_queues(&self, core: &ProducerCore) {
-        let topic = self.topic.name().to_string();
-        let error = Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: None });
+        let error = Error::unknown_topic(self.topic.name());
         for queue in self.partition_queues() {
             queue.close_and_fail_unwritten_batches(core, &error);
         }

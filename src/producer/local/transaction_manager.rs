@@ -9,7 +9,7 @@ use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupError, MemberIdentity, TransactionalCommit};
 use crate::producer::transactions::{
-    TxnOperation, TxnPhase, abortable_error, is_fatal, not_transactional_error, wrong_phase_error,
+    TxnOperation, TxnPhase, check_no_failure, is_fatal, not_transactional_error, wrong_phase_error,
 };
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
@@ -263,11 +263,8 @@ impl TransactionManager {
     }
 
     fn check_transaction_not_failed(&self) -> Result<()> {
-        let Some(error) = self.failure.lock().clone() else { return Ok(()) };
-        if is_fatal(&error) || matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
-            return Err(error);
-        }
-        Err(abortable_error(error))
+        let failure = self.failure.lock().clone();
+        check_no_failure(failure)
     }
 }
 

@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::time::Instant;
 
+use super::pushing::push_record;
 use super::writing::{WriterState, fail_partition_on_panic};
 use super::{PartitionQueue, QueueState};
 use crate::cap::Cap;
@@ -308,13 +309,7 @@ fn encode_unbatched<'b>(
     timestamp: Timestamp,
     len_max: usize,
 ) -> Option<&'b mut [u8]> {
-    builder.push_if_fits(
-        len_max.min(UNBATCHED_APPEND_BYTES_MAX),
-        timestamp,
-        record.key,
-        record.value,
-        &record.headers,
-    )?;
+    push_record(builder, len_max.min(UNBATCHED_APPEND_BYTES_MAX), timestamp, record)?;
     builder.finish_uncompressed().ok()
 }
 

@@ -248,7 +248,7 @@ fn prefetch_next_record(builder: &BatchBuilder, size: usize) {
 }
 
 #[inline(always)]
-fn push_record(
+pub(in crate::producer) fn push_record(
     builder: &mut BatchBuilder,
     len_max: usize,
     timestamp: Timestamp,

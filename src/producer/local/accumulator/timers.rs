@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::writing::{RetryingBatch, WriteAttempt, set_result};
 use super::{PartitionQueue, PendingBatch};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::{Arc, Ordering};
@@ -80,11 +80,7 @@ impl PartitionQueue {
             has_incomplete |= state.open_batch.is_some();
         }
         for batch in expired {
-            if self.fail_expired(
-                core,
-                &batch,
-                Error::new(ErrorKind::Timeout { what: DELIVERY_TIMEOUT_MESSAGE.to_owned() }),
-            ) {
+            if self.fail_expired(core, &batch, Error::timeout(DELIVERY_TIMEOUT_MESSAGE)) {
                 self.notify_completed(&batch);
             }
         }

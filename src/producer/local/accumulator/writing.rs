@@ -12,7 +12,7 @@ use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::memory::{BufferReservation, GrantedRequests};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::split::split;
-use crate::record::{BatchBuilder, Malformed};
+use crate::record::{BatchBuilder, Malformed, add_to_sequence};
 use crate::sync::{Arc, MutexGuard, Ordering};
 use crate::topic::Partition;
 use crate::types::{Compression, Offset};
@@ -45,7 +45,7 @@ impl SequenceState {
     /// Advances the sequence number after `count` records were appended.
     #[inline]
     pub(super) fn advance(&mut self, count: i32) {
-        self.sequence = next_sequence(self.sequence, count);
+        self.sequence = add_to_sequence(self.sequence, count);
     }
 }
 
@@ -434,11 +434,6 @@ fn finish_following(
         builder.finish(Compression::None, None).ok()
     });
     finished.collect()
-}
-
-/// Returns the sequence number that follows `count` records starting at `sequence`. It wraps to 0 after `i32::MAX`.
-fn next_sequence(sequence: i32, count: i32) -> i32 {
-    ((i64::from(sequence) + i64::from(count)) & i64::from(i32::MAX)) as i32
 }
 
 /// Sets the result of a batch, unless it already has one, and returns whether it was set. An error fails the current
