@@ -110,9 +110,7 @@ pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("fetch.wait.max.ms", "10"); // return available records without waiting for more
     client.set("check.crcs", "true"); // off by default in librdkafka
-    for (key, value) in properties {
-        client.set(key, value);
-    }
+    client.extend(properties.iter().cloned());
     // Apply the required settings last, so that they override `properties`, which may have been written for the
     // application's own clients.
     for (key, value) in REQUIRED_SETTINGS {
@@ -279,12 +277,6 @@ impl ClusterAdmin {
         TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
     }
 
-    /// Returns the timestamp of the first record at or after `offset`. The caller must have exclusive use of the
-    /// consumer.
-    pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Timestamp> {
-        Ok(self.first_record_from(partition, offset)?.map_or(NO_TIMESTAMP, |(_, timestamp)| timestamp))
-    }
-
     /// Returns whether `offsets` has a committed record, or reaches into an open transaction. The caller must have exclusive use of
     /// the consumer.
     pub(super) fn may_have_records(
@@ -307,8 +299,9 @@ impl ClusterAdmin {
         self.consumer.assign(&list)
     }
 
-    /// Returns the offset and the timestamp of the first committed record at or after `offset`.
-    fn first_record_from(
+    /// Returns the offset and the timestamp of the first committed record at or after `offset`. The caller must have
+    /// exclusive use of the consumer.
+    pub(super) fn first_record_from(
         &self,
         partition: &TopicPartition,
         offset: Offset,
@@ -396,7 +389,9 @@ impl ClusterAdmin {
                 return Err(classify(&operation, &KafkaError::AdminOp(code), detail));
             }
         };
-        self.wait_for_topic(name);
+        // The controller confirms the creation before the brokers learn of it. A timeout of this wait is not an error,
+        // because the topic has been created regardless.
+        let _ = retry_until(REQUEST_TIMEOUT, |_| self.partition_count(name), |found| !matches!(found, Ok(None)));
         Ok(is_new)
     }
 
@@ -409,12 +404,6 @@ impl ClusterAdmin {
             None | Some(Ok(_)) => Ok(()),
             Some(Err((_, code))) => Err(classify(&operation, &KafkaError::AdminOp(code), None)),
         }
-    }
-
-    /// Waits until a new topic appears in the metadata, because the controller confirms the creation before the brokers
-    /// learn of it. A timeout is not an error: the topic has been created regardless.
-    fn wait_for_topic(&self, name: &str) {
-        let _ = retry_until(REQUEST_TIMEOUT, |_| self.partition_count(name), |found| !matches!(found, Ok(None)));
     }
 
     pub(super) fn delete_topic(&self, name: &str) -> ClusterResult<()> {

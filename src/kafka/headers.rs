@@ -1,18 +1,14 @@
-//! Access to message headers with arbitrary names. The rdkafka crate panics on a name that is not UTF-8.
+//! Copying of messages whose headers have arbitrary names. The rdkafka crate panics on a name that is not UTF-8.
 
 use std::ffi::CStr;
 use std::{ptr, slice};
 
 use rdkafka::bindings::{rd_kafka_header_get_all, rd_kafka_message_headers, rd_kafka_message_t};
-use rdkafka::message::BorrowedMessage;
+use rdkafka::message::{BorrowedMessage, Message};
+
+use crate::types::{ConsumedRecord, NO_TIMESTAMP, TopicPartition};
 
 /// Returns copies of a message's headers. Invalid UTF-8 in a name becomes U+FFFD, as in Kafka's Java client.
-pub(super) fn headers_of(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>>)> {
-    // SAFETY: the message is alive while it is borrowed.
-    unsafe { headers_at(message.ptr()) }
-}
-
-/// Copies headers like [`headers_of`].
 ///
 /// # Safety
 ///
@@ -34,4 +30,17 @@ pub(super) unsafe fn headers_at(message: *const rd_kafka_message_t) -> Vec<(Stri
         found.push((name.to_string_lossy().into_owned(), value.map(<[u8]>::to_vec)));
     }
     found
+}
+
+/// Copies a message of `partition`. Any negative timestamp becomes [`NO_TIMESTAMP`].
+pub(super) fn copy_record(partition: TopicPartition, message: &BorrowedMessage<'_>) -> ConsumedRecord {
+    ConsumedRecord {
+        partition,
+        offset: message.offset(),
+        timestamp: message.timestamp().to_millis().map_or(NO_TIMESTAMP, |time| time.max(NO_TIMESTAMP)),
+        key: message.key().map(<[u8]>::to_vec),
+        value: message.payload().map(<[u8]>::to_vec),
+        // SAFETY: the pointer is valid for as long as `message` is borrowed.
+        headers: unsafe { headers_at(message.ptr()) },
+    }
 }

@@ -1,12 +1,12 @@
 //! The background threads of cluster clients. No other file of this module spawns threads.
 
-use std::collections::VecDeque;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
-use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::wait::{Deadlines, Timer};
 
 /// Timeout of each poll on a polling thread, and the longest backoff between retries.
@@ -17,56 +17,17 @@ type QueuedTask = Box<dyn FnOnce() + Send>;
 /// A thread that runs tasks in order. After this handle is dropped, the thread finishes the queued tasks and exits; it
 /// is not joined.
 #[derive(Debug)]
-pub(super) struct WorkerThread(Arc<TaskQueue>);
-
-#[derive(Default)]
-struct TaskQueue {
-    /// The queued tasks, and whether the worker's handle has been dropped.
-    state: Mutex<(VecDeque<QueuedTask>, bool)>,
-    changed: Condvar,
-}
-
-impl std::fmt::Debug for TaskQueue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Line").field("len", &self.state.lock().0.len()).finish_non_exhaustive()
-    }
-}
+pub(super) struct WorkerThread(mpsc::Sender<QueuedTask>);
 
 impl WorkerThread {
     pub(super) fn start(name: &str) -> Result<Self> {
-        let queue = Arc::<TaskQueue>::default();
-        let own = Arc::clone(&queue);
-        spawn(name, move || own.run())?;
+        let (queue, tasks) = mpsc::channel::<QueuedTask>();
+        spawn(name, move || tasks.into_iter().for_each(|task| task()))?;
         Ok(WorkerThread(queue))
     }
 
     pub(super) fn submit(&self, work: impl FnOnce() + Send + 'static) {
-        self.0.state.lock().0.push_back(Box::new(work));
-        self.0.changed.notify_one();
-    }
-}
-
-impl TaskQueue {
-    fn run(&self) {
-        let mut state = self.state.lock();
-        loop {
-            if let Some(work) = state.0.pop_front() {
-                drop(state);
-                work();
-                state = self.state.lock();
-            } else if state.1 {
-                return;
-            } else {
-                self.changed.wait(&mut state);
-            }
-        }
-    }
-}
-
-impl Drop for WorkerThread {
-    fn drop(&mut self) {
-        self.0.state.lock().1 = true;
-        self.0.changed.notify_one();
+        let _ = self.0.send(Box::new(work)); // fails only if an earlier task has panicked
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::calls::{PushJob, tracker_for_push};
 #[cfg(feature = "kafka")]
-use super::cluster::PushOptions;
+use super::cluster::unsupported;
 use super::queue::{Backend, Queue};
 use crate::client_types::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
@@ -201,13 +201,13 @@ impl<'a> JobBuilder<'a> {
             }
             #[cfg(feature = "kafka")]
             Backend::Cluster(cluster) => {
-                let options = PushOptions {
-                    due_at,
-                    priority,
-                    has_job_key: key.is_some(),
-                    has_own_attempts: max_attempts.is_some(),
+                let pushed = match priority {
+                    Priority::High | Priority::Low => Err(unsupported("priorities")),
+                    _ if key.is_some() => Err(unsupported("unique and replaceable jobs")),
+                    _ if max_attempts.is_some() => Err(unsupported("the attempts of a single job")),
+                    _ => cluster.push(record, due_at),
                 };
-                cluster.push(record, options).map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply)
+                pushed.map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply)
             }
         }
     }

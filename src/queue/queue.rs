@@ -301,13 +301,7 @@ impl Broker {
         let producer = self.producer_for_queue(name, config)?;
         let (name, pool) = (name.into(), WorkerPool::new(Arc::clone(self.engine()), member, None, false));
         self.engine().queue_pools.add(&name, &pool);
-        Ok(Queue {
-            name,
-            producer: Arc::new(producer),
-            deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Local(pool)),
-            backend: Backend::Local(Arc::clone(self.engine())),
-        })
+        Ok(Queue::new(name, producer, Source::Local(pool), Backend::Local(Arc::clone(self.engine()))))
     }
 }
 
@@ -372,13 +366,12 @@ impl Queue {
         let producer = Producer::for_client(client, config.max_block(max_block), Some(Arc::clone(&name)))?;
         let pool = IpcPool::new(client, &name);
         client.queue_pools.add(&name, &pool);
-        Ok(Queue {
-            producer: Arc::new(producer),
-            deferred_pushes: Arc::default(),
-            deliveries: Deliveries(Source::Ipc(pool)),
-            backend: Backend::Ipc(Arc::clone(client)),
-            name,
-        })
+        Ok(Queue::new(name, producer, Source::Ipc(pool), Backend::Ipc(Arc::clone(client))))
+    }
+
+    fn new(name: Arc<str>, producer: Producer, source: Source, backend: Backend) -> Self {
+        let producer = Arc::new(producer);
+        Queue { name, producer, deferred_pushes: Arc::default(), deliveries: Deliveries(source), backend }
     }
 
     /// Creates the handle of a queue whose topics exist on a cluster.

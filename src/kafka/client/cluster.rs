@@ -315,9 +315,8 @@ impl Cluster {
     /// request fails.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.0.check_open()?;
-        let Some(partitions) = self.0.admin.partition_count(name).map_err(ClusterFailure::into_error)? else {
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
-        };
+        let partitions = self.0.admin.partition_count(name).map_err(ClusterFailure::into_error)?;
+        let partitions = partitions.ok_or_else(|| Error::unknown_topic(name))?;
         let config = self.0.admin.topic_config(name).map_err(ClusterFailure::into_error)?;
         Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
     }
@@ -384,9 +383,7 @@ impl ClusterConnection {
                 _ => client_config.set(setting.librdkafka_key, value),
             };
         }
-        for (key, value) in &self.properties {
-            client_config.set(key, value);
-        }
+        client_config.extend(self.properties.iter().cloned());
         client_config
     }
 }
@@ -433,6 +430,15 @@ impl Schemas for UnavailableSchemaStore {
     /// find it.
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {
         Ok(())
+    }
+}
+
+/// Sets each of the `defaults` that the application has not set.
+pub(super) fn set_defaults(config: &mut ClientConfig, defaults: &[(&str, &str)]) {
+    for (key, value) in defaults {
+        if config.get(key).is_none() {
+            config.set(*key, *value);
+        }
     }
 }
 

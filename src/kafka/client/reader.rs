@@ -425,11 +425,7 @@ impl ConsumerTransport for KafkaReader {
 
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
         let request = to_topic_partition_list(partitions)?;
-        let found = retry_until(
-            REQUEST_TIMEOUT,
-            |left| self.client.committed_offsets(request.clone(), left),
-            is_free_of_leader_change_errors,
-        );
+        let found = retry_during_leader_change(&|left| self.client.committed_offsets(request.clone(), left));
         let found = found.map_err(|error| self.map_error("fetch committed offsets", &error))?;
         for part in found.elements() {
             if let Err(error) = part.error()
@@ -488,11 +484,7 @@ impl ConsumerTransport for KafkaReader {
             return Ok(Vec::new());
         }
         let request = partition_offset_list(times)?;
-        let found = retry_until(
-            REQUEST_TIMEOUT,
-            |left| self.client.offsets_for_times(request.clone(), left),
-            is_free_of_leader_change_errors,
-        );
+        let found = retry_during_leader_change(&|left| self.client.offsets_for_times(request.clone(), left));
         let found = found.map_err(|error| self.map_error("list offsets", &error))?;
         let response = |(name, _): &(TopicPartition, Timestamp)| {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
@@ -510,7 +502,8 @@ impl ConsumerTransport for KafkaReader {
 
     fn record_timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
         let _reading = self.connection.admin_consumer_lock.lock();
-        self.connection.admin.timestamp_at(partition, offset).map_err(ClusterFailure::into_error)
+        let first = self.connection.admin.first_record_from(partition, offset).map_err(ClusterFailure::into_error)?;
+        Ok(first.map_or(NO_TIMESTAMP, |(_, timestamp)| timestamp))
     }
 
     fn may_have_records(&self, partition: &TopicPartition, offsets: std::ops::Range<Offset>) -> Result<bool> {
@@ -573,15 +566,6 @@ impl ConsumerTransport for KafkaReader {
     }
 }
 
-/// Returns `false` if the response has an error caused by a leader or coordinator change, so that the request should be
-/// retried.
-pub(super) fn is_free_of_leader_change_errors(response: &KafkaResult<TopicPartitionList>) -> bool {
-    match response {
-        Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_leader_change)),
-        Err(error) => !is_leader_change(error),
-    }
-}
-
 fn is_unknown_partition(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{UnknownPartition, UnknownTopic, UnknownTopicOrPartition};
     matches!(code, UnknownPartition | UnknownTopic | UnknownTopicOrPartition)
@@ -607,4 +591,15 @@ pub(super) fn commit_offset_list(offsets: &[(TopicPartition, OffsetAndMetadata)]
         }
     }
     Ok(all)
+}
+
+/// Repeats `request` while it, or any partition in its response, fails because a leader or coordinator is changing.
+/// The request gets the time that is left of [`REQUEST_TIMEOUT`].
+pub(super) fn retry_during_leader_change(
+    request: &dyn Fn(Duration) -> KafkaResult<TopicPartitionList>,
+) -> KafkaResult<TopicPartitionList> {
+    retry_until(REQUEST_TIMEOUT, request, |response| match response {
+        Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_leader_change)),
+        Err(error) => !is_leader_change(error),
+    })
 }

@@ -9,7 +9,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 
-use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
+use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting, set_defaults};
 use super::reader::commit_offset_list;
 use crate::client_types::{OwnedRecord, ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
@@ -183,9 +183,8 @@ impl KafkaWriter {
             // The original is given up once its copy is acknowledged, whatever the cluster's properties say.
             client.remove("request.required.acks").remove("transactional.id").set("acks", "all");
             client.set("topic.metadata.propagation.max.ms", "2000"); // or a deleted topic would only cause timeouts
-            if client.get("reconnect.backoff.max.ms").is_none() {
-                client.set("reconnect.backoff.max.ms", "1000"); // reports on running jobs must arrive soon after an outage
-            }
+            // Reports on running jobs must arrive soon after an outage.
+            set_defaults(&mut client, &[("reconnect.backoff.max.ms", "1000")]);
             if is_compressed {
                 client.set("compression.type", "gzip");
             }

@@ -20,6 +20,7 @@ use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, consumer_config};
 use crate::kafka::failure::{ClusterFailure, ClusterResult};
+use crate::record::RecordFingerprint;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 
@@ -143,12 +144,7 @@ fn records_differ_error(group: &str, partition: &TopicPartition) -> ClusterFailu
 
 /// Returns the checksum by which records are compared. It excludes the timestamp, which the cluster may overwrite.
 fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
-    for part in [key, value] {
-        crc.update(&part.map_or(-1, |part| part.len() as i64).to_be_bytes());
-        crc.update(part.unwrap_or_default());
-    }
-    crc.finalize()
+    RecordFingerprint::new(0, 0, key, value).crc
 }
 
 /// Returns whether the partition's topic is compacted. Compaction keeps different records on each side, so offsets

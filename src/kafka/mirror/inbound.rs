@@ -23,7 +23,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, STALE_METADATA_TIMEOUT};
 use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::failure::{ClusterFailure, ClusterResult};
-use crate::kafka::headers::headers_of;
+use crate::kafka::headers::copy_record;
 use crate::kafka::threads::retry_until;
 use crate::log::Records;
 use crate::queue::QueueTopics;
@@ -31,7 +31,7 @@ use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
-use crate::types::{Durability, NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
+use crate::types::{ConsumedRecord, Durability, Offset, Timestamp, TopicPartition};
 
 /// The record header that holds the next offset to read on the cluster.
 pub(super) const RESUME_OFFSET_HEADER: &str = "thalweg.mirror.next";
@@ -62,7 +62,7 @@ struct PartitionCopy {
     /// The cluster offset after the last record that was appended locally.
     next_cluster_offset: Offset,
     /// Records that have been received but not appended yet.
-    buffered: Vec<BufferedRecord>,
+    buffered: Vec<ConsumedRecord>,
     buffered_bytes: usize,
     /// The partition's end offset on the cluster, as last measured.
     cluster_end_offset: Offset,
@@ -75,15 +75,6 @@ struct PartitionCopy {
     blocking_error: Option<Error>,
     /// The names of a migrated queue on the cluster and in the directory, if the records are its dead letters.
     queue_names: Option<(String, String)>,
-}
-
-/// A record that has been received from the cluster but not appended yet.
-struct BufferedRecord {
-    offset: Offset,
-    timestamp: Timestamp,
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-    headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
 impl<'a> InboundSession<'a> {
@@ -518,22 +509,16 @@ impl PartitionCopy {
         self.buffered_bytes += message.payload_len() + message.key_len() + 64;
         // Kafka can store any negative timestamp, but a local log knows only -1, which means that there is none.
         self.last_received_timestamp = message.timestamp().to_millis().filter(|timestamp| 0 <= *timestamp);
-        let mut headers = headers_of(message);
+        let mut record = copy_record(self.partition.name().clone(), message);
         if let Some((remote, local)) = &self.queue_names {
-            for (name, value) in &mut headers {
+            for (name, value) in &mut record.headers {
                 let is_origin = matches!(name.strip_prefix(DEAD_LETTER_PREFIX), Some("errors.topic" | "errors.group"));
                 if is_origin && value.as_deref() == Some(remote.as_bytes()) {
                     *value = Some(local.clone().into_bytes());
                 }
             }
         }
-        self.buffered.push(BufferedRecord {
-            offset: message.offset(),
-            timestamp: self.last_received_timestamp.unwrap_or(NO_TIMESTAMP),
-            key: message.key().map(<[u8]>::to_vec),
-            value: message.payload().map(<[u8]>::to_vec),
-            headers,
-        });
+        self.buffered.push(record);
     }
 
     /// Appends the buffered records, and returns how many were appended. A record that the local topic rejects blocks
@@ -545,7 +530,7 @@ impl PartitionCopy {
     }
 
     /// Appends `messages` as one batch. If the topic rejects that, appends each half in the same way.
-    fn append_or_split(&mut self, messages: &[BufferedRecord]) -> ClusterResult<u64> {
+    fn append_or_split(&mut self, messages: &[ConsumedRecord]) -> ClusterResult<u64> {
         let Some(last) = messages.last().filter(|_| self.blocking_error.is_none()) else { return Ok(0) };
         let next = last.offset + 1;
         match self.append_as_batch(messages, next) {
@@ -567,7 +552,7 @@ impl PartitionCopy {
     }
 
     /// Appends `messages` as one batch, whose last record names `next` as the offset to resume from.
-    fn append_as_batch(&self, messages: &[BufferedRecord], next: Offset) -> Result<()> {
+    fn append_as_batch(&self, messages: &[ConsumedRecord], next: Offset) -> Result<()> {
         let (resume_offset, mut batch) = (next.to_string(), BatchBuilder::new());
         for (index, message) in messages.iter().enumerate() {
             let own = message.headers.iter().filter(|(name, _)| name != RESUME_OFFSET_HEADER);

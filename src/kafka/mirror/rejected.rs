@@ -6,8 +6,8 @@ use super::config::MirrorConfig;
 use crate::broker::Engine;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::queue::{origin_headers, to_consumed_record};
 use crate::record::{BatchBuilder, Compression, Record};
-use crate::share::DEAD_LETTER_PREFIX;
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The group name under which the mirror's dead letters are listed.
@@ -124,19 +124,9 @@ pub(super) fn write_dead_letter(
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
         created => drop(created?),
     }
-    let own = [
-        ("topic", partition.topic().to_owned()),
-        ("partition", partition.partition().to_string()),
-        ("offset", record.offset().to_string()),
-        ("group", DEAD_LETTER_GROUP.to_owned()),
-        ("delivery.count", attempts.to_string()),
-        ("message", reason.to_owned()),
-        ("timestamp", record.timestamp().to_string()),
-    ];
-    let own = own.map(|(name, value)| (format!("{DEAD_LETTER_PREFIX}errors.{name}"), value));
-    let kept: Vec<_> = record.headers().map(|header| (header.key().into_owned(), header.value())).collect();
-    let own = own.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes())));
-    let headers = kept.iter().map(|(name, value)| (name.as_str(), *value)).chain(own);
+    let copy = to_consumed_record(partition, record);
+    let origin = origin_headers(&copy, DEAD_LETTER_GROUP, attempts.into(), reason);
+    let headers = copy.headers.iter().chain(&origin).map(|(name, value)| (name.as_str(), value.as_deref()));
     let mut builder = BatchBuilder::new();
     builder.push(engine.clock.now(), record.key(), record.value(), headers);
     let batch = builder.finish(Compression::None, None).map_err(|malformed| {

@@ -90,9 +90,7 @@ impl OutboundSession {
         }
         let mut client = ClientConfig::new();
         client.set("message.max.bytes", MAX_MESSAGE_BYTES).set("compression.type", "lz4").set("linger.ms", "20");
-        for (key, value) in &config.properties {
-            client.set(key, value);
-        }
+        client.extend(config.properties.iter().cloned());
         client.set("transactional.id", &name).set("batch.size", batch_bytes.to_string());
         let producer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
         let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());

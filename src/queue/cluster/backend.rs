@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::backlog::{Backlog, EmptyCheck};
-use super::job::{delayed_record, scheduled_job_id_of, unsupported};
+use super::job::{delayed_record, scheduled_job_id_of};
 use super::pool::CLOSE_TIMEOUT;
 use super::pushes::{PUSH_TIMEOUT, Pushes};
 use super::retry_topic::RetryTopic;
@@ -14,7 +14,6 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::jobs::{JobCompletion, JobId, JobStatus, Pushed};
 use crate::producer::Producer;
-use crate::share::Priority;
 use crate::sync::{Arc, AtomicUsize};
 use crate::types::Timestamp;
 use crate::wait::{Completion, Reply};
@@ -29,15 +28,6 @@ pub(in crate::queue) struct ClusterBackend {
     pushes: Arc<Pushes>,
     backlog: Backlog,
     watcher: Arc<JobWatcher>,
-}
-
-/// The options of a push, of which a cluster has only the first.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::queue) struct PushOptions {
-    pub(in crate::queue) due_at: Option<Timestamp>,
-    pub(in crate::queue) priority: Priority,
-    pub(in crate::queue) has_job_key: bool,
-    pub(in crate::queue) has_own_attempts: bool,
 }
 
 impl ClusterBackend {
@@ -58,19 +48,12 @@ impl ClusterBackend {
         }
     }
 
-    pub(in crate::queue) fn push(&self, record: OwnedRecord, options: PushOptions) -> Result<Reply<Pushed>> {
+    pub(in crate::queue) fn push(&self, record: OwnedRecord, due_at: Option<Timestamp>) -> Result<Reply<Pushed>> {
         let queue = &*self.retry.queue().topics.jobs;
         let record = OwnedRecord { topic: queue.into(), ..record };
-        match options {
-            PushOptions { priority: Priority::High | Priority::Low, .. } => Err(unsupported("priorities")),
-            PushOptions { has_job_key: true, .. } => Err(unsupported("unique and replaceable jobs")),
-            PushOptions { has_own_attempts: true, .. } => Err(unsupported("the attempts of a single job")),
-            PushOptions { due_at: None, .. } => self.pushes.push(record, None),
-            PushOptions { due_at: Some(at), .. } => {
-                let (id, delayed) = delayed_record(&self.retry, self.max_job_bytes, &record.as_record(), at)?;
-                self.pushes.push(delayed, Some(scheduled_job_id_of(queue, id)))
-            }
-        }
+        let Some(at) = due_at else { return self.pushes.push(record, None) };
+        let (id, delayed) = delayed_record(&self.retry, self.max_job_bytes, &record.as_record(), at)?;
+        self.pushes.push(delayed, Some(scheduled_job_id_of(queue, id)))
     }
 
     /// Blocks until a record of the producer cannot overtake a deferred push, which waits for room at most twice.

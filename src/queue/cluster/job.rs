@@ -214,20 +214,29 @@ pub(super) fn dead_letter_without_job(
 
 fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, deliveries: i16, reason: &str) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
+    let reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX);
+    letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+    letter.headers.extend(origin_headers(record, queue, deliveries.into(), &reason));
+    letter
+}
+
+/// Returns the headers of a dead letter that say where `record` came from, and why it failed.
+pub(crate) fn origin_headers(
+    record: &ConsumedRecord,
+    group: &str,
+    deliveries: i64,
+    reason: &str,
+) -> [(String, Option<Vec<u8>>); 7] {
     let origin = [
         ("topic", record.partition.topic().to_owned()),
         ("partition", record.partition.partition().to_string()),
         ("offset", record.offset.to_string()),
-        ("group", queue.to_owned()),
+        ("group", group.to_owned()),
         ("delivery.count", deliveries.to_string()),
-        ("message", crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned()),
+        ("message", reason.to_owned()),
         ("timestamp", record.timestamp.to_string()),
     ];
-    letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
-    for (name, value) in origin {
-        add_header(&mut letter, format!("{DEAD_LETTER_PREFIX}errors.{name}"), value);
-    }
-    letter
+    origin.map(|(name, value)| (format!("{DEAD_LETTER_PREFIX}errors.{name}"), Some(value.into_bytes())))
 }
 
 #[cfg(test)]

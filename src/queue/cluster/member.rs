@@ -52,16 +52,16 @@ struct Member<'a> {
 /// Runs a member until its pool is released. Fails if an outcome could not be stored by then.
 pub(super) fn run(pool: &PoolCore) -> Result<()> {
     let now = SystemClock.instant();
-    let writer = Writer::new(pool.queue())?;
+    let writer = Writer::new(&pool.queue)?;
     let mut member = Member {
         pool,
-        reporter: Reporter::start(pool.queue(), writer.clone())?,
+        reporter: Reporter::start(&pool.queue, writer.clone())?,
         writer,
-        held: HeldJobs::new(Arc::clone(pool.retry_topic()), pool.settings().clone(), pool.member_waiter()),
+        held: HeldJobs::new(Arc::clone(&pool.retry_topic), pool.settings.clone(), &pool.member_waiter),
         assignment: Assignment::default(),
         session: None,
         leaving: None,
-        outage: OutageLog::new(&pool.queue().topics.jobs, "the workers"),
+        outage: OutageLog::new(&pool.queue.topics.jobs, "the workers"),
         turn_began_at: now,
         last_error: now,
         next_checkpoint: now + CHECKPOINT_INTERVAL,
@@ -84,7 +84,7 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         if member.session.is_some() && member.last_error + RECOVERY_TIME <= now {
             pool.clear_error();
         }
-        pool.member_waiter().wait_until(Some(now + TICK));
+        pool.member_waiter.wait_until(Some(now + TICK));
     }
 }
 
@@ -114,7 +114,7 @@ impl Member<'_> {
     /// Asks whether an outage is over, because a turn without work makes no request.
     fn end_outage(&mut self) -> Result<()> {
         if self.outage.may_end(SystemClock.instant()) {
-            self.pool.queue().transport.describe(&self.pool.queue().topics.jobs)?;
+            self.pool.queue.transport.describe(&self.pool.queue.topics.jobs)?;
             self.outage.on_response(SystemClock.instant());
         }
         Ok(())
@@ -126,8 +126,7 @@ impl Member<'_> {
         let Some(session) = &mut self.session else {
             if !is_busy {
                 let pool = self.pool;
-                let session =
-                    Session::open(pool.retry_topic(), pool.settings(), &mut self.writer, pool.member_waiter())?;
+                let session = Session::open(&pool.retry_topic, &pool.settings, &mut self.writer, &pool.member_waiter)?;
                 pool.set_job_timeout(session.settings().job_timeout);
                 self.held.set_settings(session.settings().clone());
                 self.session = Some(session);
@@ -172,7 +171,7 @@ impl Member<'_> {
         let mut claimed = self.held.claim(&mut self.assignment, if may_start { workers } else { 0 });
         self.held.update_stages(&mut self.assignment);
         if self.held.has_unstored_outcomes() {
-            self.pool.member_waiter().wake(); // their windows get room, which the fetcher does not announce
+            self.pool.member_waiter.wake(); // their windows get room, which the fetcher does not announce
         }
         let stored = self.held.report(&self.assignment, &mut self.reporter).and(self.store());
         if stored.is_ok() {
@@ -187,7 +186,7 @@ impl Member<'_> {
     }
 
     fn write_successors(&mut self) -> Result<()> {
-        let (written, queue) = (self.held.write_successors(&mut self.writer), self.pool.queue());
+        let (written, queue) = (self.held.write_successors(&mut self.writer), &self.pool.queue);
         // A producer that has never used the topic reports its absence as the cause of a timeout.
         let cause =
             written.as_ref().err().map(|error| error.source().and_then(|cause| cause.downcast_ref()).unwrap_or(error));

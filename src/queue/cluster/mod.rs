@@ -63,12 +63,12 @@ mod watcher;
 mod window;
 mod writer;
 
-pub(super) use backend::{ClusterBackend, PushOptions};
+pub(super) use backend::ClusterBackend;
 pub(crate) use backlog::Backlog;
 pub(super) use backlog::EmptyCheck;
 pub(super) use delivery::ClusterDelivery;
 pub(crate) use import::Import;
-pub(crate) use job::{PortableJob, delayed_record, is_retry_header, job_id_of};
+pub(crate) use job::{PortableJob, delayed_record, is_retry_header, job_id_of, origin_headers};
 pub(super) use job::{scheduled_job_id_of, unsupported};
 pub(super) use pool::ClusterPool;
 pub(crate) use retry_topic::{RetryTopic, retry_partitions_for};

@@ -39,13 +39,13 @@ pub(in crate::queue) struct ClusterPool(Arc<PoolCore>);
 /// The state that the workers and the member share.
 #[derive(Debug)]
 pub(super) struct PoolCore {
-    queue: ClusterQueue,
-    retry_topic: Arc<RetryTopic>,
+    pub(super) queue: ClusterQueue,
+    pub(super) retry_topic: Arc<RetryTopic>,
     /// The settings of the handle, which stored ones can replace.
-    settings: ClusterQueueSettings,
+    pub(super) settings: ClusterQueueSettings,
     gate: PoolGate,
     watchers: Waiters,
-    member_waiter: Arc<Waiter>,
+    pub(super) member_waiter: Arc<Waiter>,
     state: Mutex<PoolState>,
 }
 
@@ -174,11 +174,6 @@ impl PoolState {
             self.takers.first_key_value().filter(|_| self.woken.is_none() && !self.offered.is_empty())?;
         self.woken = Some((*key, SystemClock.instant()));
         Some(Arc::clone(waiter))
-    }
-
-    /// Returns a job to the queue without using an attempt.
-    fn return_job(&mut self, attempt: Arc<Attempt>) {
-        self.endings.push(Ending { attempt, outcome: None, reply: None });
     }
 
     /// Returns the running jobs to the queue, and their number to the caller.
@@ -311,24 +306,8 @@ fn unconfirmed_close() -> Error {
 }
 
 impl PoolCore {
-    pub(super) fn retry_topic(&self) -> &Arc<RetryTopic> {
-        &self.retry_topic
-    }
-
     pub(super) fn set_job_timeout(&self, timeout: Duration) {
         self.state.lock().job_timeout = timeout;
-    }
-
-    pub(super) fn queue(&self) -> &ClusterQueue {
-        &self.queue
-    }
-
-    pub(super) fn settings(&self) -> &ClusterQueueSettings {
-        &self.settings
-    }
-
-    pub(super) fn member_waiter(&self) -> &Arc<Waiter> {
-        &self.member_waiter
     }
 
     /// Applies the deadlines that have passed, and returns the jobs that have ended since the last call.
@@ -346,7 +325,7 @@ impl PoolCore {
         let is_closing = self.gate.is_closing() || state.is_released;
         if withdraws_offers || is_closing || last_wanted + OFFER_TIME <= now {
             for attempt in std::mem::take(&mut state.offered) {
-                state.return_job(attempt);
+                state.endings.push(Ending { attempt, outcome: None, reply: None }); // does not use an attempt
             }
         }
         for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {

@@ -83,7 +83,6 @@ pub(super) fn decide_start_offsets(reader: &mut QueueReader, writer: &mut Writer
 pub(super) struct Upgrade(Arc<Mover>);
 
 struct Mover {
-    queue: ClusterQueue,
     retry_topic: Arc<RetryTopic>,
     tag: u64,
     start_offsets: Vec<Offset>,
@@ -100,7 +99,6 @@ impl Upgrade {
         dead_letter_topic: Option<String>,
     ) -> Result<Self> {
         let mover = Arc::new(Mover {
-            queue: reader.queue().clone(),
             retry_topic: Arc::clone(retry_topic),
             tag: reader.jobs_tag(),
             start_offsets: reader.state().start_offsets(reader.jobs_tag()).unwrap_or_default().to_vec(),
@@ -151,10 +149,10 @@ impl Mover {
     }
 
     fn run(&self) -> Result<()> {
-        let ClusterQueue { topics, transport } = &self.queue;
+        let ClusterQueue { topics, transport } = self.retry_topic.queue();
         let lock_duration = transport.share_lock_duration(&topics.jobs)?.unwrap_or(LOCK_DURATION_MAX);
         // Kafka discards a record that was fetched too often, so nothing is fetched unless it can be copied.
-        let mut writer = Writer::new(&self.queue)?;
+        let mut writer = Writer::new(self.retry_topic.queue())?;
         writer.write_all(&[probe_record(&topics.retry, 0)])?;
         let mut client = transport.join_share_group(&topics.jobs)?;
         let (mut silent_since, mut has_fetched, mut is_moved) = (SystemClock.instant(), false, false);
@@ -199,7 +197,7 @@ impl Mover {
             // The probes are repeated, because another member of the share group may have taken them.
             if lock_duration.saturating_add(SILENCE_AFTER_JOIN) <= silence {
                 let ends = (0..)
-                    .zip(end_offsets(&self.queue)?)
+                    .zip(end_offsets(self.retry_topic.queue())?)
                     .filter(|(number, _)| 0 < start_of(&self.start_offsets, *number));
                 let partitions = awaited.get_or_insert_with(|| ends.collect()).keys();
                 writer.write_all(&Vec::from_iter(partitions.map(|number| probe_record(&topics.jobs, *number))))?;
@@ -211,7 +209,7 @@ impl Mover {
 
     /// Copies jobs. A failed write is repeated even beyond the record's lock, because Kafka may have discarded it by then.
     fn copy(&self, writer: &mut Writer, records: Vec<SharedRecord>) -> Result<()> {
-        let (topics, now) = (&self.queue.topics, SystemClock.now());
+        let (topics, now) = (&self.retry_topic.queue().topics, SystemClock.now());
         // The record stays in the topic, so a dead letter with its position is better than a copy that can never be written.
         let pointer = |at: &ConsumedRecord, reason: &str| {
             let reason = format!("the record cannot be read: {reason}");

@@ -221,16 +221,13 @@ impl LentJobs {
         released
     }
 
-    fn stop_lending(&self) {
-        self.is_closed.set(true);
-        for pool in self.pools.borrow().values() {
-            pool.gate().begin_close(); // or a waiting request would acquire a released job
-        }
-    }
-
     /// Releases all jobs without counting their attempts, because the client is closing.
     pub(crate) fn close(&self) {
-        self.stop_lending();
+        // Stop lending first, so that no pending take of this session acquires a released job.
+        self.is_closed.set(true);
+        for pool in self.pools.borrow().values() {
+            pool.gate().begin_close();
+        }
         self.release_where(|_| true);
     }
 

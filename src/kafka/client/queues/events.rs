@@ -11,7 +11,7 @@ use rdkafka::topic_partition_list::TopicPartitionList;
 use rdkafka::types::RDKafkaRespErr;
 
 use crate::error::{Error, Result};
-use crate::kafka::client::cluster::ClusterConnection;
+use crate::kafka::client::cluster::{ClusterConnection, set_defaults};
 use crate::kafka::failure::{cluster_error, config_failure, is_connection_rejected};
 use crate::queue::GroupEvent;
 use crate::sync::{Arc, Mutex};
@@ -70,11 +70,8 @@ impl ConsumerContext for EventCollector {
 /// Returns the settings of a consumer in `group`. The cluster's properties override `defaults`.
 pub(super) fn consumer_config(connection: &ClusterConnection, group: &str, defaults: &[(&str, &str)]) -> ClientConfig {
     let mut config = connection.client_config(&[], []);
-    for (key, value) in defaults.iter().chain(&[("socket.timeout.ms", "10000"), ("reconnect.backoff.max.ms", "1000")]) {
-        if config.get(key).is_none() {
-            config.set(*key, *value);
-        }
-    }
+    set_defaults(&mut config, defaults);
+    set_defaults(&mut config, &[("socket.timeout.ms", "10000"), ("reconnect.backoff.max.ms", "1000")]);
     // The cluster may have these properties for its other consumers.
     config.remove("group.instance.id").remove("group.remote.assignor").remove("max.poll.interval.ms");
     config.set("group.id", group).set("group.protocol", "classic").set("partition.assignment.strategy", "range");

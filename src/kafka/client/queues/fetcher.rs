@@ -9,22 +9,19 @@ use std::time::Duration;
 use rdkafka::consumer::Consumer;
 use rdkafka::consumer::base_consumer::PartitionQueue;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::Message;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::events::{EventCollector, QueueConsumer, consumer_config, create_consumer, request_error, serve_events};
 use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::kafka::admin::REQUEST_TIMEOUT;
 use crate::kafka::client::cluster::ClusterConnection;
-use crate::kafka::client::reader::{is_free_of_leader_change_errors, partition_offset_list, to_topic_partition_list};
+use crate::kafka::client::reader::{partition_offset_list, retry_during_leader_change, to_topic_partition_list};
 use crate::kafka::corruption::corruption_reason;
 use crate::kafka::failure::cluster_error;
-use crate::kafka::headers::headers_of;
-use crate::kafka::threads::retry_until;
+use crate::kafka::headers::copy_record;
 use crate::queue::{Commit, FetchEvent, Fetcher};
 use crate::sync::Arc;
-use crate::types::{ConsumedRecord, NO_TIMESTAMP, Offset, TopicPartition};
+use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
 /// The limits apply to each partition. Its buffer must last while a request for idle partitions waits.
@@ -99,14 +96,7 @@ impl Fetcher for KafkaFetcher {
             return Ok(None);
         };
         Ok(Some(match polled {
-            Ok(message) => FetchEvent::Record(ConsumedRecord {
-                partition: partition.clone(),
-                offset: message.offset(),
-                timestamp: message.timestamp().to_millis().map_or(NO_TIMESTAMP, |time| time.max(NO_TIMESTAMP)),
-                key: message.key().map(<[u8]>::to_vec),
-                value: message.payload().map(<[u8]>::to_vec),
-                headers: headers_of(&message),
-            }),
+            Ok(message) => FetchEvent::Record(copy_record(partition.clone(), &message)),
             Err(KafkaError::PartitionEOF(_)) => FetchEvent::End,
             Err(KafkaError::MessageConsumption(AutoOffsetReset | LogTruncation | OffsetOutOfRange)) => {
                 FetchEvent::OutOfRange
@@ -138,11 +128,7 @@ impl Fetcher for KafkaFetcher {
             return Ok(Vec::new());
         }
         let request = to_topic_partition_list(partitions)?;
-        let found = retry_until(
-            REQUEST_TIMEOUT,
-            |left| self.consumer.committed_offsets(request.clone(), left),
-            is_free_of_leader_change_errors,
-        );
+        let found = retry_during_leader_change(&|left| self.consumer.committed_offsets(request.clone(), left));
         self.check_connection()?;
         let failed = |error| request_error(&format!("read the commits of group {}", self.group), &error);
         // librdkafka fills in the list of the request, so the order is the same.

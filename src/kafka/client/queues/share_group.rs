@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::events::queue_error;
 use crate::error::{Error, Result};
 use crate::kafka::admin::REQUEST_TIMEOUT;
-use crate::kafka::client::cluster::ClusterConnection;
+use crate::kafka::client::cluster::{ClusterConnection, set_defaults};
 use crate::kafka::failure::{config_failure, is_transient};
 use crate::kafka::native::{NativeError, NativeShareConsumer};
 use crate::queue::{ShareClient, SharedRecord};
@@ -48,11 +48,7 @@ impl ShareGroupMember {
             config.remove(key);
         }
         // The socket's timeout also bounds a close.
-        for (key, default) in [("check.crcs", "true"), ("socket.timeout.ms", "10000")] {
-            if config.get(key).is_none() {
-                config.set(key, default);
-            }
-        }
+        set_defaults(&mut config, &[("check.crcs", "true"), ("socket.timeout.ms", "10000")]);
         config
             .set("group.id", queue)
             .set("share.acknowledgement.mode", "explicit")

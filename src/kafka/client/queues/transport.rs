@@ -9,13 +9,12 @@ use super::fetcher::KafkaFetcher;
 use super::group::KafkaGroupMember;
 use super::share_group::ShareGroupMember;
 use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::kafka::Cluster;
-use crate::kafka::admin::REQUEST_TIMEOUT;
-use crate::kafka::client::reader::{is_free_of_leader_change_errors, partition_offset_list};
+use crate::kafka::client::reader::{partition_offset_list, retry_during_leader_change};
 use crate::kafka::client::writer::ProducerRole;
 use crate::kafka::failure::{ClusterFailure, cluster_error};
-use crate::kafka::threads::{retry_until, spawn};
+use crate::kafka::threads::spawn;
 use crate::producer::Producer;
 use crate::queue::{
     Boundary, ClusterQueueSettings, Fetcher, GroupMember, QueueTopics, QueueTransport, ShareClient, TopicInfo,
@@ -37,9 +36,7 @@ impl QueueTransport for KafkaQueueTransport {
         check_topic_name(topic)?;
         let (id, partitions) =
             self.0.connection().admin.topic_id_and_partitions(topic).map_err(|error| match error.code {
-                RDKafkaErrorCode::UnknownTopicOrPartition => {
-                    Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
-                }
+                RDKafkaErrorCode::UnknownTopicOrPartition => Error::unknown_topic(topic),
                 code => queue_error(&format!("describe topic {topic}"), Some(code), &error.text),
             })?;
         Ok(TopicInfo { tag: id ^ u64::from(crc32fast::hash(topic.as_bytes())), partitions })
@@ -69,8 +66,7 @@ impl QueueTransport for KafkaQueueTransport {
             admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS).map_err(ClusterFailure::into_error)?;
         }
         // An administrator may have created them.
-        let [retry, state] =
-            [&topics.retry, &topics.state].map(|topic| admin.topic_config(topic).map_err(ClusterFailure::into_error));
+        let [retry, state] = [&topics.retry, &topics.state].map(|topic| self.topic_config(topic));
         let (retry, state) = (retry?, state?);
         if existing.is_some_and(|count| count < classes) || retry.get_cleanup_policy().compacts() {
             return Err(Error::illegal_argument(format!(
@@ -108,11 +104,7 @@ impl QueueTransport for KafkaQueueTransport {
         };
         let request = partition_offset_list(&Vec::from_iter(partitions.iter().map(|name| (name.clone(), time))))?;
         let (admin, is_stable) = (&self.0.connection().admin, matches!(boundary, Boundary::LastStable));
-        let found = retry_until(
-            REQUEST_TIMEOUT,
-            |left| admin.list_offsets(&request, is_stable, left),
-            is_free_of_leader_change_errors,
-        );
+        let found = retry_during_leader_change(&|left| admin.list_offsets(&request, is_stable, left));
         let found = found.map_err(|error| request_error("list offsets", &error))?;
         let offset_of = |name: &TopicPartition| {
             let entry = found.find_partition(name.topic(), name.partition());
