@@ -1,18 +1,18 @@
-//! Lookup of the built-in assignors by name.
+//! Lookup of the built-in assignors.
 
 use super::{CooperativeStickyAssignor, RangeAssignor, RoundRobinAssignor, StickyAssignor, UniformAssignor};
 use crate::client_types::PartitionAssignor;
+use crate::config::AssignmentStrategy;
 use crate::sync::Arc;
 
-/// Returns the assignor for a value of `partition.assignment.strategy`. Accepts the assignor's name, or Kafka's class
-/// name with or without the package.
-pub(crate) fn client_assignor(name: &str) -> Option<Arc<dyn PartitionAssignor>> {
-    match name.strip_prefix("org.apache.kafka.clients.consumer.").unwrap_or(name) {
-        "range" | "RangeAssignor" => Some(Arc::new(RangeAssignor)),
-        "roundrobin" | "RoundRobinAssignor" => Some(Arc::new(RoundRobinAssignor)),
-        "sticky" | "StickyAssignor" => Some(Arc::new(StickyAssignor)),
-        "cooperative-sticky" | "CooperativeStickyAssignor" => Some(Arc::new(CooperativeStickyAssignor)),
-        _ => None,
+/// Returns the assignor for a value of `partition.assignment.strategy`.
+pub(crate) fn client_assignor(strategy: &AssignmentStrategy) -> Arc<dyn PartitionAssignor> {
+    match strategy {
+        AssignmentStrategy::Range => Arc::new(RangeAssignor),
+        AssignmentStrategy::RoundRobin => Arc::new(RoundRobinAssignor),
+        AssignmentStrategy::Sticky => Arc::new(StickyAssignor),
+        AssignmentStrategy::CooperativeSticky => Arc::new(CooperativeStickyAssignor),
+        AssignmentStrategy::Custom(assignor) => Arc::clone(assignor),
     }
 }
 
@@ -34,7 +34,9 @@ mod tests {
 
     #[test]
     fn client_assignors_are_found_by_short_name_or_class_name() {
-        let found = |name: &str| client_assignor(name).map(|assignor| assignor.name().to_owned());
+        let found = |name: &str| {
+            AssignmentStrategy::from_name(name).map(|strategy| client_assignor(&strategy).name().to_owned())
+        };
         for (name, class) in [
             ("range", "RangeAssignor"),
             ("roundrobin", "RoundRobinAssignor"),

@@ -7,6 +7,7 @@ use proptest::sample::select;
 
 use super::{client_assignor, server_assignor};
 use crate::client_types::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::config::AssignmentStrategy;
 use crate::search_size::search_size;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -26,7 +27,11 @@ impl SimulatedGroup {
     fn new(assignor: &str, topics: &str) -> Self {
         let topics = topics.split(' ').map(|topic| topic.split_once(':').unwrap());
         SimulatedGroup {
-            assignor: client_assignor(assignor).or_else(|| server_assignor(assignor)).unwrap(),
+            assignor: AssignmentStrategy::from_name(assignor)
+                .as_ref()
+                .map(client_assignor)
+                .or_else(|| server_assignor(assignor))
+                .unwrap(),
             partition_counts: topics.map(|(name, count)| (name.into(), count.parse().unwrap())).collect(),
             members: Vec::new(),
             generation: 0,

@@ -8,7 +8,7 @@ use super::SimulatedClock;
 use super::world::MockEngine;
 use crate::assignor::client_assignor;
 use crate::broker::Broker;
-use crate::client_types::{OffsetAndMetadata, PartitionAssignor, ProducerRecord};
+use crate::client_types::{OffsetAndMetadata, ProducerRecord};
 use crate::clock::Clock;
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{Consumer, MockScript};
@@ -105,7 +105,7 @@ impl MockConsumer {
             member_config = member_config.group_id(group);
         }
         if config.get_group_protocol() == GroupProtocol::Classic {
-            let base_assignor = config.get_partition_assignment_strategy().iter().filter_map(assignor);
+            let base_assignor = config.get_partition_assignment_strategy().iter().map(client_assignor);
             let strategies: Vec<_> = base_assignor
                 .map(|base_assignor| AssignmentStrategy::Custom(engine.wrap_in_scripted_assignor(base_assignor)))
                 .collect();
@@ -339,13 +339,6 @@ impl Error {
             Some(partition) => error.in_partition(partition),
             None => error,
         }
-    }
-}
-
-fn assignor(strategy: &AssignmentStrategy) -> Option<Arc<dyn PartitionAssignor>> {
-    match strategy {
-        AssignmentStrategy::Custom(assignor) => Some(Arc::clone(assignor)),
-        built_in => client_assignor(built_in.name()),
     }
 }
 

@@ -8,7 +8,7 @@ use super::leader::AssignmentMetadata;
 use super::{RebalanceAction, RebalanceContext};
 use crate::assignor::client_assignor;
 use crate::client_types::{PartitionAssignor, RebalanceProtocol};
-use crate::config::{AssignmentStrategy, ConsumerConfig};
+use crate::config::ConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{
     Assignment, GroupError, GroupResponse, InProcessMember, JoinGroupResponse, PendingResponse, Protocol, Subscription,
@@ -66,14 +66,10 @@ enum JoinPhase {
 
 impl ClassicMembership {
     pub(super) fn new(member: InProcessMember, config: &ConsumerConfig) -> Self {
-        let assignor = |strategy: &AssignmentStrategy| match strategy {
-            AssignmentStrategy::Custom(assignor) => Some(Arc::clone(assignor)),
-            built_in => client_assignor(built_in.name()),
-        };
         ClassicMembership {
             member,
             rack: config.get_client_rack().map(str::to_owned),
-            assignors: config.get_partition_assignment_strategy().iter().filter_map(assignor).collect(),
+            assignors: config.get_partition_assignment_strategy().iter().map(client_assignor).collect(),
             protocol: config.get_rebalance_protocol().unwrap_or(RebalanceProtocol::Eager),
             phase: JoinPhase::Idle,
             rejoin_reason: Some("the consumer is new"),
