@@ -278,7 +278,7 @@ fn differs_in_one_word(name: &str, key: &str) -> bool {
 }
 
 #[cold]
-pub(super) fn invalid_config_error(key: &str, value: &str, expected: &'static str) -> Error {
+pub(crate) fn invalid_config_error(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }
 

@@ -5,8 +5,8 @@ use std::{fmt, io};
 
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::config::{ClientAuth, ServerConfig};
-use crate::error::{Error, ErrorKind, Result};
+use crate::config::{ClientAuth, ServerConfig, invalid_config_error};
+use crate::error::{Error, Result};
 use crate::server::client::HostAndPort;
 
 /// The `listen` backlog: the number of connections that the OS queues until they are accepted.
@@ -40,7 +40,7 @@ impl Listener {
         let listeners = parse_listeners("listeners", config.get_listeners())?;
         let mut advertised = vec![None; listeners.len()];
         if let Some(text) = config.get_advertised_listeners() {
-            let to_error = |expected| invalid_setting_error("advertised.listeners", text, expected);
+            let to_error = |expected| invalid_config_error("advertised.listeners", text, expected);
             for (index, (name, address)) in parse_listeners("advertised.listeners", text)?.into_iter().enumerate() {
                 if address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
                     return Err(to_error("a host that clients can connect to"));
@@ -64,7 +64,7 @@ impl Listener {
         if (SecurityProtocol { has_tls, has_sasl }) != security_protocol_of_listener(None, config)? {
             let expected = "at least one TLS listener when a certificate is configured, and at least one SASL \
              listener when credentials are configured";
-            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
+            return Err(invalid_config_error("listeners", config.get_listeners(), expected));
         }
         Ok(all)
     }
@@ -83,12 +83,12 @@ impl Listener {
         if !resolved.ip().is_loopback() && !is_secured && !config.get_open_to_everyone() {
             let expected = "a loopback address such as 127.0.0.1; to accept other machines, set up TLS and authentication, or \
              set open.to.everyone=true";
-            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
+            return Err(invalid_config_error("listeners", config.get_listeners(), expected));
         }
         if advertised.is_none() && resolved.ip().is_unspecified() {
             let expected = "the host name by which clients reach this machine, because the server listens on all addresses; \
              use NAME://HOST:PORT if there are several listeners";
-            return Err(invalid_setting_error("advertised.listeners", "unset", expected));
+            return Err(invalid_config_error("advertised.listeners", "unset", expected));
         }
         let socket = bind(resolved).map_err(to_error)?;
         let local = socket.local_addr().map_err(to_error)?;
@@ -139,18 +139,18 @@ fn security_protocol_of_listener(name: Option<&str>, config: &ServerConfig) -> R
         _ => {
             let expected = "each listener name to be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or to be mapped to \
              one of these by listener.security.protocol.map";
-            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
+            return Err(invalid_config_error("listeners", config.get_listeners(), expected));
         }
     };
     if has_tls && !configured.has_tls {
-        return Err(invalid_setting_error(
+        return Err(invalid_config_error(
             "ssl.certificate.location",
             "unset",
             "the server's certificate file, because a listener uses TLS",
         ));
     }
     if has_sasl && !configured.has_sasl {
-        return Err(invalid_setting_error(
+        return Err(invalid_config_error(
             "credentials.file",
             "unset",
             "the path of a credentials file, because a listener uses SASL",
@@ -172,13 +172,9 @@ fn parse_listeners(key: &str, text: &str) -> Result<Vec<(Option<String>, HostAnd
     let all: Option<Vec<_>> =
         text.split(',').map(str::trim).filter(|part| !part.starts_with("CONTROLLER://")).map(one).collect();
     all.filter(|all| !all.is_empty())
-        .ok_or_else(|| invalid_setting_error(key, text, "a comma-separated list of HOST:PORT or NAME://HOST:PORT"))
+        .ok_or_else(|| invalid_config_error(key, text, "a comma-separated list of HOST:PORT or NAME://HOST:PORT"))
 }
 
 fn cannot_listen(address: &str, error: io::Error) -> Error {
     Error::illegal_state(format!("cannot listen on {address}")).caused_by(error)
-}
-
-fn invalid_setting_error(key: &str, value: &str, expected: &'static str) -> Error {
-    Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }
