@@ -97,26 +97,30 @@ impl Connection {
         if let Some(broker) = self.broker() {
             return broker.redrive(group, filter, to);
         }
-        self.redrive_in_parts(group, self.select_dead_letters(group, filter)?, to)
+        self.redrive_in_parts(group, self.select_dead_letters(group, &filter)?, to)
     }
 
     /// Redrives the dead letters at the [given positions](crate::queue::BrowsedJob::dead_letter) to their queue. Unlike
     /// [`redrive`](Connection::redrive), it does not transfer the other letters to this process.
     #[doc(hidden)]
     pub fn redrive_at(&self, group: &str, letters: &[JobPosition]) -> Result<Redriven> {
-        self.redrive_in_parts(group, self.split_into_requests(letters.iter().map(LetterPosition::from).collect()), None)
+        self.redrive_in_parts(group, letters.iter().map(LetterPosition::from).collect(), None)
     }
 
     /// Discards the dead letters at the given positions, and returns their number. See [`redrive_at`](Connection::redrive_at).
     #[doc(hidden)]
     pub fn discard_at(&self, group: &str, letters: &[JobPosition]) -> Result<usize> {
-        let discard = |letters| self.administer(DiscardDeadLetters { group: group.to_owned(), letters });
-        self.split_into_requests(letters.iter().map(LetterPosition::from).collect()).into_iter().map(discard).sum()
+        self.discard_in_parts(group, letters.iter().map(LetterPosition::from).collect())
     }
 
-    fn redrive_in_parts(&self, group: &str, parts: Vec<Vec<LetterPosition>>, to: Option<&str>) -> Result<Redriven> {
+    fn discard_in_parts(&self, group: &str, selected: Vec<LetterPosition>) -> Result<usize> {
+        let discard = |letters| self.administer(DiscardDeadLetters { group: group.to_owned(), letters });
+        self.split_into_requests(selected).into_iter().map(discard).sum()
+    }
+
+    fn redrive_in_parts(&self, group: &str, selected: Vec<LetterPosition>, to: Option<&str>) -> Result<Redriven> {
         let (mut total, mut first_error) = (Redriven::default(), None::<Error>);
-        for letters in parts {
+        for letters in self.split_into_requests(selected) {
             match self.administer(RedriveDeadLetters { group: group.to_owned(), letters, to: to.map(str::to_owned) }) {
                 Ok(Redriven { sent, missing, conflicts }) => {
                     total = Redriven {
@@ -137,21 +141,16 @@ impl Connection {
         if let Some(broker) = self.broker() {
             return broker.discard(group, filter);
         }
-        let discard = |letters| self.administer(DiscardDeadLetters { group: group.to_owned(), letters });
-        self.select_dead_letters(group, filter)?.into_iter().map(discard).sum()
+        self.discard_in_parts(group, self.select_dead_letters(group, &filter)?)
     }
 
-    /// Returns the positions of the letters that `filter` selects, in as few parts as the size limit of a request allows.
-    fn select_dead_letters(
-        &self,
-        group: &str,
-        filter: impl Fn(&DeadLetter) -> bool,
-    ) -> Result<Vec<Vec<LetterPosition>>> {
+    /// Returns the positions of the letters that `filter` selects.
+    fn select_dead_letters(&self, group: &str, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<Vec<LetterPosition>> {
         let mut selected = Vec::new();
         self.visit_dead_letters(group, None, usize::MAX, |dead| {
             selected.extend(filter(&dead).then(|| LetterPosition::of(&dead)))
         })?;
-        Ok(self.split_into_requests(selected))
+        Ok(selected)
     }
 
     fn split_into_requests(&self, selected: Vec<LetterPosition>) -> Vec<Vec<LetterPosition>> {
