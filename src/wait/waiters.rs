@@ -19,7 +19,7 @@ use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
 use crate::wait::wake_or_defer;
 
 /// A thread or an async task that waits on one or more [`Waiters`] lists.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Waiter {
     state: Mutex<WaiterState>,
     woken: Condvar,
@@ -37,17 +37,6 @@ struct WaiterState {
     woken: bool,
     interrupted: bool,
     waker: Option<Waker>,
-}
-
-impl Default for Waiter {
-    fn default() -> Self {
-        Waiter {
-            state: Mutex::new(WaiterState::default()),
-            woken: Condvar::new(),
-            remaining_progress: AtomicI64::new(0),
-            registrations: AtomicUsize::new(0),
-        }
-    }
 }
 
 impl Waiter {
@@ -186,11 +175,7 @@ impl Waiters {
     /// Registers `waiter` to be woken when this list's counter reaches `target`. The caller must read the counter again
     /// before it waits, because the counter may have reached `target` just before this call.
     pub(crate) fn add(&self, target: i64, waiter: &Arc<Waiter>) {
-        self.push(WaiterEntry {
-            wake_at_value: target,
-            counts_progress_across_lists: false,
-            waiter: Arc::clone(waiter),
-        });
+        self.push(target, false, waiter);
     }
 
     /// Registers a waiter that waits for the combined progress of several lists, such as a fetch that needs `min_bytes`
@@ -200,11 +185,7 @@ impl Waiters {
     /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current value of that list's
     /// counter. Otherwise an advance from before the registration would not be counted.
     pub(crate) fn add_with_cross_list_progress(&self, from: i64, waiter: &Arc<Waiter>) {
-        self.push(WaiterEntry {
-            wake_at_value: from.saturating_add(1),
-            counts_progress_across_lists: true,
-            waiter: Arc::clone(waiter),
-        });
+        self.push(from.saturating_add(1), true, waiter);
     }
 
     /// Registers `waiter` to be woken only by [`wake_all`](Waiters::wake_all).
@@ -212,8 +193,9 @@ impl Waiters {
         self.add(UNREACHABLE_TARGET, waiter);
     }
 
-    fn push(&self, mut entry: WaiterEntry) {
-        entry.wake_at_value = entry.wake_at_value.min(UNREACHABLE_TARGET);
+    fn push(&self, target: i64, counts_progress_across_lists: bool, waiter: &Arc<Waiter>) {
+        let wake_at_value = target.min(UNREACHABLE_TARGET);
+        let entry = WaiterEntry { wake_at_value, counts_progress_across_lists, waiter: Arc::clone(waiter) };
         let mut list = self.list.lock();
         entry.waiter.registrations.fetch_add(1, Ordering::Relaxed);
         insert_sorted(&mut list, entry);
