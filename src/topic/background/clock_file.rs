@@ -22,10 +22,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::clock_jump::{ClockHistory, ClockJump, ClockReading};
+use crate::entries::{ChecksummedText, WALL_CLOCK_FILE, WALL_CLOCK_TEMP};
 use crate::log::DamagedFile;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint, describe_unparsable_file};
-use crate::topic::directory::file_names::{WALL_CLOCK_FILE, WALL_CLOCK_TEMP};
 use crate::topic::directory::small_file::read_text;
 
 /// Reads and writes the `wall-clock` file of a data directory.
@@ -69,11 +69,8 @@ impl ClockHistoryFile {
     }
 
     fn parse(&self, text: &str, now: ClockReading) -> Option<ClockHistory> {
-        let (body, crc) = text.rsplit_once("crc32=")?;
-        if crc.trim_end() != format!("{:08x}", crc32fast::hash(body.as_bytes())) {
-            return None;
-        }
-        let value = |key: &str| body.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+        let body = ChecksummedText::Properties.decode(text).ok()?;
+        let value = |key: &str| ChecksummedText::Properties.value(body, key);
         let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
         let last = ClockReading { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
         let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
@@ -113,7 +110,7 @@ impl ClockHistoryFile {
             text += &format!("forward-ms={at}\n");
         }
         text += &format!("maintained-ms={maintained_at}\n");
-        text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
+        let text = ChecksummedText::Properties.encode(&text);
         let store = || -> io::Result<()> {
             let temp_path = self.dir.join(WALL_CLOCK_TEMP);
             let file = self.disk.open(&temp_path, OpenMode::Create)?;

@@ -24,7 +24,6 @@
 
 pub(super) mod backup;
 pub(super) mod expected_topics;
-pub(super) mod file_names;
 pub(super) mod image;
 pub(super) mod import;
 pub(super) mod journal_replay;
