@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
 use super::pool::SubscribedTopic;
 use super::{IndexedAssignmentInput, OwnershipClaims};
+use crate::collections::SharedSort;
 
 /// Returns the index of the member that gets each partition. Few partitions change owner. In the result, moving a
 /// single partition to another subscriber of its topic cannot improve the balance.
@@ -22,7 +23,7 @@ pub(super) fn assign_owners<K: Ord>(
     let mut partitions_per_member = vec![0; pool.members().len()];
     let mut quotas: Vec<_> =
         pool.topics().iter().map(|topic| TopicQuotas::new(topic, claims, &mut partitions_per_member)).collect();
-    quotas.sort_by_key(|quotas| topic_sort_key(quotas.topic));
+    quotas.shared_sort_by_key(|quotas| topic_sort_key(quotas.topic));
     quotas.iter_mut().for_each(|quotas| quotas.assign_unowned(&mut partitions_per_member));
     // This loop terminates, because each partition that it moves makes the members' partition counts more even.
     while quotas.iter_mut().fold(false, |has_moved, quotas| quotas.balance(&mut partitions_per_member) | has_moved) {}

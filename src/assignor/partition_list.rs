@@ -1,5 +1,6 @@
 //! The wire format of partition lists in subscriptions and assignments: an array of (topic string, array of i32).
 
+use crate::collections::SharedSort;
 use crate::primitive::{Malformed, Reader, TooLong, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -19,7 +20,7 @@ pub(crate) fn read_partitions(reader: &mut Reader<'_>) -> Result<Vec<TopicPartit
 /// Writes a partition list, sorted by topic and partition number.
 pub(crate) fn write_partitions(writer: &mut Writer<'_>, partitions: &[TopicPartition]) -> Result<(), TooLong> {
     let mut sorted: Vec<_> = partitions.iter().collect();
-    sorted.sort_unstable();
+    sorted.shared_sort();
     let topics = || sorted.chunk_by(|one, next| one.topic() == next.topic());
     writer.array_count(topics().count())?;
     for partitions in topics() {

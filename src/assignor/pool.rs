@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::client_types::MemberSubscription;
-use crate::collections::{FastState, HashMap};
+use crate::collections::{FastState, HashMap, SharedSort};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
@@ -48,7 +48,7 @@ impl<'p> IndexedAssignmentInput<'p> {
         order: fn(&MemberSubscription, &MemberSubscription) -> Ordering,
     ) -> Self {
         let mut members: Vec<_> = members.iter().enumerate().collect();
-        members.sort_by(|(_, one), (_, other)| order(one, other));
+        members.shared_sort_by(|(_, one), (_, other)| order(one, other));
         let mut subscribers: HashMap<&str, Vec<usize>, FastState> = HashMap::default();
         for (member, (_, subscription)) in members.iter().enumerate() {
             for topic in &subscription.topics {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::engine::Engine;
+use crate::collections::SharedSort;
 use crate::error::Result;
 use crate::ipc::{Client, calls};
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -20,7 +21,7 @@ calls! {
 
 impl WatchPartitions {
     pub(crate) async fn serve(mut self, engine: Arc<Engine>) -> Result<()> {
-        self.known.sort_unstable();
+        self.known.shared_sort();
         self.known.dedup_by(|later, first| later.0 == first.0);
         let find = |(name, known): &(_, Offset)| Ok((engine.topics.partition(name)?, *known));
         let partitions: Vec<(Arc<Partition>, Offset)> = self.known.iter().map(find).collect::<Result<_>>()?;

@@ -1,12 +1,12 @@
 //! The state that a broker shares with its producers and consumers.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use super::directory::producer_ids::ProducerIds;
 use super::monitoring::replica::ReplicaHook;
 use super::schemas::SchemaCache;
 use crate::clock::Clock;
+use crate::collections::SortedMap;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
@@ -47,7 +47,7 @@ pub(crate) struct Engine {
     /// Number of consumers created so far, used to generate their client ids.
     pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
-    pub(crate) mirror_metrics: Mutex<BTreeMap<String, MirrorMetrics>>,
+    pub(crate) mirror_metrics: Mutex<SortedMap<String, MirrorMetrics>>,
     /// The writer of the replica, if there is one.
     pub(crate) replica: OnceLock<Arc<dyn ReplicaHook>>,
     /// Counts the open consumers that have automatic commits enabled. Each holds a clone of this `Arc`, and shutdown

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::collections::SharedSort;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
@@ -39,7 +40,7 @@ impl MemberSubscription {
     /// ```
     pub fn new<T: Into<Arc<str>>>(member_id: impl Into<String>, topics: impl IntoIterator<Item = T>) -> Self {
         let mut topics: Vec<_> = topics.into_iter().map(Into::into).collect();
-        topics.sort_unstable();
+        topics.shared_sort();
         MemberSubscription {
             member_id: member_id.into(),
             instance_id: None,

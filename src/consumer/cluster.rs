@@ -33,6 +33,7 @@ use super::rebalance::{ListenerEvent, RebalanceListener};
 use super::records::{ConsumerRecords, PartitionRecordsMetadata};
 use crate::client_types::TopicPattern;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SharedSort;
 use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::ReceivedRecordsBuilder;
@@ -231,7 +232,7 @@ impl ClusterConsumer {
     fn matching_topics(&self, pattern: &TopicPattern, mut topics: Vec<Arc<str>>) -> Vec<Arc<str>> {
         let exclude_internal = self.config.get_exclude_internal_topics();
         topics.retain(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name));
-        topics.sort();
+        topics.shared_sort();
         topics
     }
 

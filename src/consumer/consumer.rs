@@ -11,6 +11,7 @@ use super::rebalance::RebalanceListener;
 use super::records::ConsumerRecords;
 use crate::broker::Broker;
 use crate::client_types::{ConsumerGroupMetadata, OffsetAndMetadata, TopicPattern};
+use crate::collections::SharedSort;
 #[cfg(doc)]
 use crate::config::GroupProtocol;
 use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};
@@ -172,7 +173,7 @@ impl Consumer {
         if names.iter().any(|name| name.trim().is_empty()) {
             return Err(Error::illegal_argument("cannot subscribe to a topic with an empty name"));
         }
-        names.sort();
+        names.shared_sort();
         names.dedup();
         // Fail here only if all topic names are invalid. If at least one is valid, the subscription succeeds and the
         // first poll returns the error for an invalid name. Existing applications depend on this behaviour.

@@ -1,10 +1,10 @@
 //! The chain of consumer interceptors.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use super::records::{ConsumerRecords, PartitionRecordsMetadata};
 use crate::client_types::{ConsumerInterceptor, OffsetAndMetadata, call_interceptor};
+use crate::collections::SortedMap;
 use crate::config::ConsumerConfig;
 use crate::log::Records;
 use crate::record::{Malformed, Record};
@@ -72,7 +72,7 @@ fn records_from_interceptor_output(
     polled: &ConsumerRecords,
     intercepted: Vec<ConsumedRecord>,
 ) -> Result<ConsumerRecords, Malformed> {
-    let mut by_partition: BTreeMap<TopicPartition, Vec<ConsumedRecord>> = BTreeMap::new();
+    let mut by_partition: SortedMap<TopicPartition, Vec<ConsumedRecord>> = SortedMap::new();
     for record in intercepted {
         by_partition.entry(record.partition.clone()).or_default().push(record);
     }

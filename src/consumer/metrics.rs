@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::consumer::{Consumer, dispatch};
 use super::group_metrics::{GroupCounters, GroupMetrics};
+use crate::collections::SharedSort;
 use crate::types::TopicPartition;
 
 /// A consumer's counters. They are plain integers, because only the consumer's thread uses them, and they are updated
@@ -151,7 +152,7 @@ impl ConsumerCounters {
         let elapsed = since(first).unwrap_or_default();
         let seconds = elapsed.as_secs_f64().max(1e-9);
         let per_fetch = |count: u64| if self.fetches == 0 { 0.0 } else { count as f64 / self.fetches as f64 };
-        partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
+        partitions.shared_sort_by(|a, b| a.partition.cmp(&b.partition));
         let gaps = self.polls.saturating_sub(1).max(1);
         ConsumerMetrics {
             records_consumed_total: self.records,

@@ -2,11 +2,11 @@
 //!
 //! In-process members and remote members use the same types.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::record::TopicIdPartition;
+use crate::collections::SortedSet;
 use crate::error::Error;
 use crate::types::Timestamp;
 
@@ -126,7 +126,7 @@ pub(crate) struct ConsumerHeartbeat {
     /// The server-side assignor that the member requests.
     pub(crate) assignor: Option<String>,
     /// The partitions that the member currently owns.
-    pub(crate) owned_partitions: Option<BTreeSet<TopicIdPartition>>,
+    pub(crate) owned_partitions: Option<SortedSet<TopicIdPartition>>,
     pub(crate) client_id: String,
     pub(crate) client_host: String,
 }
@@ -149,7 +149,7 @@ pub(crate) struct ConsumerHeartbeatResponse {
     pub(crate) heartbeat_interval: Duration,
     /// The partitions that the member may own from now on, or `None` if they are unchanged. The member first revokes
     /// all others, then reports that and starts on the new ones.
-    pub(crate) assignment: Option<BTreeSet<TopicIdPartition>>,
+    pub(crate) assignment: Option<SortedSet<TopicIdPartition>>,
 }
 
 /// The response to a classic join or sync request.

@@ -13,7 +13,7 @@ use super::modern::{ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
 use crate::client_types::OffsetAndMetadata;
-use crate::collections::{HashMap, HashSet};
+use crate::collections::{HashMap, HashSet, SharedSort};
 use crate::group::GroupState;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};
@@ -205,7 +205,7 @@ impl Group {
             .iter()
             .filter(|(partition, committed)| !in_use.contains(partition.topic()) && is_expired(committed));
         let mut expired: Vec<_> = expired.map(|(partition, _)| partition).collect();
-        expired.sort_unstable();
+        expired.shared_sort();
         let is_last = expired.len() == self.offsets.len() && self.is_empty();
         let records = expired.into_iter().map(|partition| offset_record(name, partition, None));
         let members = if is_last { self.membership_tombstones(name) } else { Vec::new() };

@@ -1,10 +1,9 @@
 //! The registry of in-process members, and the schedule of their heartbeat checks.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::member::{MAX_HEARTBEAT_EARLINESS, MemberSharedWithCoordinator};
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::sync::{Arc, Weak};
 
 /// The group members that run in this process, indexed by member id and by the time at which their next heartbeat or
@@ -17,7 +16,7 @@ pub(super) struct InProcessMembers {
     /// The members, ordered by the time at which their next heartbeat or poll timeout is due. The `usize` is a
     /// sequence number, which makes the key unique. Each member has at most one entry, and its
     /// `next_liveness_check` field holds its key.
-    scheduled_liveness_checks: BTreeMap<(Instant, usize), Weak<MemberSharedWithCoordinator>>,
+    scheduled_liveness_checks: SortedMap<(Instant, usize), Weak<MemberSharedWithCoordinator>>,
     checks_scheduled: usize,
 }
 
@@ -58,10 +57,9 @@ impl InProcessMembers {
         if self.next_liveness_check_time().is_none_or(|next_check| now < next_check) {
             return Vec::new();
         }
-        let later = self.scheduled_liveness_checks.split_off(&(now + MAX_HEARTBEAT_EARLINESS, usize::MAX));
-        let due = std::mem::replace(&mut self.scheduled_liveness_checks, later);
-        due.into_values()
-            .filter_map(|link| link.upgrade())
+        let latest = now + MAX_HEARTBEAT_EARLINESS;
+        std::iter::from_fn(|| self.scheduled_liveness_checks.pop_first_if(|(time, _)| *time <= latest))
+            .filter_map(|(_, link)| link.upgrade())
             .inspect(|link| *link.next_liveness_check.lock() = None)
             .collect()
     }

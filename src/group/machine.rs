@@ -5,7 +5,6 @@
 //! [`on_record_written`](GroupStateMachine::on_record_written). Live operation and replay after a restart therefore
 //! share one code path. Timers and the progress of a classic rebalance change in memory only.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -27,7 +26,7 @@ use crate::assignor::server_assignor;
 use crate::client_types::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client_types::PartitionAssignor;
-use crate::collections::{HashMap, HashSet};
+use crate::collections::{HashMap, HashSet, SharedSort, SortedMap, SortedSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::primitive::STRING_LEN_MAX;
@@ -58,7 +57,7 @@ pub(crate) struct GroupStateMachine {
     /// For each topic name or pattern, the groups that subscribe to it.
     groups_by_subscribed_topic: GroupsByTopic,
     /// The next timer deadline of each group that has one, earliest first.
-    deadlines: BTreeSet<(Instant, String)>,
+    deadlines: SortedSet<(Instant, String)>,
     /// The latest metadata record of each classic group, collected during replay. `finish_replay` builds the groups
     /// from these records.
     replayed_classic_groups: HashMap<String, GroupMetadata>,
@@ -337,7 +336,7 @@ impl GroupStateMachine {
     }
 
     /// Updates the group's entry in `deadlines`. Returns whether the group has no state left.
-    fn reschedule_after_change(deadlines: &mut BTreeSet<(Instant, String)>, name: &str, group: &mut Group) -> bool {
+    fn reschedule_after_change(deadlines: &mut SortedSet<(Instant, String)>, name: &str, group: &mut Group) -> bool {
         if matches!(&group.kind, GroupKind::Modern(group) if group.has_no_records()) {
             group.kind = GroupKind::Simple;
         }
@@ -428,7 +427,7 @@ impl GroupStateMachine {
 
     /// Returns the names of the groups that subscribe to any of these topic names or patterns, sorted.
     pub(super) fn subscribers_of(&self, subscriptions: &[String]) -> Vec<String> {
-        let groups: BTreeSet<_> = subscriptions
+        let groups: SortedSet<_> = subscriptions
             .iter()
             .flat_map(|subscription| self.groups_by_subscribed_topic.groups_of(subscription))
             .collect();
@@ -450,7 +449,7 @@ impl GroupStateMachine {
     /// Returns the names of all groups, sorted.
     pub(super) fn group_names(&self) -> Vec<String> {
         let mut names: Vec<_> = self.groups.keys().cloned().collect();
-        names.sort_unstable();
+        names.shared_sort();
         names
     }
 
@@ -502,15 +501,15 @@ impl GroupStateMachine {
         &self,
         topic: &str,
         pending_commits: &CommitsAwaitingDurability,
-    ) -> BTreeMap<String, Vec<CoordinatorRecord>> {
+    ) -> SortedMap<String, Vec<CoordinatorRecord>> {
         let stored =
             self.groups_by_committed_topic.groups_of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
         let stored = stored.flat_map(|(name, group)| group.offsets.keys().map(move |key| (name, key.clone())));
-        let keys: BTreeSet<_> = stored
+        let keys: SortedSet<_> = stored
             .chain(pending_commits.groups_and_partitions())
             .filter(|(_, partition)| partition.topic() == topic)
             .collect();
-        let mut by_group: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        let mut by_group: SortedMap<String, Vec<_>> = SortedMap::new();
         for (group, partition) in keys {
             by_group.entry(group.to_owned()).or_default().push(offset_record(group, &partition, None));
         }
@@ -529,7 +528,7 @@ impl GroupStateMachine {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: name.to_owned() }));
         }
         let stored = group.into_iter().flat_map(|group| group.offsets.keys().cloned());
-        let partitions: BTreeSet<_> = stored.chain(pending_commits.partitions_of(name)).collect();
+        let partitions: SortedSet<_> = stored.chain(pending_commits.partitions_of(name)).collect();
         let offset_tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
         let records: Vec<_> = offset_tombstones
             .chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten())

@@ -3,7 +3,6 @@
 //! It calls the coordinator directly and sends no periodic heartbeats itself. The coordinator's timer sends them on its
 //! behalf, for as long as the consumer keeps polling.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::coordinator::GroupCoordinator;
@@ -12,6 +11,7 @@ use super::event::{
 };
 use super::record::TopicIdPartition;
 use crate::client_types::OffsetAndMetadata;
+use crate::collections::SortedSet;
 use crate::random::random_uuid;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{Partition, PendingWrite};
@@ -302,9 +302,9 @@ impl InProcessMember {
     pub(crate) fn consumer_heartbeat(
         &self,
         subscription: Option<(&[Arc<str>], Option<&str>)>,
-        owned: Option<&BTreeSet<TopicIdPartition>>,
+        owned: Option<&SortedSet<TopicIdPartition>>,
         now: Instant,
-    ) -> Result<Option<BTreeSet<TopicIdPartition>>, GroupError> {
+    ) -> Result<Option<SortedSet<TopicIdPartition>>, GroupError> {
         let settings = &self.shared.settings;
         let (topics, pattern) = subscription.unzip();
         let request = ConsumerHeartbeat {

@@ -1,12 +1,10 @@
 //! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
-use std::collections::BTreeMap;
-
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::cap::Cap;
 use crate::clock::Clock;
-use crate::collections::HashSet;
+use crate::collections::{HashSet, SharedSort, SortedMap};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched};
@@ -40,7 +38,7 @@ pub(super) struct OffsetsLog {
     topic: InternalTopic,
     durability: Durability,
     /// The partitions that could not be replayed. Their groups fail with the stored error.
-    replay_errors_by_partition: BTreeMap<i32, Error>,
+    replay_errors_by_partition: SortedMap<i32, Error>,
 }
 
 impl OffsetsLog {
@@ -49,7 +47,7 @@ impl OffsetsLog {
         let (partitions, config) =
             (settings.get_offsets_topic_num_partitions(), topic_config(durability, SEGMENT_BYTES));
         let topic = InternalTopic::with_on_demand_partitions(&topics, OFFSETS_TOPIC, partitions, config);
-        OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: BTreeMap::new() }
+        OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: SortedMap::new() }
     }
 
     /// Reads `__consumer_offsets`, and passes each record and its timestamp to `apply`, in log order within each
@@ -296,7 +294,7 @@ fn replay_pending_txn_offsets(
     let mut committed =
         CommittedRecordVisitor(|decoded, record: &Record<'_>| found.push((record.offset(), None, decoded)));
     topic::replay(partition, &mut { unstable.start }, &mut committed)?;
-    found.sort_unstable_by_key(|(offset, ..)| *offset);
+    found.shared_sort_by_key(|(offset, ..)| *offset);
     for (_, producer, record) in found {
         match producer {
             Some(producer) => pending.add(producer, record),

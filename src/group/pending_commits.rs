@@ -1,11 +1,12 @@
 //! Offset commits that have been appended but have not taken effect yet.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use super::event::EventTime;
 use super::machine::GroupStateMachine;
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
+use crate::collections::{SortedMap, SortedSet};
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{Offset, TopicPartition};
@@ -17,7 +18,7 @@ use crate::types::{Offset, TopicPartition};
 /// broker start loads whatever the log contains.
 #[derive(Debug, Default)]
 pub(super) struct CommitsAwaitingDurability {
-    queue_by_offsets_partition: BTreeMap<i32, CommitQueue>,
+    queue_by_offsets_partition: SortedMap<i32, CommitQueue>,
     /// Commits that wait for their transaction to end instead of for a sync.
     pub(super) transactional: PendingTxnOffsets,
 }
@@ -80,7 +81,7 @@ impl CommitsAwaitingDurability {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Option<PendingWrite> {
-        let partitions: BTreeSet<_> = partitions.iter().collect();
+        let partitions: SortedSet<_> = partitions.iter().collect();
         let is_of_group = |record: &CoordinatorRecord| {
             record
                 .group_and_partition_of_commit()

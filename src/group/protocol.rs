@@ -17,6 +17,7 @@
 //! declared count. Decoding does not check that topics and partitions exist.
 
 use crate::assignor::{read_partitions, write_partitions};
+use crate::collections::SharedSort;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -43,7 +44,7 @@ impl Subscription {
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
         writer.i16(VERSION);
         let mut topics: Vec<_> = self.topics.iter().collect();
-        topics.sort_unstable();
+        topics.shared_sort();
         writer.array_count(topics.len())?;
         topics.into_iter().try_for_each(|topic| writer.string(topic))?;
         writer.nullable_bytes(self.user_data.as_deref())?;
@@ -61,7 +62,7 @@ impl Subscription {
         for _ in 0..reader.array_count()? {
             subscription.topics.push(reader.string()?.into());
         }
-        subscription.topics.sort_unstable();
+        subscription.topics.shared_sort();
         subscription.user_data = reader.nullable_bytes()?.map(<[u8]>::to_vec);
         if 1 <= version {
             subscription.owned_partitions = read_partitions(&mut reader)?;

@@ -1,7 +1,5 @@
 //! The encoding of errors, which keeps their kind, their message and their classification.
 
-use std::collections::BTreeSet;
-
 use super::wire::{Decoder, Wire, encode, encode_bytes, wire_enum, wire_struct};
 use crate::error::{Error, ErrorContext, ErrorKind, ExhaustedResource, ReplicaFailure};
 use crate::primitive::Malformed;
@@ -94,7 +92,7 @@ impl Wire for Error {
 const STATIC_TEXT_BYTES_MAX: usize = 256 << 10;
 
 /// The `&'static str` fields of the errors that this process has received. Each text is leaked once.
-static STATIC_TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+static STATIC_TEXTS: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
 
 impl Wire for &'static str {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -103,14 +101,14 @@ impl Wire for &'static str {
 
     fn decode(input: &mut Decoder<'_>) -> Result<Self, Malformed> {
         let (text, mut known) = (input.str()?, STATIC_TEXTS.lock());
-        if let Some(known) = known.get(text) {
+        if let Some(known) = known.iter().find(|known| **known == text) {
             return Ok(known);
         }
         if STATIC_TEXT_BYTES_MAX < text.len() + known.iter().map(|known| known.len()).sum::<usize>() {
             return Err(Malformed::BadLength { len: text.len() as i64 });
         }
         let text = &*text.to_owned().leak();
-        known.insert(text);
+        known.push(text);
         Ok(text)
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::broker::Engine;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SharedSort;
 use crate::error::Result;
 use crate::ipc::PendingAppend;
 use crate::sync::Arc;
@@ -50,7 +51,7 @@ impl GroupCommit {
     pub(super) fn commit(&mut self, engine: &Engine) -> Vec<(u64, Result<Vec<u8>>)> {
         let started = SystemClock.instant();
         let mut targets: Vec<_> = self.appends.iter().filter_map(|(_, append)| append.sync_target()).collect();
-        targets.sort_unstable_by_key(|(partition, end)| (Arc::as_ptr(partition), Reverse(*end)));
+        targets.shared_sort_by_key(|(partition, end)| (Arc::as_ptr(partition), Reverse(*end)));
         targets.dedup_by_key(|(partition, _)| Arc::as_ptr(partition));
         if 1 < targets.len() {
             engine.topics.flusher().sync_thread.sync_to(&targets); // each append reports its own error

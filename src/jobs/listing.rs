@@ -1,11 +1,10 @@
 //! Listing the scheduled and the unfinished jobs of a queue.
 
-use std::collections::BTreeMap;
-
 use super::headers::application_headers;
 use super::id::{JobId, QueueTag};
 use super::status::JobStatus;
 use super::view::QueueView;
+use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::record::Headers;
 use crate::schedule::read_skipping_corruption;
@@ -28,7 +27,7 @@ pub(crate) fn list_scheduled<T>(
     max: usize,
     convert: impl Fn(ListedJob<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     view.read_scheduled(&view.scheduled_ids(None, max)?, &mut |entry| {
         let job = ListedJob {
             id: JobId::scheduled(QueueTag::of(view.topic_id()), entry.id),

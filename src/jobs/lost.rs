@@ -4,7 +4,6 @@
 //! entries of the schedule are listed in [`DROPPED_JOBS_FILE`]. It has the same format, with an offset above the dropped records
 //! as the description, and is never cleared.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
@@ -13,6 +12,7 @@ use super::id::{JobId, QueueTag};
 use super::state::QueueState;
 use super::view::aborted_records;
 use crate::cap::Cap;
+use crate::collections::SortedMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Log, PossibleLoss, append_loss_line};
 use crate::share::{JobLocation, Priority, RecordProgress};
@@ -122,7 +122,7 @@ pub(super) struct LostJobs {
     losses: Vec<PossibleLoss>,
     deletions: Vec<Deletion>,
     /// For each slot of the schedule, an offset above its lost records.
-    slot_ends: LeafMutex<BTreeMap<i32, Offset>>,
+    slot_ends: LeafMutex<SortedMap<i32, Offset>>,
     read_at: Timestamp,
 }
 
@@ -132,7 +132,7 @@ impl LostJobs {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
         let deletions = losses.iter().filter_map(Deletion::parse).collect();
-        let mut slot_ends = BTreeMap::new();
+        let mut slot_ends = SortedMap::new();
         for loss in &losses {
             if let (Some((SCHEDULE_TOPIC, slot)), Ok(end)) = (partition_of(loss), loss.what.parse::<Offset>()) {
                 slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);

@@ -1,7 +1,5 @@
 //! The trackers of all queues, and the calls that reach them from share groups and from the schedule.
 
-use std::collections::BTreeMap;
-
 use uuid::Uuid;
 
 use super::lost::{LostJobs, record_dropped_jobs, record_interrupted_first_writes, record_loss};
@@ -12,6 +10,7 @@ use super::tracker::{Tracker, ignore_permanent_error};
 use super::view::boot_of;
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
+use crate::collections::{SharedSort, SortedMap};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::SpaceReclaimUrgency;
 use crate::record::BatchStamp;
@@ -32,7 +31,7 @@ pub(crate) struct Jobs {
     context: Arc<JobsContext>,
     /// The trackers by the id of their queue's topic. No other lock is taken while this one is held, except to create
     /// a tracker.
-    trackers: Ranked<RwLock<BTreeMap<Uuid, Arc<Tracker>>>, { LockRank::Branch as u8 }>,
+    trackers: Ranked<RwLock<SortedMap<Uuid, Arc<Tracker>>>, { LockRank::Branch as u8 }>,
 }
 
 /// The services that all trackers use.
@@ -203,7 +202,7 @@ impl Jobs {
 
     fn all_trackers(&self) -> Vec<Arc<Tracker>> {
         let mut trackers: Vec<_> = self.trackers.read().values().cloned().collect();
-        trackers.sort_unstable_by(|a, b| a.name().cmp(b.name())); // so that simulations are repeatable
+        trackers.shared_sort_by(|a, b| a.name().cmp(b.name())); // so that simulations are repeatable
         trackers
     }
 

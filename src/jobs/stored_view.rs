@@ -1,6 +1,5 @@
 //! The view of a queue that is read from the files of a directory, without a broker.
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use uuid::Uuid;
@@ -14,6 +13,7 @@ use super::state::{Answer, FoundRecord, IndexScan, QueueState, UnreadSources};
 use super::status::JobStatus;
 use super::store::{Loaded, StoredQueue, read_status};
 use super::view::{QueueView, boot_of, read_clocks, read_job, scan_records};
+use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
 use crate::share::{
@@ -42,10 +42,10 @@ pub(crate) struct StoredQueueView {
     store: Option<Arc<Partition>>,
     partitions: Vec<(JobLocation, StoredPartition)>,
     /// The errors of the other partitions, by priority and number. An unreadable topic has no number.
-    errors: BTreeMap<(Priority, Option<i32>), Error>,
+    errors: SortedMap<(Priority, Option<i32>), Error>,
     /// The dead-letter topic, and its partitions.
     dead_letters: Result<(String, Vec<StoredPartition>)>,
-    scheduled: BTreeMap<JobId, (Priority, EntryPosition)>,
+    scheduled: SortedMap<JobId, (Priority, EntryPosition)>,
 }
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ fn read_store(layout: &DirectoryLayout) -> Result<(Option<Arc<Partition>>, Loade
 }
 
 /// Reads all queues of a directory, with one pass over each internal topic. One queue's error does not hide the others.
-pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<String, Result<StoredQueueView>>> {
+pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<SortedMap<String, Result<StoredQueueView>>> {
     let groups = StoredShareGroups::read(layout)?;
     let all_settings = StoredQueueSettings::read(layout);
     let mut store = read_store(layout);
@@ -122,9 +122,9 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             skips_aborted_jobs: limits.as_ref().is_ok_and(|limits| limits.skips_aborted_jobs),
             store: store.clone(),
             partitions: Vec::new(),
-            errors: BTreeMap::new(),
+            errors: SortedMap::new(),
             dead_letters,
-            scheduled: BTreeMap::new(),
+            scheduled: SortedMap::new(),
         };
         for priority in Priority::ALL {
             let topic = priority.topic_of(name);
@@ -150,7 +150,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
         }
         Ok(view)
     };
-    let mut queues = BTreeMap::new();
+    let mut queues = SortedMap::new();
     for name in groups.names() {
         match describe(&name).transpose() {
             Some(Ok(topic)) if !topic.config().get_retention_share_hold() => {}

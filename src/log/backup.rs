@@ -22,6 +22,7 @@ use super::producer::txn_index::write_txn_index_copy;
 use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
 use crate::cap::Cap;
+use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
 use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint, if_exists};
@@ -94,7 +95,7 @@ impl Log {
         let checkpoint = Checkpoint::load(disk, dir).map_err(io_error)?.0;
         let classifier = DamageClassifier(checkpoint);
         let mut bases = segment_bases(&disk.names(dir).map_err(io_error)?);
-        bases.sort_unstable();
+        bases.shared_sort();
         for (index, base) in
             bases.iter().copied().enumerate().skip(classifier.count_segments_below_log_start(bases.iter().copied()))
         {

@@ -13,7 +13,6 @@
 //! Deletions do not wait for a cut. They first open the segments that it has yet to read, which keeps their bytes. A reader that may
 //! stall for long chooses [`DeletedSegments::Released`] instead.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use super::flush::checkpoint::Checkpoint;
@@ -25,6 +24,7 @@ use super::producer::state::ProducerStates;
 use super::producer::txn_index::read_txn_index;
 use super::view::SegmentList;
 use super::writer::LogWriter;
+use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::segment::Segment;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, OnceLock, Ordering, Weak};
@@ -103,7 +103,7 @@ struct KeptSegments {
     /// The cut has opened the segments with a smaller base offset.
     opened_below: Offset,
     /// The segments that were deleted before that, by base offset.
-    by_base: BTreeMap<Offset, io::Result<Option<SegmentContent>>>,
+    by_base: SortedMap<Offset, io::Result<Option<SegmentContent>>>,
 }
 
 #[derive(Debug)]

@@ -24,6 +24,7 @@ use super::recovery::missing_segments::MissingSegment;
 use super::recovery::recover::corruption_error;
 use super::recovery::swap_files::{SwapRecoveryPlan, find_discarded_segments};
 use super::view::SegmentList;
+use crate::collections::SharedSort;
 use crate::entries::{CLEAN_SHUTDOWN, PARTITION_METADATA_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix};
@@ -499,7 +500,7 @@ fn list_segment_files(context: &LogContext) -> Result<Vec<ListedSegment>> {
         Some(ListedSegment { id, len: FilePos::try_from(entry.len).ok()? })
     });
     let mut listed: Vec<_> = segments.collect();
-    listed.sort_unstable_by_key(|listed| (listed.id.base, listed.id.has_swap_suffix));
+    listed.shared_sort_by_key(|listed| (listed.id.base, listed.id.has_swap_suffix));
     Ok(listed)
 }
 

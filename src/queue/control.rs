@@ -1,7 +1,5 @@
 //! The calls that inspect, cancel and pause the jobs of a queue.
 
-use std::collections::BTreeMap;
-
 use super::calls::{
     AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, PurgeQueue, SetPaused,
     list_jobs, tracker,
@@ -12,6 +10,7 @@ use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
 use crate::broker::Broker;
 use crate::client_types::RecordMetadata;
+use crate::collections::SortedMap;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
@@ -190,7 +189,7 @@ impl Queue {
     ///
     /// The same as [`job_id`](Queue::job_id).
     pub fn job_ids(&self, sent: &[RecordMetadata]) -> Result<Vec<JobId>> {
-        let (mut firsts, is_remote) = (BTreeMap::new(), matches!(self.backend(), Backend::Ipc(_)));
+        let (mut firsts, is_remote) = (SortedMap::new(), matches!(self.backend(), Backend::Ipc(_)));
         let ids = sent.iter().map(|sent| {
             let derived =
                 firsts.get(&sent.partition).and_then(|first: &JobId| first.in_same_log(sent.timestamp, sent.offset));

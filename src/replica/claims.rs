@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::format::{Claim, Epoch, Kind, ManifestHead, ObjectId, encode_object};
 use super::store::Objects;
 use super::{ReplicaFailure, replica_error, separate_damage};
+use crate::collections::SharedSort;
 use crate::entries::{ChecksummedText, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 use crate::error::{Error, Result};
 use crate::random::{random_u64, random_uuid};
@@ -72,7 +73,7 @@ impl Newest {
         let parent = newest.claim.and_then(|claim| claim.parent);
         let last_listed = epochs.iter().copied().rfind(|epoch| *epoch <= claimed);
         epochs.extend(claims.into_iter().filter(|epoch| last_listed < Some(*epoch)).chain(parent.map(|it| it.epoch)));
-        epochs.sort_unstable();
+        epochs.shared_sort();
         epochs.dedup();
         for epoch in epochs.into_iter().rev() {
             let chain = find_chain(objects, epoch, None, parent)?;

@@ -1,7 +1,5 @@
 //! The state of a directory at a point, which follows from a manifest and the increments after it.
 
-use std::collections::BTreeMap;
-
 use uuid::Uuid;
 
 use super::claims::Chain;
@@ -11,6 +9,7 @@ use super::format::{
 };
 use super::separate_damage;
 use super::store::Objects;
+use crate::collections::SortedMap;
 use crate::entries::{check_topic_name, is_image_file};
 use crate::error::{Error, Result};
 use crate::log::LogMetadata;
@@ -21,14 +20,14 @@ use crate::types::{Offset, TopicPartition};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     pub(super) files: SmallFiles,
-    pub(super) logs: BTreeMap<TopicPartition, LogContents>,
+    pub(super) logs: SortedMap<TopicPartition, LogContents>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct LogContents {
     pub(super) topic_id: Uuid,
     pub(super) metadata: LogMetadata,
-    pub(super) segments: BTreeMap<Offset, SegmentContents>,
+    pub(super) segments: SortedMap<Offset, SegmentContents>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,11 @@
 //! All kept points of a replica, found by following the links of the newest manifest.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
 use super::claims::Chain;
 use super::contents::read_increments;
 use super::format::{Epoch, Kind, Limits, ManifestHead, ObjectId, ObjectRef, PointEntry, SteadyTime};
 use super::separate_damage;
 use super::store::Objects;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, Result};
 use crate::sys::map_in_parallel;
 use crate::types::Timestamp;
@@ -50,10 +48,10 @@ pub(super) struct History {
     /// The epochs that were listed.
     pub(super) epochs: Vec<Epoch>,
     /// Every object of those except claims, with its length.
-    pub(super) listed: BTreeMap<ObjectId, u64>,
+    pub(super) listed: SortedMap<ObjectId, u64>,
     pub(super) temporary: Vec<String>,
     /// The objects that kept points need, and that are missing or damaged.
-    pub(super) damage: BTreeMap<ObjectId, Error>,
+    pub(super) damage: SortedMap<ObjectId, Error>,
     /// The time of the oldest manifest that keeps increments, and the times of the oldest manifest whose successor differs and of
     /// that successor.
     pub(super) oldest: (Option<SteadyTime>, Option<(SteadyTime, SteadyTime)>),
@@ -84,7 +82,7 @@ impl History {
     }
 
     fn follow_links(&mut self, objects: &Objects, newest: Chain) -> Result<()> {
-        let (mut heads, mut limits, mut follows_unreadable) = (BTreeMap::new(), None::<Limits>, false);
+        let (mut heads, mut limits, mut follows_unreadable) = (SortedMap::new(), None::<Limits>, false);
         // The increments of the next group, unless no manifest lists them.
         let mut next = Some((newest, None::<Vec<PointEntry>>));
         while let Some((chain, increments)) = next.take() {
@@ -132,10 +130,10 @@ impl History {
         &self,
         objects: &Objects,
         id: ObjectId,
-        heads: &mut BTreeMap<ObjectId, Result<(ManifestHead, ObjectRef)>>,
+        heads: &mut SortedMap<ObjectId, Result<(ManifestHead, ObjectRef)>>,
     ) -> Result<Result<(ManifestHead, ObjectRef)>> {
-        if let Entry::Occupied(head) = heads.entry(id) {
-            return Ok(head.remove());
+        if let Some(head) = heads.remove(&id) {
+            return Ok(head);
         }
         let earlier = self.listed.range(..id).rev().map(|(id, _)| *id).filter(|id| id.kind == Kind::Manifest);
         let ids: Vec<_> = [id].into_iter().chain(earlier).take(objects.parallelism()).collect();
@@ -155,7 +153,7 @@ impl History {
     pub(super) fn needed(&self) -> Vec<ObjectRef> {
         let points = self.groups.iter().flat_map(|group| &group.points);
         let needed = points.flat_map(|point| point.packs.iter().copied().chain([point.object]));
-        needed.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+        needed.collect::<SortedSet<_>>().into_iter().collect()
     }
 
     /// Returns the points with their chains, oldest first, and whether a point with an unknown time follows.

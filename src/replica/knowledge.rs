@@ -3,8 +3,6 @@
 //! The same notes change it while the writer runs and when the next one reads them from the data directory. Any prefix of them is a
 //! state that was once true, and a start compares it with the store before it builds on it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 use super::claims::{Chain, Landmark};
@@ -13,6 +11,7 @@ use super::format::{
     BatchesEnd, Changes, Epoch, Extent, IncrementHead, Kind, Limits, Link, ObjectId, ObjectRef, PointEntry, PointInfo,
     decode,
 };
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::Result;
 use crate::ipc::{encode, wire_enum, wire_struct};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
@@ -28,11 +27,11 @@ pub(super) struct Knowledge {
     base: Base,
     /// The newest point. Some of its bytes may have moved into packs that only the next manifest names.
     contents: Contents,
-    staged: BTreeMap<SegmentName, Staged>,
+    staged: SortedMap<SegmentName, Staged>,
     /// The lengths of the objects that have, or since the last manifest have had, bytes of `contents` or `staged`.
-    sources: BTreeMap<ObjectId, u32>,
+    sources: SortedMap<ObjectId, u32>,
     /// Those of them that are missing or damaged. The newest point cannot be restored until a manifest has replaced them.
-    lost: BTreeSet<ObjectId>,
+    lost: SortedSet<ObjectId>,
     marks: Marks,
 }
 
@@ -233,11 +232,11 @@ impl Knowledge {
         &self.contents
     }
 
-    pub(super) fn staged(&self) -> &BTreeMap<SegmentName, Staged> {
+    pub(super) fn staged(&self) -> &SortedMap<SegmentName, Staged> {
         &self.staged
     }
 
-    pub(super) fn lost(&self) -> &BTreeSet<ObjectId> {
+    pub(super) fn lost(&self) -> &SortedSet<ObjectId> {
         &self.lost
     }
 
@@ -265,7 +264,7 @@ impl Knowledge {
 
     /// Returns the objects that have these extents, in ascending order.
     pub(super) fn sources_of<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Vec<ObjectRef> {
-        let ids: BTreeSet<_> = extents.map(|extent| extent.source).collect();
+        let ids: SortedSet<_> = extents.map(|extent| extent.source).collect();
         ids.into_iter().filter_map(|id| self.source(id)).collect()
     }
 }

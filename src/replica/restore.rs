@@ -1,6 +1,5 @@
 //! Turning a point into a data directory, which looks like one only when it is complete and durable.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +13,7 @@ use super::reader::Replica;
 use super::{ReplicaFailure, failure_of, replica_error};
 use crate::broker::{BackgroundMode, BackupTarget, Broker, LOCK_RETRY_INTERVAL, finish_restore};
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SortedMap;
 use crate::config::BrokerConfig;
 use crate::entries::{META_PROPERTIES, REPLICA_STATE_FILE};
 use crate::error::{Error, ErrorKind, Result};
@@ -220,7 +220,7 @@ impl Replica {
             parse_topics(&contents).map_err(|problem| chain.last.damage(format_args!("is inconsistent: {problem}")))?;
         let bytes = self.write_segments(&**disk, dir, &contents)?;
         let mut expiring_topics = Vec::new();
-        for (partition, log) in &mut contents.logs {
+        for (partition, log) in contents.logs.iter_mut() {
             let (topic, dir) = (partition.topic(), dir.join(partition.to_string()));
             if topics.needs_leader_epoch(topic, log.metadata.checkpoint.log_end) {
                 log.metadata.start_leader_epoch();
@@ -251,7 +251,7 @@ impl Replica {
 
     /// Downloads each object that has bytes of the point once, and returns the total size of the segments, which are then durable.
     fn write_segments(&self, disk: &dyn Disk, dir: &Path, contents: &Contents) -> Result<u64> {
-        let (mut paths, mut by_source) = (Vec::<PathBuf>::new(), BTreeMap::<ObjectId, Vec<(usize, &Extent)>>::new());
+        let (mut paths, mut by_source) = (Vec::<PathBuf>::new(), SortedMap::<ObjectId, Vec<(usize, &Extent)>>::new());
         for (partition, log) in &contents.logs {
             let dir = create_partition_copy(disk, dir, partition, log.topic_id)?;
             for (base, segment) in &log.segments {

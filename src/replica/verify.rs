@@ -9,6 +9,7 @@ use super::reader::Replica;
 use super::restore::{PACKS_AT_A_TIME, RestoreOptions};
 use super::separate_damage;
 use crate::check::{Severity, verify};
+use crate::collections::SortedSet;
 use crate::error::Result;
 use crate::random::random_uuid;
 use crate::sys::map_in_parallel;
@@ -73,7 +74,7 @@ impl Replica {
         // The claim before a listed one must exist too. This finds each gap without trusting the numbers to be small.
         let epochs =
             listed.flat_map(|epoch| [epoch - 1, epoch]).chain(history.points().map(|point| point.epoch)).chain([last]);
-        let epochs: std::collections::BTreeSet<_> = epochs.filter(|epoch| first.max(1) <= *epoch).collect();
+        let epochs: SortedSet<_> = epochs.filter(|epoch| first.max(1) <= *epoch).collect();
         let claims: Vec<_> = epochs.into_iter().map(ObjectId::claim).collect();
         let read = |id: &ObjectId| self.objects.read_body(*id).and_then(|_| self.objects.read_head::<Claim>(*id));
         let read = map_in_parallel(&claims, self.objects.parallelism(), |id| separate_damage(read(id)))?;

@@ -11,17 +11,15 @@
 //! A partition that has failed or is not loaded accepts no entries, so its end is saved as the highest possible offset. The first open that loads
 //! it lowers that to its real end.
 
-use std::collections::BTreeMap;
-
 use super::progress::ProgressCommit;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::group::GroupOffset;
 use crate::types::{Offset, TopicPartition};
 
 const DELETED_TOPIC_KEY_PREFIX: &str = "__schedule.deleted.";
 
 /// The end offset of each partition of the schedule topic, by partition number.
-pub(super) type EndOffsetByWheelSlot = BTreeMap<i32, Offset>;
+pub(super) type EndOffsetByWheelSlot = SortedMap<i32, Offset>;
 
 /// For each deleted topic, the end offsets of the schedule topic's partitions at the time of its most recent deletion.
 /// Scheduled records for that topic below these offsets are dropped.

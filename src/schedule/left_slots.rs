@@ -10,11 +10,10 @@
 //! | `done` | a left slot whose entries below the committed offset are processed |
 //! | `left hour=…` | a left slot with this progress |
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::progress::{ProgressCommit, WheelProgress};
 use super::schedule::slot_topic_partition;
 use super::slot::{Hour, slots_that_may_have_due_entries, wheel_slot_of_hour};
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::GroupOffset;
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::Offset;
@@ -25,8 +24,8 @@ const LEFT_METADATA_PREFIX: &str = "left ";
 /// The progress of the slots that the wheel has left unfinished. Only the thread that runs the wheel changes it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeftSlots {
-    progress_by_slot: BTreeMap<i32, WheelProgress>,
-    uncommitted: BTreeSet<i32>,
+    progress_by_slot: SortedMap<i32, WheelProgress>,
+    uncommitted: SortedSet<i32>,
 }
 
 impl LeftSlots {
@@ -51,7 +50,7 @@ impl LeftSlots {
     }
 
     /// Returns the slots that can hold due entries while the wheel is at `hour`.
-    pub(super) fn due_slots(&self, hour: Hour, wall_clock_hour: Hour) -> BTreeSet<i32> {
+    pub(super) fn due_slots(&self, hour: Hour, wall_clock_hour: Hour) -> SortedSet<i32> {
         slots_that_may_have_due_entries(hour, wall_clock_hour).chain(self.progress_by_slot.keys().copied()).collect()
     }
 

@@ -4,8 +4,6 @@
 //! from a separate scan of the schedule topic. That scan runs only when a count is requested, and resumes where the
 //! previous scan stopped. The timing wheel reports each record that it has processed, which is then subtracted.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 use super::entry::{ScheduledEntry, cancelled_id};
@@ -15,7 +13,7 @@ use super::reading::read_skipping_corruption;
 use super::schedule::Schedule;
 use super::slot::{end_of_hour, hour_of, wheel_slot_of_hour};
 use crate::cap::Cap;
-use crate::collections::{HashMap, HashSet};
+use crate::collections::{HashMap, HashSet, SortedMap, SortedSet};
 use crate::error::Result;
 use crate::record::Record;
 use crate::sync::Arc;
@@ -68,9 +66,9 @@ struct WheelSlotOverdueCounts {
     /// The scanned records that are due after `due_counted_until` and at or before this time are listed in
     /// `topic_id_by_upcoming_entry`.
     upcoming_tracked_until: Timestamp,
-    topic_id_by_upcoming_entry: BTreeMap<ScheduledId, Uuid>,
+    topic_id_by_upcoming_entry: SortedMap<ScheduledId, Uuid>,
     overdue_by_topic_id: HashMap<Uuid, TopicOverdueCounts>,
-    cancelled: BTreeSet<ScheduledId>,
+    cancelled: SortedSet<ScheduledId>,
     /// Whether a record that is counted as due was cancelled, so that this partition of the schedule topic must be
     /// counted again.
     needs_recount: bool,
@@ -79,7 +77,7 @@ struct WheelSlotOverdueCounts {
 #[derive(Debug, Default)]
 struct TopicOverdueCounts {
     total: u64,
-    overdue_by_due_second: BTreeMap<Timestamp, OverdueRecordStats>,
+    overdue_by_due_second: SortedMap<Timestamp, OverdueRecordStats>,
 }
 
 impl OverdueIndex {
@@ -253,18 +251,13 @@ impl WheelSlotOverdueCounts {
             && let Some((last, _)) = self.topic_id_by_upcoming_entry.last_key_value()
         {
             self.upcoming_tracked_until = last.at() - 1;
-            self.topic_id_by_upcoming_entry.split_off(&ScheduledId::new(
-                self.upcoming_tracked_until + 1,
-                i32::MIN,
-                Offset::MIN,
-            ));
+            while self.topic_id_by_upcoming_entry.pop_last_if(|id| self.upcoming_tracked_until < id.at()).is_some() {}
         }
     }
 
     fn count_entries_due_until(&mut self, time: Timestamp) {
         self.due_counted_until = self.due_counted_until.max(time);
-        while let Some(entry) = self.topic_id_by_upcoming_entry.first_entry().filter(|entry| entry.key().at() <= time) {
-            let (id, topic) = entry.remove_entry();
+        while let Some((id, topic)) = self.topic_id_by_upcoming_entry.pop_first_if(|id| id.at() <= time) {
             self.insert(id, topic);
         }
     }

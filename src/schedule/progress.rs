@@ -1,6 +1,7 @@
 //! The wheel's progress in sending the records of one hour.
 
 use super::slot::Hour;
+use crate::collections::SharedSort;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// An offset commit in the schedule's group: the partition, the offset and the metadata.
@@ -65,7 +66,7 @@ impl WheelProgress {
         for pair in &mut self.overtaking {
             pair.take_if(|(time, offset)| *time <= now && *offset <= end || *offset <= self.late_entries_start_offset);
         }
-        self.overtaking.sort_by_key(Option::is_none);
+        self.overtaking.shared_sort_by_key(Option::is_none);
         if let Some(free) = self.overtaking.iter_mut().find(|pair| pair.is_none()) {
             *free = (self.late_entries_start_offset < end).then_some((now, end));
         }

@@ -1,7 +1,5 @@
 //! The unsent records of a directory that another process may have open.
 
-use std::collections::BTreeSet;
-
 use super::deletions::TopicDeletions;
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
@@ -14,7 +12,7 @@ use super::schedule::{progress_commits, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour};
 use super::unread::UnreadSlots;
 use super::wheel::PROGRESS_GROUP_ID;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupsSnapshot;
 use crate::record::Record;
@@ -40,7 +38,7 @@ pub(crate) fn read_overdue_records(
     max: usize,
     is_wanted: impl Fn(ScheduledId) -> bool,
 ) -> Result<Vec<ConsumedRecord>> {
-    let mut earliest = std::collections::BTreeMap::new();
+    let mut earliest = SortedMap::new();
     for_each_unsent(layout, Unsent::Overdue, &mut |scheduled, entry, _| {
         if scheduled.topic != partition.topic() || !is_wanted(scheduled.id) {
             return;
@@ -55,7 +53,7 @@ pub(crate) fn read_overdue_records(
         };
         earliest.insert(scheduled.id, record);
         if max < earliest.len() {
-            earliest.pop_last();
+            earliest.pop_last_if(|_| true);
         }
     })?
     .check_none()?;
@@ -119,7 +117,7 @@ fn for_each_unsent(
         let log = slot.availability().loaded()?;
         unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
         let offsets = log.log_start()..slot.high_watermark()?;
-        let mut cancellations = BTreeSet::<ScheduledId>::new();
+        let mut cancellations = SortedSet::<ScheduledId>::new();
         let read = for_each_record(&slot, offsets.clone(), &mut |entry| cancellations.extend(cancelled_id(entry)))?;
         unread.add_truncation(number, read.has_skipped.then_some(0));
         for_each_record(&slot, offsets, &mut |entry| {

@@ -3,7 +3,6 @@
 //! An entry is obsolete if its topic's entries were [dropped](super::deletions), if its job is durably cancelled, or if it is durable
 //! in its topic. It is removed like a finished job of a queue: the other entries keep their offsets, and thus their ids.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::entry::ScheduledEntry;
@@ -12,6 +11,7 @@ use super::observer::ScanReport;
 use super::reading::for_each_record;
 use super::schedule::Schedule;
 use super::slot::{hour_of, wheel_slot_of_hour};
+use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
 use crate::record::Record;
@@ -20,7 +20,7 @@ use crate::topic::Partition;
 use crate::types::Offset;
 
 /// The slots that may have obsolete entries, each with the urgency of the last attempt to remove them.
-pub(super) type SlotsToReclaim = BTreeMap<i32, Option<SpaceReclaimUrgency>>;
+pub(super) type SlotsToReclaim = SortedMap<i32, Option<SpaceReclaimUrgency>>;
 
 impl Schedule {
     /// Notes that the entry of `id` has become obsolete.

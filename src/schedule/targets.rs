@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort};
 use crate::types::Offset;
 
 /// A range spans up to this many other entries between two of its own, which take about as long to read as another fetch.
@@ -58,7 +58,7 @@ impl KnownTargets {
             }
             !ranges.is_empty()
         });
-        wanted.sort_unstable_by_key(|range| range.start);
+        wanted.shared_sort_by_key(|range| range.start);
         wanted.into_iter().for_each(|range| push_range(&mut merged, range));
         (merged, known.end)
     }

@@ -1,11 +1,12 @@
 //! The in-memory index of the current hour: the due time and offset of each unsent entry.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use super::id::ScheduledId;
 use super::progress::DueTimeAndOffset;
 use crate::cap::Cap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::types::{Offset, Timestamp};
 
 /// The maximum number of one hour's unsent scheduled records that are indexed in memory. Each takes 16 bytes.
@@ -18,8 +19,8 @@ pub(super) struct UnsentEntries {
     pub(super) max_entries: usize,
     by_due_time: BinaryHeap<Reverse<DueTimeAndOffset>>,
     /// The due time of each record that was added after the timing wheel had already passed that time, keyed by offset.
-    added_after_due_time: BTreeMap<Offset, Timestamp>,
-    cancelled: BTreeSet<ScheduledId>,
+    added_after_due_time: SortedMap<Offset, Timestamp>,
+    cancelled: SortedSet<ScheduledId>,
     /// The lowest due time and offset that was evicted to limit memory use. Records that sort at or after it are not in
     /// this index.
     first_evicted_key: Option<DueTimeAndOffset>,

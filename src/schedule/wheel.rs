@@ -20,6 +20,7 @@ use super::sending::{DueEntriesSender, FailureAction, SendContext};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::cap::Cap;
+use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::Arc;
@@ -279,7 +280,7 @@ impl TimingWheel {
         let hours_ahead = |slot: i32| (slot - wheel_slot_of_hour(self.progress.hour)).rem_euclid(SCHEDULE_PARTITIONS);
         let mut slots = left.slots();
         slots.retain(|slot| now.saturating_sub(self.progress.hour).max(0) < hours_ahead(*slot).into());
-        slots.sort_by_key(|slot| hours_ahead(*slot));
+        slots.shared_sort_by_key(|slot| hours_ahead(*slot));
         let visit = |number| {
             let offsets = loaded_offsets(topic, number)?;
             let mut wheel = TimingWheel::new(Some(left.resume(number, last_hour)), last_hour);

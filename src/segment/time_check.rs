@@ -11,6 +11,7 @@ use std::io;
 
 use super::headers::{HeaderReader, treat_corruption_as_none};
 use super::indexes::Indexes;
+use crate::collections::SharedSort;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// Limits how much of a segment is read to verify its time index when the index is loaded, in bytes. Two parts are
@@ -92,7 +93,7 @@ pub(super) fn is_time_index_complete(
         }
         from = to;
     }
-    spans.sort_unstable_by_key(|(len, span, _)| Reverse((*len, span.start_position)));
+    spans.shared_sort_by_key(|(len, span, _)| Reverse((*len, span.start_position)));
     let mut checked = 0;
     for (number, (len, span, entry)) in spans.into_iter().enumerate() {
         if number > 0 {

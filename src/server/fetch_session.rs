@@ -6,13 +6,14 @@
 //!
 //! Unlike in Kafka, a session belongs to its connection, so no client can evict the session of another.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use uuid::Uuid;
 
+use crate::collections::SortedMap;
 use crate::sync::{AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::types::Offset;
@@ -144,7 +145,7 @@ enum PartitionState {
 /// The partitions that a fetch must read, in the order in which it reads them.
 #[derive(Debug, Default)]
 struct ActivePartitions {
-    by_position: BTreeMap<u64, PartitionKey>,
+    by_position: SortedMap<u64, PartitionKey>,
     next_position: u64,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::group::{MemberInfo, ShareGroup};
 use super::in_flight::{InFlightRecords, Micros};
 use super::partition::{DeliveryCounters, SharePartition};
+use crate::collections::SharedSort;
 use crate::error::Result;
 use crate::group::{GroupListing, GroupState, SHARE_PROTOCOL_TYPE};
 use crate::sync::Arc;
@@ -222,7 +223,7 @@ pub(super) fn describe(group: &ShareGroup, state: GroupState) -> ShareGroupDescr
     };
     let members = group.members.lock().by_member_number.values().map(describe_member).collect();
     let mut partitions: Vec<_> = group.share_partitions().iter().map(describe_partition).collect();
-    partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
+    partitions.shared_sort_by(|a, b| a.partition.cmp(&b.partition));
     ShareGroupDescription { listing, members, partitions }
 }
 
@@ -308,7 +309,7 @@ pub(super) fn describe_in_flight_records(in_flight: &InFlightRecords, now: Micro
         .archiving_offset_runs()
         .map(|(first, last, count)| describe(first, last, ShareRecordState::DeadLettering, count));
     let mut records: Vec<_> = held.chain(waiting).chain(dead).collect();
-    records.sort_by_key(|record| record.first);
+    records.shared_sort_by_key(|record| record.first);
     records
 }
 

@@ -1,6 +1,5 @@
 //! One share group: its settings, its members and its share-partitions.
 
-use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,7 @@ use super::state::log::{StateLog, StateWriter};
 use super::state::record::{StateKey, Update};
 use super::wakeups::{DeferredWakeups, PendingRuleChangeWrite};
 use crate::clock::Clock;
-use crate::collections::RandomState;
+use crate::collections::{RandomState, SortedMap};
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
@@ -84,7 +83,7 @@ pub(crate) struct ShareGroup {
     /// read only gives one delivery the previous timeout.
     job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
-    partitions: Ranked<RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>, { LockRank::Leaf as u8 }>,
+    partitions: Ranked<RwLock<SortedMap<(Uuid, i32), Arc<SharePartition>>>, { LockRank::Leaf as u8 }>,
     partition_creation_lock: Ranked<WakeDeferringMutex<()>, { LockRank::AddingPartitions as u8 }>,
     /// Held while the list of topics with state is written, so that an older list cannot be written last.
     listing_lock: Ranked<WakeDeferringMutex<()>, { LockRank::Committing as u8 }>,
@@ -106,7 +105,7 @@ pub(crate) struct ShareGroup {
 /// The current members of a group, and the settings that they joined with.
 #[derive(Debug, Default)]
 pub(super) struct GroupMembers {
-    pub(super) by_member_number: BTreeMap<u32, MemberInfo>,
+    pub(super) by_member_number: SortedMap<u32, MemberInfo>,
     /// The settings that were most recently applied by a member in this process, as opposed to a remote member.
     in_process_member_rules: Option<Arc<GroupRules>>,
     /// If the group belongs to a job queue, the settings with which that queue was most recently opened.

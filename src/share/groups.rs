@@ -1,7 +1,5 @@
 //! The registry of all share groups of a data directory.
 
-use std::collections::BTreeMap;
-
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
 use super::group::{EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
 use super::isolation::PoisonRecordIsolation;
@@ -14,6 +12,7 @@ use super::state::log::{StateLog, StateWriter, StoredState};
 use super::state::record::{StateKey, Update};
 use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
+use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
@@ -27,7 +26,7 @@ use crate::wait::Timer;
 pub(crate) struct ShareGroups {
     pub(super) context: Arc<ShareContext>,
     pub(super) retention: ShareRetention,
-    groups: LeafMutex<BTreeMap<String, Arc<ShareGroup>>>,
+    groups: LeafMutex<SortedMap<String, Arc<ShareGroup>>>,
 }
 
 impl ShareGroups {
@@ -65,7 +64,7 @@ impl ShareGroups {
         let has_unreadable_topics = !topics.are_all_readable();
         let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Ranked::default() });
         groups.context.state_log.set_share_groups(&groups);
-        let by_id: BTreeMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
+        let by_id: SortedMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
         let may_exist = |topic_id: &_| has_unreadable_topics || by_id.contains_key(topic_id);
         groups.context.state_log.find_states_lost_to_corruption(coordinator, may_exist);
         let (mut clamped, mut written) = (0, Vec::new());

@@ -1,12 +1,12 @@
 //! A member of a share group: its subscription, and the choice of the partition to acquire from next.
 
-use std::collections::BTreeSet;
 use std::task::Poll;
 
 use super::group::{MemberKind, ShareGroup};
 use super::partition::{AcquireRequest, AcquiredRecords, SharePartition, StagedAcquisition};
 use super::queue::{JobLocation, Priority};
 use super::wakeups::DeferredWakeups;
+use crate::collections::SortedSet;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
@@ -82,7 +82,7 @@ impl ShareMember {
                 )));
             }
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let topics: Vec<Arc<str>> =
             topics.iter().filter(|topic| seen.insert(**topic)).map(|topic| (*topic).into()).collect();
         let since = self.group.context.topics.topic_map_version();

@@ -1,7 +1,5 @@
 //! Read-only access to the share groups of a directory that another process may have open, based on the state topic.
 
-use std::collections::BTreeMap;
-
 use uuid::Uuid;
 
 use super::description::{
@@ -12,7 +10,7 @@ use super::groups::missing_topic_error;
 use super::in_flight::{DeliveryTime, InFlightRecords, RecordProgress, UnfinishedOffsets};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort, SortedMap};
 use crate::error::{Error, Result};
 use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
@@ -109,7 +107,7 @@ pub(crate) struct StoredShareGroups<'a> {
     /// The states of each group's share-partitions.
     by_group: HashMap<String, Vec<(StateKey, StoredState)>>,
     /// The corrupt partitions of the state topic, with their errors.
-    errors_by_corrupt_partition: BTreeMap<i32, Error>,
+    errors_by_corrupt_partition: SortedMap<i32, Error>,
     partition_count: i32,
 }
 
@@ -144,7 +142,7 @@ impl<'a> StoredShareGroups<'a> {
                 partitions.push(describe_stored_partition(layout, &partition, stored)?);
             }
         }
-        partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
+        partitions.shared_sort_by(|a, b| a.partition.cmp(&b.partition));
         let (group, protocol_type) = (group.to_owned(), SHARE_PROTOCOL_TYPE.to_owned());
         let listing = GroupListing { group, protocol_type, state: GroupState::Unknown };
         Ok(ShareGroupDescription { listing, members: Vec::new(), partitions })
@@ -188,11 +186,11 @@ impl<'a> StoredShareGroups<'a> {
     fn read_states(layout: &DirectoryLayout, recorded: GroupsSnapshot<'a>, only: Option<&str>) -> Result<Self> {
         let partition_count =
             none_if_unknown(layout.describe(SHARE_STATE_TOPIC))?.map_or(0, |topic| topic.partitions());
-        let (mut by_group, mut errors_by_corrupt_partition) = (HashMap::<_, Vec<_>>::default(), BTreeMap::new());
+        let (mut by_group, mut errors_by_corrupt_partition) = (HashMap::<_, Vec<_>>::default(), SortedMap::new());
         for number in 0..partition_count {
             let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number));
             let replayed = partition.and_then(|partition| replay(&partition));
-            let (found, damage) = replayed.unwrap_or_else(|error| (BTreeMap::new(), Some(error)));
+            let (found, damage) = replayed.unwrap_or_else(|error| (SortedMap::new(), Some(error)));
             for (key, stored) in found {
                 if only.is_none_or(|group| key.group == group) && !stored.has_no_start_offset_or_ranges() {
                     by_group.entry(key.group.clone()).or_default().push((key, stored));

@@ -6,7 +6,6 @@
 //! `bytes_appended_at_last_reclaim` and `state_prune_lock` defer wakers, because a woken task may push or acknowledge a job. Waking a
 //! queue's partition also runs the callbacks of producers, so that happens only after the unlock.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use uuid::Uuid;
@@ -16,7 +15,7 @@ use super::groups::ShareGroups;
 use super::partition::SharePartition;
 use super::redrive_tracking_group_id;
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
@@ -309,8 +308,8 @@ impl ShareGroups {
     }
 
     /// Returns the share-partitions, grouped by the partition of `__share_group_state` that stores their state.
-    fn share_partitions_by_state_partition(&self) -> BTreeMap<i32, Vec<Arc<SharePartition>>> {
-        let mut by_log: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    fn share_partitions_by_state_partition(&self) -> SortedMap<i32, Vec<Arc<SharePartition>>> {
+        let mut by_log: SortedMap<_, Vec<_>> = SortedMap::new();
         for share in self.all().iter().flat_map(|group| group.share_partitions_after_pending_creation()) {
             let number = share.writer.lock().log.name().partition();
             by_log.entry(number).or_default().push(share);
@@ -337,7 +336,7 @@ fn estimated_snapshot_bytes(share: &SharePartition, urgency: SpaceReclaimUrgency
 struct GroupsByTopic {
     /// For each topic id, the groups that have state for some partition of the topic, including groups whose state was
     /// lost to corruption.
-    groups: HashMap<Uuid, BTreeSet<Arc<str>>>,
+    groups: HashMap<Uuid, SortedSet<Arc<str>>>,
     /// The share-partitions of all groups, by topic id and partition number.
     share_partitions: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
 }

@@ -2,7 +2,6 @@
 //!
 //! `verify` and the preview of a repair run steps of recovery on it, to see the files as the next open will.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::sync::sync_point::SyncPoint;
+use crate::collections::SortedMap;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
@@ -21,7 +21,7 @@ const PAGE_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub(crate) struct CopyOnWriteDisk {
     base: Arc<dyn Disk>,
-    changes: Mutex<BTreeMap<PathBuf, Node>>,
+    changes: Mutex<SortedMap<PathBuf, Node>>,
 }
 
 /// The meaning of a path.
@@ -42,7 +42,7 @@ struct ChangedContent {
     base_len: u64,
     len: u64,
     /// The written pages, by their position.
-    pages: BTreeMap<u64, Vec<u8>>,
+    pages: SortedMap<u64, Vec<u8>>,
 }
 
 impl CopyOnWriteDisk {
@@ -71,7 +71,7 @@ impl CopyOnWriteDisk {
     /// Returns the changes inside `dir`, with paths relative to it.
     fn changes_below(&self, dir: &Path) -> Vec<(PathBuf, Node)> {
         let changes = self.changes.lock();
-        let following = changes.range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded));
+        let following = changes.range((Bound::Excluded(dir.to_owned()), Bound::Unbounded));
         following.map_while(|(path, node)| Some((path.strip_prefix(dir).ok()?.to_owned(), node.clone()))).collect()
     }
 
@@ -118,7 +118,7 @@ impl Disk for CopyOnWriteDisk {
             Node::Base(dir) => self.base.list(&dir)?,
             Node::NewDirectory => Vec::new(),
         };
-        let mut entries: BTreeMap<_, _> = unchanged.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
+        let mut entries: SortedMap<_, _> = unchanged.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
         for (name, node) in self.changes_below(dir).into_iter().filter(|(name, _)| name.iter().count() == 1) {
             let key = name.to_string_lossy().into_owned();
             match node {
@@ -161,7 +161,7 @@ impl Disk for CopyOnWriteDisk {
             Node::ChangedFile(content) => self.open_changed(path, content),
             Node::Base(original) if is_writing => {
                 let len = self.base.entry(&original)?.len;
-                let content = ChangedContent { base_path: Some(original), base_len: len, len, pages: BTreeMap::new() };
+                let content = ChangedContent { base_path: Some(original), base_len: len, len, pages: SortedMap::new() };
                 self.open_changed(path, Arc::new(Mutex::new(content)))
             }
             Node::Base(original) => self.base.open(&original, OpenMode::Read),
@@ -252,7 +252,7 @@ impl DiskFile for CopyOnWriteFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut content = self.content.lock();
         (content.len, content.base_len) = (len, content.base_len.min(len));
-        drop(content.pages.split_off(&len));
+        while content.pages.pop_last_if(|start| len <= *start).is_some() {}
         if let Some(page) = content.pages.get_mut(&(len - len % PAGE_BYTES)) {
             page.truncate((len % PAGE_BYTES) as usize);
         }

@@ -16,8 +16,6 @@
 //! next open finds either the old or the new state. A step that fails after the commit point is retried by the next
 //! open.
 
-use std::collections::BTreeSet;
-
 use uuid::Uuid;
 
 use super::directory::report::RecoveryReport;
@@ -25,6 +23,7 @@ use super::directory::topic_file::{TopicFile, TopicState};
 use super::topic::Topic;
 use super::topic_name::check_portable_name;
 use super::topics::{MAX_PARTITIONS, PendingDeletion, TopicAdminState, Topics};
+use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::entries::check_topic_name;
 use crate::error::{Error, ErrorKind, Result};
@@ -252,7 +251,7 @@ impl Topics {
 
     /// Fails if a directory `<topic>-<n>` contains a log although the topic has no partition `n`. Deleting the topic
     /// would leave that log without a topic file, and the next open would import it as a new topic.
-    fn check_no_logs_beyond_partition_count(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
+    fn check_no_logs_beyond_partition_count(&self, topic: &Topic, strays: &mut SortedSet<i32>) -> Result<()> {
         let file = topic.to_topic_file();
         self.layout.find_stray_partition_dirs(&topic.name, &file, strays)?;
         let logs = self.layout.logs_beyond_partition_count(&topic.name, &file, strays)?;

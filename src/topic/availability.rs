@@ -5,6 +5,7 @@
 //! partition seems to lack. Availability is decided when the directory is opened, and changes only with the next open.
 
 use super::{Partition, Topic, Topics};
+use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::sync::Arc;
@@ -110,7 +111,7 @@ impl Topics {
     /// Returns the name and error of each topic whose topic file is unreadable, sorted by name.
     pub(crate) fn unreadable(&self) -> Vec<(&str, &Error)> {
         let mut topics: Vec<_> = self.unreadable_topics.iter().map(|(name, error)| (name.as_str(), error)).collect();
-        topics.sort_by_key(|(name, _)| *name);
+        topics.shared_sort_by_key(|(name, _)| *name);
         topics
     }
 }

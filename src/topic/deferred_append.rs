@@ -4,11 +4,10 @@
 //! thread. Later appends for the same topic are queued after it, until none is left. A caller that blocks on the acknowledgement,
 //! or drops it without having waited, completes the append itself. A detached record thus survives the process.
 
-use std::collections::BTreeMap;
-
 use super::PendingWrite;
 use crate::cap::Cap;
 use crate::clock::Clock;
+use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering};
 use crate::sys::ForkGuard;
@@ -22,14 +21,14 @@ pub(crate) struct DeferredAppends {
     timer: Arc<Timer>,
     clock: Arc<dyn Clock>,
     /// `None` if the timer has no thread, or is about to stop.
-    by_topic: Mutex<Option<BTreeMap<String, Arc<Offload>>>>,
+    by_topic: Mutex<Option<SortedMap<String, Arc<Offload>>>>,
     /// Whether `by_topic` has entries, written under its lock. Only appends that are concurrent can read a stale `false`.
     has_any: AtomicBool,
 }
 
 impl DeferredAppends {
     pub(crate) fn new(timer: &Arc<Timer>, clock: &Arc<dyn Clock>) -> Self {
-        let by_topic = Mutex::new(timer.has_thread().then(BTreeMap::new));
+        let by_topic = Mutex::new(timer.has_thread().then(SortedMap::new));
         DeferredAppends {
             timer: Arc::clone(timer),
             clock: Arc::clone(clock),

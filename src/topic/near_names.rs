@@ -2,6 +2,7 @@
 
 use super::topic_name::is_internal;
 use super::topics::Topics;
+use crate::collections::SharedSort;
 use crate::config::typo_distance;
 use crate::error::ErrorKind;
 use crate::sync::Arc;
@@ -34,7 +35,7 @@ impl Topics {
         let all = self.all();
         let others = all.iter().map(|topic| &**topic.name()).filter(|other| !is_internal(other));
         let mut similar: Vec<_> = others.filter_map(|other| Some((typo_distance(name, other)?, other))).collect();
-        similar.sort_unstable();
+        similar.shared_sort();
         let names: Vec<_> = similar.iter().take(SUGGESTIONS_MAX).map(|(_, other)| *other).collect();
         if names.is_empty() { String::new() } else { format!(" (similar topics: {})", names.join(", ")) }
     }

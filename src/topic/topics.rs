@@ -1,6 +1,5 @@
 //! The registry of all topics in a data directory.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::JournalReplay;
@@ -15,7 +14,7 @@ use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
-use crate::collections::{HashMap, HashSet};
+use crate::collections::{HashMap, HashSet, SharedSort, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
@@ -61,7 +60,7 @@ pub(super) struct TopicAdminState {
     /// For each topic name, the numbers `n` of the directories `<topic>-<n>` that may exist but are not partitions of
     /// the topic. Such directories were found when the broker was opened, or were left by a failed attempt to add
     /// partitions. Tracking them here saves topic changes from listing the data directory.
-    pub(super) stray_partition_dirs: HashMap<String, BTreeSet<i32>>,
+    pub(super) stray_partition_dirs: HashMap<String, SortedSet<i32>>,
 }
 
 /// The state of on-demand partition creation.
@@ -197,7 +196,7 @@ impl Topics {
     /// [`matching`](Topics::matching) instead.
     pub(crate) fn all(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.by_name.read().values().cloned().collect();
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.shared_sort_by(|a, b| a.name.cmp(&b.name));
         topics
     }
 

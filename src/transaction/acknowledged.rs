@@ -10,11 +10,11 @@
 //! [i32 index among the transaction's partitions, sorted by name  uuid topic id  i64 first offset  i64 end offset]
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use uuid::Uuid;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{ErrorKind, Result};
 use crate::primitive::{Encoding, Reader, Writer};
 use crate::topic::Topics;
@@ -29,7 +29,7 @@ const ENCODED_PARTITION_ENTRY_BYTES: usize = 36;
 /// The records that were acknowledged to a producer in its open transaction. For each partition, holds the topic id and
 /// the offset range from the transaction's first record to its last acknowledged one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct AcknowledgedRanges(BTreeMap<TopicPartition, (Uuid, Range<Offset>)>);
+pub(super) struct AcknowledgedRanges(SortedMap<TopicPartition, (Uuid, Range<Offset>)>);
 
 impl AcknowledgedRanges {
     /// Records that `offsets` of the partition `name` were acknowledged to the producer. The records must already be
@@ -72,7 +72,7 @@ impl AcknowledgedRanges {
 
     /// Encodes the acknowledged offset ranges as the value of a record header. Partitions that do not fit into
     /// `len_max` bytes are left out.
-    pub(super) fn encode(&self, partitions: &BTreeSet<TopicPartition>, len_max: usize) -> Vec<u8> {
+    pub(super) fn encode(&self, partitions: &SortedSet<TopicPartition>, len_max: usize) -> Vec<u8> {
         let mut header = Vec::new();
         let mut writer = Writer::new(&mut header, Encoding::Classic);
         let listed = (0..).zip(partitions).filter_map(|(index, name)| Some((index, self.0.get(name)?)));
@@ -87,7 +87,7 @@ impl AcknowledgedRanges {
 
     /// Decodes the acknowledged offset ranges from the value of a record header. Returns `None` if the value is
     /// malformed.
-    pub(super) fn decode(header: &[u8], partitions: &BTreeSet<TopicPartition>) -> Option<Self> {
+    pub(super) fn decode(header: &[u8], partitions: &SortedSet<TopicPartition>) -> Option<Self> {
         let names: Vec<_> = partitions.iter().collect();
         let entries = header.chunks(ENCODED_PARTITION_ENTRY_BYTES).map(|entry| {
             let mut reader = Reader::new(entry);
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn acknowledged_offsets_round_trip_through_a_record_header() {
-        let names: BTreeSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
+        let names: SortedSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
         let entry = |number| (TopicPartition::new("t", number), (Uuid::from_u128(7), 5..9));
         let ranges = AcknowledgedRanges([entry(0), entry(2)].into());
         let header = ranges.encode(&names, usize::MAX);
@@ -112,6 +112,6 @@ mod tests {
         let shortened = ranges.encode(&names, header.len() - 1);
         assert_eq!(AcknowledgedRanges::decode(&shortened, &names), Some(AcknowledgedRanges([entry(0)].into())));
         assert_eq!(AcknowledgedRanges::decode(&header[..header.len() - 1], &names), None);
-        assert_eq!(AcknowledgedRanges::decode(&header, &BTreeSet::new()), None);
+        assert_eq!(AcknowledgedRanges::decode(&header, &SortedSet::new()), None);
     }
 }

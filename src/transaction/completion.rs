@@ -1,12 +1,12 @@
 //! Commit and abort of a transaction: requested by its producer, forced by a newer producer, or caused by the timeout.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::coordinator::{ID_EXPIRY_CHECK_INTERVAL, TransactionCoordinator};
 use super::entry::{ExclusiveOperation, TransactionEntry, TransactionEntryState};
 use super::record::TransactionMetadata;
 use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoing, PrepareAbort, PrepareCommit};
+use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch};
 use crate::sync::Arc;
@@ -153,9 +153,9 @@ impl TransactionCoordinator {
     pub(super) fn sync_partitions(
         &self,
         operation: &ExclusiveOperation<'_>,
-        names: BTreeSet<TopicPartition>,
+        names: SortedSet<TopicPartition>,
         prepare: &dyn Fn(&Arc<Partition>) -> Result<Offset>,
-    ) -> (BTreeSet<TopicPartition>, Result<()>) {
+    ) -> (SortedSet<TopicPartition>, Result<()>) {
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
         for name in names {
             let prepared = self.topics.partition(&name).and_then(|partition| {
@@ -233,7 +233,7 @@ impl TimerTask for TransactionCoordinator {
     }
 }
 
-pub(super) fn has_offsets(partitions: &BTreeSet<TopicPartition>) -> bool {
+pub(super) fn has_offsets(partitions: &SortedSet<TopicPartition>) -> bool {
     partitions.iter().any(|name| name.topic() == OFFSETS_TOPIC)
 }
 

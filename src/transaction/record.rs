@@ -9,10 +9,9 @@
 //! Only version 0 is written. Version 1 uses the flexible encoding, with tagged fields that only Kafka's transaction
 //! protocol 2 needs.
 
-use std::collections::BTreeSet;
-
 use super::acknowledged::AcknowledgedRanges;
 use super::record_ends::RecordEnds;
+use crate::collections::SortedSet;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::record::ProducerIdAndEpoch;
 use crate::types::{Timestamp, TopicPartition};
@@ -66,7 +65,7 @@ pub(crate) struct TransactionMetadata {
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
     /// The partitions in the transaction, each of which needs a commit or abort marker.
-    pub(crate) partitions: BTreeSet<TopicPartition>,
+    pub(crate) partitions: SortedSet<TopicPartition>,
     pub(crate) update_time: Timestamp,
     /// The start time of the latest transaction, or -1 before the first.
     pub(crate) start_time: Timestamp,
@@ -75,7 +74,7 @@ pub(crate) struct TransactionMetadata {
 impl TransactionMetadata {
     /// Creates the metadata of a producer that has not started a transaction.
     pub(super) fn empty(producer: ProducerIdAndEpoch, timeout_ms: i32, update_time: Timestamp) -> Self {
-        let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
+        let (state, partitions) = (TransactionState::Empty, SortedSet::new());
         TransactionMetadata {
             producer,
             previous_producer: None,
@@ -134,7 +133,7 @@ impl TransactionMetadata {
         }
         let producer = ProducerIdAndEpoch { id: reader.i64()?, epoch: reader.i16()? };
         let (timeout_ms, code) = (reader.i32()?, reader.i8()?);
-        let mut partitions = BTreeSet::new();
+        let mut partitions = SortedSet::new();
         for _ in 0..reader.nullable_array_count()?.unwrap_or(0) {
             let topic = reader.string()?;
             for _ in 0..reader.array_count()? {
@@ -184,7 +183,7 @@ mod tests {
     fn records_written_by_kafka_decode_and_round_trip() {
         let segment = "/tests/fixtures/kafka-4.2.1/__transaction_state-0/00000000000000000000.log";
         let bytes = std::fs::read(format!("{}{segment}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let mut states = BTreeSet::new();
+        let mut states = SortedSet::new();
         for (_, batch) in Batches::new(&bytes).map(Result::unwrap) {
             for record in RecordIter::new(batch, batch.records_bytes()) {
                 assert_eq!(record.key().unwrap(), encode_key("fixture").unwrap());

@@ -25,8 +25,6 @@
 //!
 //! Recovery appends the lost markers before any record, so an offset that readers saw as a marker is a marker again.
 
-use std::collections::BTreeSet;
-
 use super::completion::{Marker, append_marker, has_offsets};
 use super::coordinator::TransactionCoordinator;
 use super::entry::{ExclusiveOperation, TransactionEntry};
@@ -34,6 +32,7 @@ use super::record::TransactionState::{CompleteCommit, PrepareCommit};
 use super::record_ends::RecordEnds;
 use super::state_log;
 use crate::cap::Cap;
+use crate::collections::SortedSet;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -141,7 +140,7 @@ impl TransactionCoordinator {
         let committed = &metadata.committed_ends;
         let unmarked =
             committed.partitions(&self.topics).flatten().filter(|it| committed.lacks_marker_in(it, producer.id));
-        let unmarked: BTreeSet<_> = unmarked.map(|partition| partition.name().clone()).collect();
+        let unmarked: SortedSet<_> = unmarked.map(|partition| partition.name().clone()).collect();
         drop(guard);
         // A partition that fails here keeps its open transaction, so `complete` tries its marker again.
         let _ = self.sync_partitions(operation, unmarked, &|partition| append_marker(partition, producer, true));

@@ -1,11 +1,10 @@
 //! The timer that runs background tasks when they are due.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::panics::PanicCounter;
 use crate::clock::Clock;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::sync::{Condvar, Mutex, Weak};
 
 /// Background work that the [`Timer`] runs at scheduled times.
@@ -29,7 +28,7 @@ pub(crate) struct Timer {
 struct TimerState {
     tasks: HashMap<TaskId, TimerEntry>,
     /// The scheduled tasks, earliest first. Each task has at most one entry.
-    schedule_order: BTreeMap<(Instant, u64), TaskId>,
+    schedule_order: SortedMap<(Instant, u64), TaskId>,
     tasks_added: u64,
     /// When this many tasks are registered, the timer removes the entries of tasks that have been dropped.
     prune_at_task_count: usize,
@@ -116,7 +115,7 @@ impl TimerState {
             self.next_prune = Some(now + PRUNE_INTERVAL);
             self.prune_dropped_tasks();
         }
-        let id = self.schedule_order.first_entry().filter(|first| first.key().0 <= now)?.remove();
+        let (_, id) = self.schedule_order.pop_first_if(|(due, _)| *due <= now)?;
         let entry = self.tasks.get_mut(&id)?;
         entry.due = None;
         Some(Weak::clone(&entry.task))
@@ -198,7 +197,7 @@ impl Timer {
     /// Runs every task now, on the calling thread. The schedule is unchanged: the due times that the tasks return are
     /// ignored.
     pub(crate) fn run_all_tasks_now(&self, clock: &dyn Clock) {
-        let tasks: BTreeMap<_, _> =
+        let tasks: SortedMap<_, _> =
             self.state.lock().tasks.values().map(|entry| (entry.number, Weak::clone(&entry.task))).collect();
         self.state.lock().prune_dropped_tasks();
         let now = clock.instant();

@@ -4,11 +4,11 @@
 //! `kafka_exporter`, so that existing dashboards work. Values are summed per topic, because a directory can have
 //! 100,000 partitions. A sum that would lack an unavailable partition is left out, and `thalweg_unavailable` names its subject.
 
-use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
 use crate::broker::engine::{Engine, MirrorMetrics};
 use crate::broker::{ReplicaState, ReplicaStats};
+use crate::collections::SortedSet;
 use crate::error::ErrorKind;
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::log::{Log, LogCounts};
@@ -121,7 +121,7 @@ struct MetricCollector(Vec<Metric>);
 type Samples = Vec<(Vec<String>, f64)>;
 
 /// The kind and name of each topic and group that cannot be read completely.
-type Unavailable = BTreeSet<(&'static str, String)>;
+type Unavailable = SortedSet<(&'static str, String)>;
 
 impl MetricCollector {
     fn gauge(&mut self, name: &'static str, help: &'static str, value: f64) {
@@ -268,7 +268,7 @@ impl MetricCollector {
             let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
             let unreadable =
                 without_end.filter(|offset| engine.topics.check_loaded_or_absent(&offset.partition).is_err());
-            let unreadable: BTreeSet<_> = unreadable.map(|offset| offset.partition.topic()).collect();
+            let unreadable: SortedSet<_> = unreadable.map(|offset| offset.partition.topic()).collect();
             unavailable.extend((!unreadable.is_empty()).then(|| ("group", name.clone())));
             let known = group.lag_by_topic().filter(|(topic, _)| !unreadable.contains(topic));
             lags.extend(known.map(|(topic, lag)| (vec![name.clone(), topic.to_owned()], lag as f64)));

@@ -1,5 +1,6 @@
 //! Classification of the files in a partition directory by their names.
 
+use crate::collections::SharedSort;
 use crate::entries::{EntryKind, PARTITION, Use};
 use crate::log::take_empty_segments;
 use crate::segment::SegmentFile;
@@ -19,7 +20,7 @@ pub(in crate::check) fn segments_and_empty_log_files(entries: &[DiskEntry]) -> (
         .filter(|entry| !entry.is_dir)
         .filter_map(|entry| Some((SegmentFile::Log.parse_base_offset(&entry.name)?, entry.len)))
         .collect();
-    all.sort_unstable();
+    all.shared_sort();
     let strays = take_empty_segments(&mut all);
     (all, strays)
 }

@@ -9,6 +9,7 @@ use super::partition::PartitionRepair;
 use super::topic_file::{give_up_missing_topic, rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SharedSort;
 use crate::entries::{
     CLEAN_SHUTDOWN, RESTORES_FILE, RUNNING_MARKER_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
 };
@@ -215,7 +216,7 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
         .filter_map(|entry| parse_partition_dir(&entry.name))
         .map(|(topic, number)| TopicPartition::new(topic, number))
         .collect();
-    partitions.sort();
+    partitions.shared_sort();
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
     let mut context = RepairContext { directory, options, report, has_begun_first_step: false };
@@ -327,7 +328,7 @@ impl RepairContext<'_> {
             self.record_unrepaired(None, &damaged.file, damaged.what);
         }
         let mut deferred: Vec<_> = replay.deferred.into_iter().collect();
-        deferred.sort_by(|(a, _), (b, _)| a.cmp(b));
+        deferred.shared_sort_by(|(a, _), (b, _)| a.cmp(b));
         for (name, error) in &deferred {
             self.record_unrepaired(Some(name), &path.join(name.to_string()), error.to_string());
         }

@@ -15,13 +15,13 @@
 //!
 //! So records become visible at `read_committed` only with evidence for their commit.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use super::log_dir::LogDir;
 use super::segment::{SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
 use crate::check::locked_directory::read_file;
+use crate::collections::SortedMap;
 use crate::log::txn_index_path;
 use crate::record::{
     Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN,
@@ -130,9 +130,9 @@ struct TransactionReplay {
     batches: Vec<TransactionalBatch>,
     /// The number of `batches` that have been replayed.
     replayed_batch_count: usize,
-    ongoing_by_producer_id: BTreeMap<i64, OngoingTransaction>,
+    ongoing_by_producer_id: SortedMap<i64, OngoingTransaction>,
     /// The well-formed `.txnindex` files, keyed by the base offset of their segment.
-    aborted_indexes_by_segment: BTreeMap<Offset, AbortedTransactionIndex>,
+    aborted_indexes_by_segment: SortedMap<Offset, AbortedTransactionIndex>,
 }
 
 /// Decides which transaction markers to restore in each unreadable segment range of `repairs`, and stores them in that
@@ -242,7 +242,7 @@ impl TransactionReplay {
         // records are lost too. When the index lists an aborted transaction, Kafka's consumers skip that producer's
         // records until they reach the abort marker.
         let listed = self.aborted_transactions().filter(|entry| hole.offsets.contains(&entry.last_offset));
-        let mut markers: BTreeMap<_, _> = listed
+        let mut markers: SortedMap<_, _> = listed
             .map(|entry| (entry.last_offset, self.abort_marker_for_producer(entry.producer_id, entry.last_offset)))
             .collect();
         if hole.offsets.clone().all(|offset| markers.contains_key(&offset)) {

@@ -8,11 +8,11 @@
 //! If it is unclear whether a batch is genuine, the repair drops it. That is the safer mistake: the dropped bytes are
 //! kept in a `.corrupt` file, but a wrong record that was delivered cannot be taken back.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::{ControlFlow, Range};
 
 use super::embedded::end_of_record_containing_batch;
+use crate::collections::SortedMap;
 use crate::record::{BatchHeader, Compression, Decompressor, HEADER_LEN, Malformed};
 use crate::segment::{
     ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, nonzero_data_end, scan_until, scan_valid_prefix,
@@ -32,7 +32,7 @@ pub(super) struct SegmentSalvage<'a> {
     /// the checkpoint.
     pub(super) known_end_offset: Option<Offset>,
     /// The offset index: the last offset of the batch at each position.
-    pub(super) offset_index: BTreeMap<FilePos, Offset>,
+    pub(super) offset_index: SortedMap<FilePos, Offset>,
 }
 
 /// Intact batches that are adjacent in the file and have consecutive offsets.

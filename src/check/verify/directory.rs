@@ -6,6 +6,7 @@ use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_unsynced_writes};
+use crate::collections::SharedSort;
 use crate::entries::{
     BACKUP_EXPORT, CLEAN_SHUTDOWN, DATA_DIRECTORY, DROPPED_JOBS_FILE, EntryKind, Format, LOSSES_FILE, META_PROPERTIES,
     PARTITION_DIRECTORY, PRODUCER_IDS, QUARANTINED_JOURNAL, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE,
@@ -236,7 +237,7 @@ impl<'a> DirectoryCheck<'a> {
         }
         let mut partitions = partition_directories(self.entries);
         for numbers in partitions.values_mut() {
-            numbers.sort_unstable();
+            numbers.shared_sort();
         }
         for entry in self.entries.iter().filter(|entry| !entry.is_dir) {
             let Some(topic) = topic_name_from_file_name(&entry.name) else { continue };

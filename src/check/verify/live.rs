@@ -3,13 +3,13 @@
 //! At any moment, the files are in a state that a killed process could have left, so the checks of a closed directory apply.
 //! But a check does not see all files at the same moment. A problem is therefore reported only if a repetition confirms it.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::directory::DirectoryCheck;
 use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
+use crate::collections::SortedSet;
 use crate::entries::topic_file_name;
 use crate::error::Result;
 use crate::sync::Arc;
@@ -84,15 +84,15 @@ fn repeat_until_confirmed(
     list: List<'_>,
     mut check: impl FnMut(&[DiskEntry]) -> Result<Verification>,
 ) -> Result<Verification> {
-    let files_of = |entries: Vec<DiskEntry>| BTreeSet::from_iter(entries.into_iter().map(|it| (it.name, it.inode)));
-    let mut attempts: Vec<BTreeSet<_>> = Vec::new();
-    let mut files_before_previous = BTreeSet::new();
+    let files_of = |entries: Vec<DiskEntry>| SortedSet::from_iter(entries.into_iter().map(|it| (it.name, it.inode)));
+    let mut attempts: Vec<SortedSet<_>> = Vec::new();
+    let mut files_before_previous = SortedSet::new();
     loop {
         let entries = list()?;
         let mut found = check(&entries)?;
         let files_before = files_of(entries);
         found.findings.retain(|finding| finding.severity > Severity::Note);
-        let problems: BTreeSet<_> = found.findings.iter().map(location).collect();
+        let problems: SortedSet<_> = found.findings.iter().map(location).collect();
         let is_unchanged = || {
             files_before_previous.is_subset(&files_before)
                 && list().is_ok_and(|after| files_before.is_subset(&files_of(after)))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::check::finding::{Finding, Severity};
+use crate::collections::SharedSort;
 use crate::types::{Offset, TopicPartition};
 
 /// The result of [`verify`](crate::verify). `Display` prints a summary and the findings.
@@ -71,7 +72,7 @@ impl Verification {
 
     /// Sorts the findings, so that their order does not depend on the order of the checks.
     pub(super) fn sort(&mut self) {
-        self.findings.sort_by(|a, b| {
+        self.findings.shared_sort_by(|a, b| {
             let key = |finding: &Finding| (finding.partition.clone(), finding.file.clone(), finding.file_pos);
             key(a).cmp(&key(b))
         });

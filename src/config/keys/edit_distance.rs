@@ -1,5 +1,7 @@
 //! Typo detection, for suggesting a known name in place of an unknown one.
 
+use crate::collections::SharedSort;
+
 /// The number of characters of a name that are compared. No key is this long, so a longer name matches none.
 const COMPARED_CHARS_MAX: usize = 200;
 
@@ -26,7 +28,7 @@ fn lowercase_alphanumerics(name: &str) -> Vec<char> {
 
 fn sorted(letters: &[char]) -> Vec<char> {
     let mut sorted = letters.to_vec();
-    sorted.sort_unstable();
+    sorted.shared_sort();
     sorted
 }
 

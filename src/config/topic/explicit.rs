@@ -3,10 +3,10 @@
 //! Tools such as MirrorMaker 2 and Terraform copy or compare only these settings, so one that equals the default, or has no
 //! effect here, must be remembered too.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
+use crate::collections::SortedMap;
 use crate::config::keys::other::IGNORED_TOPIC_KEYS;
 use crate::config::keys::{self, SettingKey, invalid_config_error};
 use crate::error::Result;
@@ -20,7 +20,7 @@ const EXPLICIT_KEY: &str = "#explicit";
 
 /// The keys that were given explicitly. A key without effect has no field in [`TopicConfig`], so its value is kept here.
 #[derive(Clone, Default)]
-pub(super) struct ExplicitSettings(BTreeMap<&'static str, Option<String>>);
+pub(super) struct ExplicitSettings(SortedMap<&'static str, Option<String>>);
 
 /// Configurations that behave alike are equal, however their values were given.
 impl PartialEq for ExplicitSettings {

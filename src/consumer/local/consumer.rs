@@ -20,6 +20,7 @@ use super::subscription::Subscription;
 use super::waiting::PollWaitState;
 use crate::broker::Engine;
 use crate::client_types::TopicPattern;
+use crate::collections::SharedSort;
 use crate::config::{CloseOptions, ConsumerConfig, GroupMembershipOperation, GroupProtocol};
 use crate::consumer::consumer::{Consumer, ConsumerBackend, compile_pattern};
 use crate::consumer::metrics::{ConsumerCounters, ConsumerMetrics};
@@ -149,7 +150,7 @@ impl LocalConsumer {
             return self.unsubscribe();
         }
         let mut names = partitions.to_vec();
-        names.sort();
+        names.shared_sort();
         names.dedup();
         let found = names.iter().map(|name| self.context.engine().topics.partition(name)).collect::<Result<_>>()?;
         self.commit_before_assign();

@@ -20,7 +20,7 @@ pub(super) use self::position::Position;
 pub(super) use self::recreated_topics::is_recreated;
 pub(super) use self::resolution::{PENDING_TXN_OFFSETS_RECHECK_INTERVAL, wait_for_pending_txn_offsets};
 use crate::client_types::OffsetAndMetadata;
-use crate::collections::HashSet;
+use crate::collections::{HashSet, SharedSort};
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;
 use crate::consumer::mode::not_assigned_error;
@@ -106,7 +106,7 @@ impl Positions {
     fn topic_partitions_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
         let wanted = self.partitions.iter().filter(|state| predicate(state));
         let mut names: Vec<_> = wanted.map(|state| state.partition().name().clone()).collect();
-        names.sort();
+        names.shared_sort();
         names
     }
 

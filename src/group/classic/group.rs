@@ -1,6 +1,5 @@
 //! The state of a classic group, and the requests that are valid in any phase: heartbeat, commit and leave.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::effects::GroupEffects;
@@ -8,6 +7,7 @@ use super::member::ClassicGroupMember;
 use super::members::ClassicGroupMembers;
 use super::phase::ClassicPhase;
 use super::replacement::StaticMemberReplacement;
+use crate::collections::SortedMap;
 use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::sync::Arc;
@@ -47,7 +47,7 @@ pub(in crate::group) struct ClassicGroup {
     pub(super) leader: Option<String>,
     pub(super) members: ClassicGroupMembers,
     /// Member ids that were issued with `MemberIdRequired` but have not joined yet, each with its expiry time.
-    pub(super) pending_members: BTreeMap<String, Instant>,
+    pub(super) pending_members: SortedMap<String, Instant>,
     /// `Some` while a static member has rejoined under a new member id, and that id is being written to the log.
     pub(super) replacement: Option<StaticMemberReplacement>,
     /// When to run the group's timers next. This may be earlier than the first session, join or sync timeout, but never
@@ -67,7 +67,7 @@ impl ClassicGroup {
             protocol: None,
             leader: None,
             members: ClassicGroupMembers::default(),
-            pending_members: BTreeMap::new(),
+            pending_members: SortedMap::new(),
             replacement: None,
             next_deadline: None,
         }

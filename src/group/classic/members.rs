@@ -1,10 +1,9 @@
 //! The member set of a classic group, and the choice of its assignor.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::member::ClassicGroupMember;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
@@ -13,7 +12,7 @@ use crate::group::record::MemberMetadata;
 pub(super) struct ClassicGroupMembers {
     /// The members by member id. The map is sorted so that iteration order, and thus the group's behaviour, is
     /// deterministic.
-    by_id: BTreeMap<String, ClassicGroupMember>,
+    by_id: SortedMap<String, ClassicGroupMember>,
     /// The member id of each static member, by instance id.
     member_id_by_instance_id: HashMap<String, String>,
     supported_protocols: SupportedProtocols,

@@ -1,13 +1,12 @@
 //! Administrative operations on groups: listing, describing, changing offsets and removing members.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
 use super::GroupCoordinator;
 use crate::client_types::OffsetAndMetadata;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::classic::ClassicGroup;
 use crate::group::description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
@@ -89,7 +88,7 @@ impl GroupCoordinator {
                 let (group, topic) = (name.to_owned(), partition.topic().to_owned());
                 return Err(Error::new(ErrorKind::GroupSubscribedToTopic { group, topic }));
             }
-            let partitions: BTreeSet<_> = partitions.iter().collect();
+            let partitions: SortedSet<_> = partitions.iter().collect();
             Ok(partitions.into_iter().map(|partition| offset_record(name, partition, None)).collect())
         })?;
         pending_write.wait()
@@ -178,10 +177,10 @@ pub(in crate::group) fn describe(name: &str, group: &Group, names: &LazyTopicNam
         GroupKind::Classic(group) => describe_classic(group),
         GroupKind::Modern(group) => describe_consumer_protocol_group(group, names),
     };
-    members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
-    members.iter_mut().for_each(|member| member.assignment.sort());
+    members.shared_sort_by(|a, b| a.member_id.cmp(&b.member_id));
+    members.iter_mut().for_each(|member| member.assignment.shared_sort());
     let assigned = members.iter().flat_map(|member| &member.assignment);
-    let partitions: BTreeSet<_> = group.offsets.keys().chain(assigned).cloned().collect();
+    let partitions: SortedSet<_> = group.offsets.keys().chain(assigned).cloned().collect();
     let offset = |partition: TopicPartition| GroupOffset {
         committed: group.committed(&partition),
         deleted_unread: group.records_deleted_before_consumed.get(&partition).copied().unwrap_or(0),

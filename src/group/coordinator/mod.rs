@@ -26,7 +26,6 @@ pub(super) mod transactional;
 #[cfg(feature = "server")]
 pub(crate) mod wire;
 
-use std::collections::BTreeMap;
 use std::result;
 use std::time::Instant;
 
@@ -48,7 +47,7 @@ use crate::client_types::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client_types::PartitionAssignor;
 use crate::clock::Clock;
-use crate::collections::{HashMap, HashSet};
+use crate::collections::{HashMap, HashSet, SortedMap};
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Weak};
@@ -481,10 +480,10 @@ impl GroupCoordinator {
         names: &[String],
         build_records: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
     ) -> Result<()> {
-        let (mut outcome, mut last_writes) = (Ok(()), BTreeMap::new());
+        let (mut outcome, mut last_writes) = (Ok(()), SortedMap::new());
         for names in names.chunks(MAX_GROUPS_PER_LOCK_ACQUISITION.get()) {
             let mut state = self.state();
-            let mut by_partition: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
+            let mut by_partition: SortedMap<i32, (Arc<Partition>, Vec<_>)> = SortedMap::new();
             for name in names {
                 let records = build_records(&state, name, self.now().timestamp);
                 // Skip a group whose partition could not be replayed, because its state is unknown.

@@ -1,10 +1,10 @@
 //! Deletion of committed offsets: with their topic, with their group, or when they expire.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::administration::group_not_found;
 use super::{CoordinatorState, GroupCoordinator};
+use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::group::record::{CommittedOffset, CoordinatorRecord};
 use crate::types::Timestamp;
@@ -50,7 +50,7 @@ impl GroupCoordinator {
     /// How far a group has read is taken from its consumers' positions if they report any, and otherwise from its
     /// committed offset. Deleted records also count as read if the group has committed past them since the deletion.
     pub(crate) fn report_records_deleted_before_consumed(&self) {
-        let mut by_group: BTreeMap<String, (u64, usize)> = BTreeMap::new();
+        let mut by_group: SortedMap<String, (u64, usize)> = SortedMap::new();
         for (partition, deleted) in self.topics.disk_usage().take_deleted_ranges() {
             let unread_by_group = self
                 .topics

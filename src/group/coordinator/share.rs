@@ -1,10 +1,9 @@
 //! The coordinator's part of share groups: reserving the group's name, and listing the partitions that have share
 //! state. Everything else is in `crate::share`.
 
-use std::collections::BTreeSet;
-
 use super::GroupCoordinator;
 use super::administration::group_not_found;
+use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::group::{Group, GroupKind};
 use crate::group::record::{
@@ -18,7 +17,7 @@ pub(in crate::group) struct ShareGroupMetadata {
     topics: Option<ShareStatePartitionMetadata>,
     /// The record type and member id of each membership record that a Kafka broker wrote. They are kept only so that
     /// they can be tombstoned.
-    members: BTreeSet<(i16, Option<String>)>,
+    members: SortedSet<(i16, Option<String>)>,
 }
 
 impl ShareGroupMetadata {

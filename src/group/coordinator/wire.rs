@@ -3,6 +3,7 @@
 
 use super::{GroupCoordinator, with_topic_ids};
 use crate::client_types::{OffsetAndMetadata, TopicPattern};
+use crate::collections::SharedSort;
 use crate::group::description::GroupState;
 use crate::group::event::GroupError;
 pub(crate) use crate::group::event::{
@@ -161,7 +162,7 @@ impl GroupCoordinator {
     pub(crate) fn committed_partitions(&self, group: &str) -> Vec<TopicPartition> {
         let partitions = self.state().machine.group(group).map(|group| group.offsets.keys().cloned().collect());
         let mut partitions: Vec<_> = partitions.unwrap_or_default();
-        partitions.sort_unstable();
+        partitions.shared_sort();
         partitions
     }
 

@@ -1,9 +1,8 @@
 //! The description of a KIP-848 group, for administrators.
 
-use std::collections::BTreeSet;
-
 use super::config::ConsumerProtocolConfig;
 use super::group_records::PersistedGroupState;
+use crate::collections::SortedSet;
 use crate::group::GroupState;
 use crate::group::record::{ConsumerMember, TopicIdPartition};
 use crate::sync::Arc;
@@ -31,9 +30,9 @@ pub(crate) struct ConsumerMemberDescription {
     /// The member epoch. `None` for a static member that has left temporarily.
     pub(crate) epoch: Option<i32>,
     /// The partitions that the member owns, including those that it is revoking.
-    pub(crate) assigned: BTreeSet<TopicIdPartition>,
+    pub(crate) assigned: SortedSet<TopicIdPartition>,
     /// The member's target assignment.
-    pub(crate) target_partitions: BTreeSet<TopicIdPartition>,
+    pub(crate) target_partitions: SortedSet<TopicIdPartition>,
 }
 
 impl ConsumerGroupDescription {

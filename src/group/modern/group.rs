@@ -1,6 +1,5 @@
 //! The state machine of one KIP-848 group.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::config::ConsumerProtocolConfig;
@@ -10,6 +9,7 @@ use super::group_records::PersistedGroupState;
 use super::reconcile::Reconciliation;
 use super::timers::SessionTimers;
 use super::topics_image::TopicsImage;
+use crate::collections::{SharedSort, SortedSet};
 use crate::group::GroupState;
 use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember, CoordinatorRecord, MemberAssignment, MemberState};
@@ -167,7 +167,7 @@ impl ConsumerProtocolGroup {
         }
         let expired = self.deadlines(now).filter(|(_, deadline)| expires_members && *deadline <= now.instant);
         let mut expired: Vec<_> = expired.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
-        expired.sort_unstable();
+        expired.shared_sort();
         let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.remove(&expired);
         draft.maybe_bump_epoch(false);
@@ -220,7 +220,7 @@ impl ConsumerProtocolGroup {
     }
 
     /// Returns the topics that any member subscribes to. Their offsets do not expire.
-    pub(crate) fn topics(&self) -> BTreeSet<&str> {
+    pub(crate) fn topics(&self) -> SortedSet<&str> {
         self.persisted_state.topics()
     }
 

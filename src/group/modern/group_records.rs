@@ -1,10 +1,10 @@
 //! The persistent state of a KIP-848 group, as built from its records.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::config::ConsumerProtocolConfig;
 use crate::client_types::PartitionAssignor;
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::GroupState;
 use crate::group::record::{
     ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
@@ -25,11 +25,11 @@ pub(super) struct PersistedGroupState {
     pub(super) has_legacy_partition_metadata_record: bool,
     /// The number of members that subscribe to each topic by name. It avoids scanning all members, which is slow with
     /// many members and topics.
-    subscriber_count_by_topic: Arc<BTreeMap<Arc<str>, usize>>,
-    pub(super) members: BTreeMap<Arc<str>, ConsumerGroupMember>,
+    subscriber_count_by_topic: Arc<SortedMap<Arc<str>, usize>>,
+    pub(super) members: SortedMap<Arc<str>, ConsumerGroupMember>,
     /// The target assignment of each member, by member id.
-    pub(super) target_assignment_by_member: BTreeMap<Arc<str>, Arc<BTreeSet<TopicIdPartition>>>,
-    pub(super) patterns: BTreeMap<Arc<str>, Arc<ResolvedPattern>>,
+    pub(super) target_assignment_by_member: SortedMap<Arc<str>, Arc<SortedSet<TopicIdPartition>>>,
+    pub(super) patterns: SortedMap<Arc<str>, Arc<ResolvedPattern>>,
 }
 
 /// A member of a KIP-848 group.
@@ -64,7 +64,7 @@ impl PersistedGroupState {
             }
             ConsumerGroupRecord::Member { member_id, member: None } => {
                 if let Some(member) = self.members.remove(&*member_id) {
-                    self.update_subscriber_counts(&member.metadata, &BTreeSet::new());
+                    self.update_subscriber_counts(&member.metadata, &SortedSet::new());
                 }
             }
             ConsumerGroupRecord::Assignment { member_id, assignment: Some(assignment) } => {
@@ -142,16 +142,16 @@ impl PersistedGroupState {
     }
 
     /// Returns the topics that the member subscribes to, by name or by pattern.
-    pub(super) fn topics_of<'s>(&'s self, member: &'s ConsumerGroupMember) -> BTreeSet<&'s str> {
+    pub(super) fn topics_of<'s>(&'s self, member: &'s ConsumerGroupMember) -> SortedSet<&'s str> {
         let pattern = member.metadata.pattern.as_deref().and_then(|pattern| self.patterns.get(pattern));
         let matching = pattern.into_iter().flat_map(|resolved| &resolved.topics);
         member.metadata.topics.iter().chain(matching).map(String::as_str).collect()
     }
 
     /// Returns the topics that any member subscribes to.
-    pub(super) fn topics(&self) -> BTreeSet<&str> {
+    pub(super) fn topics(&self) -> SortedSet<&str> {
         let patterns = self.members.values().filter_map(|member| member.metadata.pattern.as_deref());
-        let patterns: BTreeSet<_> = patterns.collect();
+        let patterns: SortedSet<_> = patterns.collect();
         let matching = patterns.into_iter().filter_map(|pattern| self.patterns.get(pattern));
         let matching = matching.flat_map(|resolved| &resolved.topics).map(String::as_str);
         self.subscriber_count_by_topic.keys().map(|topic| &**topic).chain(matching).collect()
@@ -159,7 +159,7 @@ impl PersistedGroupState {
 
     /// Updates the per-topic subscriber counts when a member's subscribed names change from those of `former` to
     /// `topics`.
-    fn update_subscriber_counts(&mut self, former: &ConsumerMember, topics: &BTreeSet<String>) {
+    fn update_subscriber_counts(&mut self, former: &ConsumerMember, topics: &SortedSet<String>) {
         if former.topics == *topics {
             return;
         }
@@ -201,7 +201,7 @@ impl PersistedGroupState {
     }
 }
 
-fn insert_or_remove<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, key: String, value: Option<T>) {
+fn insert_or_remove<T>(map: &mut SortedMap<Arc<str>, Arc<T>>, key: String, value: Option<T>) {
     match value {
         Some(value) => _ = map.insert(key.into(), Arc::new(value)),
         None => _ = map.remove(&*key),
@@ -224,7 +224,7 @@ mod tests {
             let topics = topics.map(|topics| topics.chars().map(String::from).collect());
             let member = topics.map(|topics| ConsumerMember { topics, ..ConsumerMember::default() });
             group.apply(ConsumerGroupRecord::Member { member_id: member_id.to_owned(), member });
-            let of_members: BTreeSet<_> = group.members.values().flat_map(|member| group.topics_of(member)).collect();
+            let of_members: SortedSet<_> = group.members.values().flat_map(|member| group.topics_of(member)).collect();
             assert_eq!(group.topics(), of_members, "after {member_id}");
         }
         assert!(group.subscriber_count_by_topic.is_empty());

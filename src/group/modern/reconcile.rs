@@ -1,11 +1,10 @@
 //! Reconciliation of a member's current assignment with its target assignment.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 use super::group_records::PersistedGroupState;
 use super::topics_image::TopicsImage;
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::event::GroupError;
 use crate::group::record::{MemberAssignment, MemberState, TopicIdPartition};
 
@@ -18,15 +17,15 @@ pub(super) struct Reconciliation<'r> {
     /// The epoch of the target assignment.
     pub(super) target_epoch: i32,
     /// The member's target partitions, restricted to the topics that it subscribes to.
-    pub(super) target: BTreeSet<TopicIdPartition>,
+    pub(super) target: SortedSet<TopicIdPartition>,
     /// The partitions in `target` that other members still own.
-    pub(super) still_owned_by_others: BTreeSet<TopicIdPartition>,
+    pub(super) still_owned_by_others: SortedSet<TopicIdPartition>,
     /// The ids of the topics that the member subscribes to. Left empty if the computation does not need them.
-    pub(super) subscribed_topic_ids: BTreeSet<Uuid>,
+    pub(super) subscribed_topic_ids: SortedSet<Uuid>,
     /// Whether the current request changed the member's subscription.
     pub(super) has_subscription_changed: bool,
     /// The partitions that the member reports as owned, if the request has them.
-    pub(super) owned: Option<&'r BTreeSet<TopicIdPartition>>,
+    pub(super) owned: Option<&'r SortedSet<TopicIdPartition>>,
 }
 
 impl Reconciliation<'_> {
@@ -45,11 +44,11 @@ impl Reconciliation<'_> {
         let target = group.target_of(member_id);
         // If the target assignment was computed for the current group epoch, it contains only subscribed topics and
         // need not be filtered.
-        let (subscribed, target): (_, BTreeSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {
-            (BTreeSet::new(), target.collect())
+        let (subscribed, target): (_, SortedSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {
+            (SortedSet::new(), target.collect())
         } else {
             let names = group.topics_of(&member);
-            let subscribed: BTreeSet<_> = names.into_iter().filter_map(|name| Some(topics.find(name)?.id)).collect();
+            let subscribed: SortedSet<_> = names.into_iter().filter_map(|name| Some(topics.find(name)?.id)).collect();
             let target = target.filter(|partition| subscribed.contains(&partition.topic_id)).collect();
             (subscribed, target)
         };
@@ -75,7 +74,7 @@ impl Reconciliation<'_> {
             MemberState::Stable => is_at_target,
             MemberState::UnrevokedPartitions => self.owns_any(&current.revoking),
             MemberState::UnreleasedPartitions => false,
-            MemberState::Unknown if self.owned.is_some_and(BTreeSet::is_empty) => false,
+            MemberState::Unknown if self.owned.is_some_and(SortedSet::is_empty) => false,
             MemberState::Unknown => return Err(GroupError::FencedMemberEpoch),
         };
         Ok(match stays_in_epoch {
@@ -88,8 +87,8 @@ impl Reconciliation<'_> {
     /// Revokes the partitions that are not in the target. Once the member owns none of those, moves it to the target
     /// epoch and assigns the target partitions that no other member owns.
     fn step_toward_target_assignment(&self, current: &MemberAssignment) -> MemberAssignment {
-        let (mut assigned, revoking): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            current.assigned.iter().partition(|(partition, _)| self.target.contains(partition));
+        let (mut assigned, revoking): (SortedMap<_, _>, SortedMap<_, _>) =
+            current.assigned.clone().into_iter().partition(|(partition, _)| self.target.contains(partition));
         if self.owns_any(&revoking) {
             return MemberAssignment {
                 epoch: current.epoch,
@@ -108,14 +107,17 @@ impl Reconciliation<'_> {
             }
         }
         let epoch = Some(self.target_epoch);
-        MemberAssignment { epoch, previous_epoch: current.epoch, state, assigned, revoking: BTreeMap::new() }
+        MemberAssignment { epoch, previous_epoch: current.epoch, state, assigned, revoking: SortedMap::new() }
     }
 
     /// Revokes the partitions of topics that the member no longer subscribes to, without waiting for a new target
     /// assignment.
     fn revoke_unsubscribed_partitions(&self, current: &MemberAssignment) -> MemberAssignment {
-        let (assigned, dropped): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            current.assigned.iter().partition(|(partition, _)| self.subscribed_topic_ids.contains(&partition.topic_id));
+        let (assigned, dropped): (SortedMap<_, _>, SortedMap<_, _>) = current
+            .assigned
+            .clone()
+            .into_iter()
+            .partition(|(partition, _)| self.subscribed_topic_ids.contains(&partition.topic_id));
         if dropped.is_empty() {
             return current.clone();
         }
@@ -129,7 +131,7 @@ impl Reconciliation<'_> {
 
     /// Returns whether the member may still own any of `partitions`. If it did not report its partitions, it is assumed
     /// to own them all.
-    fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
+    fn owns_any(&self, partitions: &SortedMap<TopicIdPartition, i32>) -> bool {
         match self.owned {
             Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),
             None => !partitions.is_empty(),
@@ -148,11 +150,11 @@ mod tests {
         TopicIdPartition { topic_id: TOPIC, partition }
     }
 
-    fn set(partitions: &[i32]) -> BTreeSet<TopicIdPartition> {
+    fn set(partitions: &[i32]) -> SortedSet<TopicIdPartition> {
         partitions.iter().copied().map(partition).collect()
     }
 
-    fn map(partitions: &[(i32, i32)]) -> BTreeMap<TopicIdPartition, i32> {
+    fn map(partitions: &[(i32, i32)]) -> SortedMap<TopicIdPartition, i32> {
         partitions.iter().map(|(number, epoch)| (partition(*number), *epoch)).collect()
     }
 
@@ -166,8 +168,8 @@ mod tests {
         Reconciliation {
             target_epoch: 11,
             target: set(target),
-            still_owned_by_others: BTreeSet::new(),
-            subscribed_topic_ids: BTreeSet::from([TOPIC]),
+            still_owned_by_others: SortedSet::new(),
+            subscribed_topic_ids: SortedSet::from([TOPIC]),
             has_subscription_changed: false,
             owned: None,
         }
@@ -229,14 +231,14 @@ mod tests {
     #[test]
     fn partitions_of_unsubscribed_topics_are_revoked_immediately() {
         let at_target =
-            Reconciliation { target_epoch: 10, subscribed_topic_ids: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
+            Reconciliation { target_epoch: 10, subscribed_topic_ids: SortedSet::from([OTHER_TOPIC]), ..towards(&[]) };
         assert_eq!(at_target.next_assignment(&member()).unwrap(), member());
         let changed = Reconciliation { has_subscription_changed: true, ..at_target };
         let next = changed.next_assignment(&member()).unwrap();
         assert_eq!((next.epoch, next.state), (Some(10), MemberState::UnrevokedPartitions));
         assert_eq!((&next.assigned, &next.revoking), (&map(&[]), &member().assigned));
         assert_eq!(changed.next_assignment(&next).unwrap(), next);
-        let nothing = BTreeSet::new();
+        let nothing = SortedSet::new();
         let gone = Reconciliation { owned: Some(&nothing), ..changed };
         let next = gone.next_assignment(&member()).unwrap();
         assert_eq!((next.state, next.assigned, next.revoking), (MemberState::Stable, map(&[]), map(&[])));
@@ -246,7 +248,7 @@ mod tests {
     fn member_in_an_unrecognized_state_is_fenced_until_it_rejoins() {
         let unknown = MemberAssignment { state: MemberState::Unknown, ..member() };
         assert!(matches!(towards(&[1]).next_assignment(&unknown), Err(GroupError::FencedMemberEpoch)));
-        let nothing = BTreeSet::new();
+        let nothing = SortedSet::new();
         let next = Reconciliation { owned: Some(&nothing), ..towards(&[1]) }.next_assignment(&unknown).unwrap();
         assert_eq!((next.epoch, next.state, next.assigned), (Some(11), MemberState::Stable, map(&[(1, 9)])));
     }

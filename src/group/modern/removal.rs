@@ -1,9 +1,8 @@
 //! Removal of members from a KIP-848 group, and deletion of the group.
 
-use std::collections::BTreeSet;
-
 use super::draft::PendingGroupUpdate;
 use super::group_records::PersistedGroupState;
+use crate::collections::SortedSet;
 use crate::group::event::GroupError;
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetAssignmentEpoch};
 use crate::sync::Arc;
@@ -27,7 +26,7 @@ impl PersistedGroupState {
 
     /// Returns tombstones for all records of the group. Follows Kafka's `ConsumerGroup.createGroupTombstoneRecords`.
     pub(super) fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
-        let member_ids: BTreeSet<_> = self.members.keys().chain(self.target_assignment_by_member.keys()).collect();
+        let member_ids: SortedSet<_> = self.members.keys().chain(self.target_assignment_by_member.keys()).collect();
         let pattern_tombstone =
             |pattern: &Arc<str>| ConsumerGroupRecord::Pattern { pattern: pattern.to_string(), topics: None };
         let mut records: Vec<_> = member_ids.into_iter().flat_map(|member_id| member_tombstones(member_id)).collect();

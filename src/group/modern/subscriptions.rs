@@ -1,10 +1,9 @@
 //! Resolution of a group's subscriptions against the existing topics, and the group epoch.
 
-use std::collections::BTreeSet;
-
 use super::draft::PendingGroupUpdate;
 use super::metadata_hash::metadata_hash;
 use crate::client_types::TopicPattern;
+use crate::collections::SortedSet;
 use crate::group::record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern};
 
 impl PendingGroupUpdate<'_> {
@@ -38,7 +37,7 @@ impl PendingGroupUpdate<'_> {
     /// the result.
     fn resolve_patterns(&mut self, are_topics_unchanged: bool) -> bool {
         let descriptions = self.group().members.values().map(|member| &member.metadata);
-        let in_use: BTreeSet<String> = descriptions.filter_map(|description| description.pattern.clone()).collect();
+        let in_use: SortedSet<String> = descriptions.filter_map(|description| description.pattern.clone()).collect();
         let known: Vec<_> = self.group().patterns.keys().map(|pattern| pattern.to_string()).collect();
         for pattern in known.into_iter().filter(|pattern| !in_use.contains(pattern)) {
             self.add_record(ConsumerGroupRecord::Pattern { pattern, topics: None });

@@ -1,6 +1,5 @@
 //! Computation of a group's target assignment.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -9,7 +8,7 @@ use super::draft::PendingGroupUpdate;
 use super::group_records::{ConsumerGroupMember, PersistedGroupState};
 use super::topics_image::{TopicImage, TopicsImage};
 use crate::client_types::{MemberSubscription, PartitionAssignor};
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::group::record::{ConsumerGroupRecord, TargetAssignmentEpoch, TopicIdPartition};
 use crate::sync::Arc;
 use crate::types::{Timestamp, TopicPartition};
@@ -49,7 +48,7 @@ impl PendingGroupUpdate<'_> {
     }
 
     /// Runs the assignor. Returns the members whose target changes, each with its new target.
-    fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, BTreeSet<TopicIdPartition>)> {
+    fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, SortedSet<TopicIdPartition>)> {
         let group = self.group();
         let topics = SubscribedTopics::new(group, self.topics);
         // Most members have the same subscription, so reuse the previous member's topic list.
@@ -90,19 +89,19 @@ impl PendingGroupUpdate<'_> {
 /// The existing topics that a group subscribes to. It converts between topic names, which assignors use, and topic ids,
 /// which records use.
 struct SubscribedTopics {
-    by_name: BTreeMap<Arc<str>, TopicImage>,
+    by_name: SortedMap<Arc<str>, TopicImage>,
     names: HashMap<Uuid, Arc<str>>,
 }
 
 impl SubscribedTopics {
     fn new(group: &PersistedGroupState, topics: &dyn TopicsImage) -> Self {
         let find = |name: &str| Some((Arc::from(name), topics.find(name)?));
-        let by_name: BTreeMap<_, _> = group.topics().into_iter().filter_map(find).collect();
+        let by_name: SortedMap<_, _> = group.topics().into_iter().filter_map(find).collect();
         let names = by_name.iter().map(|(name, topic)| (topic.id, Arc::clone(name))).collect();
         SubscribedTopics { by_name, names }
     }
 
-    fn partition_counts(&self) -> BTreeMap<Arc<str>, i32> {
+    fn partition_counts(&self) -> std::collections::BTreeMap<Arc<str>, i32> {
         self.by_name.iter().map(|(name, topic)| (Arc::clone(name), topic.partition_count)).collect()
     }
 

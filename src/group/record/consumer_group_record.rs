@@ -1,13 +1,12 @@
 //! The records of a KIP-848 group. Each part of its state that can change independently has its own record.
 
-use std::collections::BTreeSet;
-
 use super::consumer_member::{ConsumerMember, decode_topics, encode_topics, max_encoded_topics_len};
 use super::error::{RecordDecodeError, RecordEncodeError};
 use super::member_assignment::{
     MemberAssignment, TopicIdPartition, decode_target_assignment, encode_target_assignment,
 };
 use super::value::{EncodedValue, decode_group_key, encode_flexible};
+use crate::collections::SortedSet;
 use crate::primitive::{Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
 
@@ -24,7 +23,7 @@ pub(crate) enum ConsumerGroupRecord {
     /// The epoch and time of the target assignment.
     TargetAssignmentEpoch(Option<TargetAssignmentEpoch>),
     /// A member's target assignment.
-    Target { member_id: String, partitions: Option<BTreeSet<TopicIdPartition>> },
+    Target { member_id: String, partitions: Option<SortedSet<TopicIdPartition>> },
     /// A member's current assignment.
     Assignment { member_id: String, assignment: Option<MemberAssignment> },
     /// The topics that a subscription pattern matches.
@@ -51,7 +50,7 @@ pub(crate) struct TargetAssignmentEpoch {
 /// The result of matching a subscription pattern against all topic names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedPattern {
-    pub(crate) topics: BTreeSet<String>,
+    pub(crate) topics: SortedSet<String>,
     /// The topic metadata version at which the pattern was matched. It increases whenever a topic is created, altered
     /// or deleted.
     pub(crate) topic_metadata_version: i64,
@@ -131,7 +130,7 @@ impl ConsumerGroupRecord {
                 member_id.len() + member.as_ref().map_or(0, ConsumerMember::max_encoded_len)
             }
             ConsumerGroupRecord::Target { member_id, partitions } => {
-                member_id.len() + partitions.as_ref().map_or(0, BTreeSet::len) * MAX_ENCODED_PARTITION_BYTES
+                member_id.len() + partitions.as_ref().map_or(0, SortedSet::len) * MAX_ENCODED_PARTITION_BYTES
             }
             ConsumerGroupRecord::Assignment { member_id, assignment } => {
                 let partitions =

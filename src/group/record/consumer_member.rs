@@ -1,7 +1,6 @@
 //! The value of the member metadata record of a KIP-848 group.
 
-use std::collections::BTreeSet;
-
+use crate::collections::SortedSet;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
 /// The metadata and subscription of a member of a KIP-848 group.
@@ -16,7 +15,7 @@ pub(crate) struct ConsumerMember {
     /// The host that the member connects from.
     pub(crate) client_host: String,
     /// The topics that the member subscribes to by name.
-    pub(crate) topics: BTreeSet<String>,
+    pub(crate) topics: SortedSet<String>,
     /// The pattern that the member also subscribes to.
     pub(crate) pattern: Option<String>,
     /// How long the member may take to revoke partitions, in milliseconds.
@@ -124,8 +123,8 @@ impl ClassicMember {
 }
 
 /// Decodes an array of topic names.
-pub(super) fn decode_topics(reader: &mut Reader<'_>) -> Result<BTreeSet<String>, Malformed> {
-    let mut topics = BTreeSet::new();
+pub(super) fn decode_topics(reader: &mut Reader<'_>) -> Result<SortedSet<String>, Malformed> {
+    let mut topics = SortedSet::new();
     for _ in 0..reader.array_count()? {
         topics.insert(reader.string()?.to_owned());
     }
@@ -133,13 +132,13 @@ pub(super) fn decode_topics(reader: &mut Reader<'_>) -> Result<BTreeSet<String>,
 }
 
 /// Encodes an array of topic names, in sorted order.
-pub(super) fn encode_topics(topics: &BTreeSet<String>, writer: &mut Writer<'_>) -> Result<(), TooLong> {
+pub(super) fn encode_topics(topics: &SortedSet<String>, writer: &mut Writer<'_>) -> Result<(), TooLong> {
     writer.array_count(topics.len())?;
     topics.iter().try_for_each(|topic| writer.string(topic))
 }
 
 /// Returns an upper bound on the size that [`encode_topics`] writes.
-pub(super) fn max_encoded_topics_len(topics: &BTreeSet<String>) -> usize {
+pub(super) fn max_encoded_topics_len(topics: &SortedSet<String>) -> usize {
     topics.iter().map(|topic| MAX_LENGTH_PREFIX_AND_TAG_BYTES + topic.len()).sum()
 }
 

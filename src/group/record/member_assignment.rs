@@ -1,9 +1,8 @@
 //! The values of the current assignment and target assignment records of a KIP-848 member.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
 /// A partition, identified by topic id. A recreated topic with the same name has a different id.
@@ -22,9 +21,9 @@ pub(crate) struct MemberAssignment {
     pub(crate) previous_epoch: Option<i32>,
     pub(crate) state: MemberState,
     /// The assigned partitions, each with the epoch in which it was assigned.
-    pub(crate) assigned: BTreeMap<TopicIdPartition, i32>,
+    pub(crate) assigned: SortedMap<TopicIdPartition, i32>,
     /// The partitions that the member was asked to revoke and has not revoked yet.
-    pub(crate) revoking: BTreeMap<TopicIdPartition, i32>,
+    pub(crate) revoking: SortedMap<TopicIdPartition, i32>,
 }
 
 /// The assignment of a member that is about to join.
@@ -34,8 +33,8 @@ impl Default for MemberAssignment {
             epoch: Some(0),
             previous_epoch: None,
             state: MemberState::Stable,
-            assigned: BTreeMap::new(),
-            revoking: BTreeMap::new(),
+            assigned: SortedMap::new(),
+            revoking: SortedMap::new(),
         }
     }
 }
@@ -101,7 +100,7 @@ impl MemberAssignment {
 pub(super) fn decode_target_assignment(
     reader: &mut Reader<'_>,
     _version: i16,
-) -> Result<BTreeSet<TopicIdPartition>, Malformed> {
+) -> Result<SortedSet<TopicIdPartition>, Malformed> {
     let partitions = decode_partitions(reader, 0)?.into_keys().collect();
     reader.end_of_struct(|_, _| Ok(()))?;
     Ok(partitions)
@@ -109,7 +108,7 @@ pub(super) fn decode_target_assignment(
 
 /// The inverse of [`decode_target_assignment`].
 pub(super) fn encode_target_assignment(
-    partitions: &BTreeSet<TopicIdPartition>,
+    partitions: &SortedSet<TopicIdPartition>,
     writer: &mut Writer<'_>,
 ) -> Result<(), TooLong> {
     let partitions: Vec<_> = partitions.iter().map(|partition| (*partition, None)).collect();
@@ -122,8 +121,8 @@ pub(super) fn encode_target_assignment(
 fn decode_partitions(
     reader: &mut Reader<'_>,
     default_epoch: i32,
-) -> Result<BTreeMap<TopicIdPartition, i32>, Malformed> {
-    let mut partitions = BTreeMap::new();
+) -> Result<SortedMap<TopicIdPartition, i32>, Malformed> {
+    let mut partitions = SortedMap::new();
     for _ in 0..reader.array_count()? {
         let topic_id = reader.uuid()?;
         let numbers = decode_i32_array(reader)?;

@@ -1,10 +1,10 @@
 //! The requests of a client that have no response yet.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::CallId;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::{SharedSort, SortedMap};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::call::{Call, CallKind, Cancel, Welcome};
 use crate::ipc::frame::{FrameWriter, encode_request, mark_as_repeated};
@@ -61,7 +61,7 @@ pub(super) struct Requests {
     /// The size limit of the latest session.
     request_bytes_max: usize,
     last_id: CallId,
-    by_id: BTreeMap<CallId, Request>,
+    by_id: SortedMap<CallId, Request>,
     /// The number of requests, other than long polls, whose callbacks have not returned.
     unfinished: usize,
     /// The latest error of such a request that could not reach the owner.
@@ -129,7 +129,7 @@ impl Requests {
 
     /// Records that the owner has closed without handling the requests after `last_handled`.
     pub(super) fn on_farewell(&mut self, last_handled: CallId) {
-        for (_, request) in self.by_id.range_mut(last_handled.saturating_add(1)..) {
+        for (_, request) in self.by_id.iter_mut().filter(|(id, _)| last_handled < **id) {
             request.was_sent &= request.kind != CallKind::AtMostOnce; // the others may have reached an earlier owner
         }
     }
@@ -156,7 +156,7 @@ impl Requests {
         let too_large = self.remove_if(|request| check_size(&request.frame, terms.request_bytes_max).is_err());
         let mut output = FrameWriter::for_client();
         let mut in_order: Vec<_> = self.by_id.values_mut().collect();
-        in_order.sort_by_key(|request| request.kind != CallKind::Opening);
+        in_order.shared_sort_by_key(|request| request.kind != CallKind::Opening);
         for request in in_order {
             if request.was_sent {
                 mark_as_repeated(&mut request.frame);

@@ -23,6 +23,7 @@ use super::headers::{RECURRING_HEADER, check_application_headers, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
 use super::tracker::{Tracker, Wakeups, ignore_permanent_error, is_missing};
+use crate::collections::SharedSort;
 use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
 use crate::record::Record;
@@ -371,7 +372,7 @@ impl Tracker {
                 found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));
             })?;
         }
-        found.sort_unstable();
+        found.shared_sort();
         for (due, name, is_last, id) in found {
             let Some(entry) = entries.get_mut(&name) else { continue };
             if due == TRIGGERED {

@@ -1,8 +1,8 @@
 //! The wait of missed runs for the starting program, which may declare another payload.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::collections::SortedMap;
 use crate::sync::{Arc, LeafMutex, OnceLock};
 
 const WAIT_AFTER_OPEN: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ pub(crate) struct DeclarationWaits {
     /// When recovery ended.
     opened_at: OnceLock<Instant>,
     /// The queues that wait, each with the time at which a worker first found no job.
-    queues: LeafMutex<BTreeMap<Arc<str>, Option<Instant>>>,
+    queues: LeafMutex<SortedMap<Arc<str>, Option<Instant>>>,
 }
 
 impl DeclarationWaits {

@@ -10,6 +10,7 @@ use super::endings::UNDECIDED_CHECK_MS;
 use super::outcomes::{Entry, SIZE_UNIT};
 use super::{Effect, PositionSet, QueueState};
 use crate::cap::Cap;
+use crate::collections::SortedMap;
 use crate::jobs::id::{JobId, location_at, position_of};
 use crate::jobs::store::record::{ExpiryMark, OutcomeKind, StoredKey};
 use crate::share::JobLocation;
@@ -137,7 +138,7 @@ impl QueueState {
 
     /// Drops what is known about the offsets beyond the end of each partition, which new jobs will get. Returns the keys to delete.
     pub(in crate::jobs) fn truncate(&mut self, end_of: impl Fn(JobLocation) -> Offset) -> Vec<StoredKey<'static>> {
-        let mut ends = std::collections::BTreeMap::new();
+        let mut ends = SortedMap::new();
         let mut end_of =
             |source| *ends.entry(source).or_insert_with(|| location_at(source, 0).map_or(Offset::MAX, &end_of));
         let mut record = self.record.clone();

@@ -58,8 +58,6 @@ mod status;
 mod turns;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 pub(super) use self::clock::{SteadyClock, WallAndUptime};
 pub(super) use self::expiry::Copies;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
@@ -72,6 +70,7 @@ use self::{index::JobIndex, keys::KeyTable, outcomes::OutcomeTable, push_times::
 use super::headers::Job;
 use super::id::{JobId, QueueTag};
 use super::store::record::{Change, QueueRecord, StoredKey, StoredValue};
+use crate::collections::{SortedMap, SortedSet};
 use crate::share::JobLocation;
 use crate::types::Offset;
 
@@ -82,7 +81,7 @@ pub(crate) struct QueueState {
     is_record_unwritten: bool,
     outcomes: OutcomeTable,
     push_times: PushTimes,
-    undecided: BTreeMap<JobId, endings::Undecided>,
+    undecided: SortedMap<JobId, endings::Undecided>,
     /// The records of the store below this offset are durable.
     durable_end: Offset,
     /// `None` until a job has a key, or the id of a job that has moved is needed.
@@ -91,15 +90,15 @@ pub(crate) struct QueueState {
     dead_versions: DeadVersions,
     turns: KeyTurns,
     /// The records that have kept their turns through a reset, although others may have to run before their next attempts.
-    turns_from_before_reset: BTreeSet<JobLocation>,
+    turns_from_before_reset: SortedSet<JobLocation>,
     /// The unfinished records whose end matters here.
-    watched: BTreeMap<JobLocation, Job>,
+    watched: SortedMap<JobLocation, Job>,
     /// The watched records that have ended while their handlers still run. A redrive can give such a job another record.
-    overrunning: BTreeMap<JobLocation, JobId>,
+    overrunning: SortedMap<JobLocation, JobId>,
     /// The records whose deaths are stored. Their dead letters may need many attempts, which must not store them again.
-    dying: BTreeSet<JobLocation>,
+    dying: SortedSet<JobLocation>,
     /// The latest progress report of each running job, with the id of its delivery.
-    reports: BTreeMap<JobId, (u64, String)>,
+    reports: SortedMap<JobId, (u64, String)>,
     expiry: expiry::Timing,
     effects: Vec<Effect>,
 }

@@ -3,9 +3,8 @@
 //! Jobs with neighbouring positions have similar times and store offsets, so sorted blocks hold the differences as varints. An entry
 //! takes about eight bytes, and half of that once it has expired.
 
-use std::collections::BTreeMap;
-
 use crate::cap::Cap;
+use crate::collections::{SharedSort, SortedMap};
 use crate::jobs::id::{JobId, QueueTag, Source};
 use crate::jobs::store::record::OutcomeKind;
 use crate::record::{read_varlong, write_varlong};
@@ -41,8 +40,8 @@ pub(super) struct Stored {
 pub(super) struct OutcomeTable {
     queue: QueueTag,
     /// The blocks, by their last keys.
-    blocks: BTreeMap<Key, Box<[u8]>>,
-    recent: BTreeMap<Key, Option<Entry>>,
+    blocks: SortedMap<Key, Box<[u8]>>,
+    recent: SortedMap<Key, Option<Entry>>,
 }
 
 fn key_of(id: JobId) -> Key {
@@ -52,7 +51,7 @@ fn key_of(id: JobId) -> Key {
 
 impl OutcomeTable {
     pub(super) fn new(queue: QueueTag) -> Self {
-        OutcomeTable { queue, blocks: BTreeMap::new(), recent: BTreeMap::new() }
+        OutcomeTable { queue, blocks: SortedMap::new(), recent: SortedMap::new() }
     }
 
     pub(super) fn queue(&self) -> QueueTag {
@@ -95,7 +94,7 @@ impl OutcomeTable {
             for block in before.iter().chain(&last).filter_map(|key| self.blocks.remove(key)) {
                 entries.extend(decode(&block).map(|(key, entry)| (key, Some(entry))));
             }
-            entries.sort_by_key(|(key, _)| *key);
+            entries.shared_sort_by_key(|(key, _)| *key);
             entries.dedup_by_key(|(key, _)| *key);
             let entries: Vec<_> = entries.into_iter().filter_map(|(key, entry)| Some((key, entry?))).collect();
             let len = entries.len().div_ceil(entries.len().div_ceil(BLOCK_ENTRIES_MAX.get()).max(1)).max(1);
@@ -148,7 +147,7 @@ mod tests {
             seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
             seed.rotate_left(31)
         };
-        let (mut table, mut model) = (OutcomeTable::new(queue), BTreeMap::new());
+        let (mut table, mut model) = (OutcomeTable::new(queue), SortedMap::new());
         let ids: Vec<_> = (0..1024)
             .flat_map(|_| JobId::from_parts(queue, next(), (next() & 3) as u16 * 10_000, next() & 255))
             .collect();
@@ -159,7 +158,7 @@ mod tests {
             model.extend((next() & 3 != 0).then_some((id, Entry { kind, stored })));
             table.set(id, model.get(&id).copied());
         }
-        assert_eq!(BTreeMap::from_iter(table.iter()), model);
+        assert_eq!(SortedMap::from_iter(table.iter()), model);
         ids[20..].iter().for_each(|id| table.set(*id, None));
         table.merge_recent();
         assert_eq!(table.blocks.len(), 1);

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::collections::SharedSort;
 use crate::jobs::id::Source;
 use crate::types::Offset;
 
@@ -12,7 +13,7 @@ pub(in crate::jobs) struct PositionSet(Vec<(Source, Range<Offset>)>);
 impl FromIterator<(Source, Range<Offset>)> for PositionSet {
     fn from_iter<I: IntoIterator<Item = (Source, Range<Offset>)>>(ranges: I) -> Self {
         let mut set = PositionSet(ranges.into_iter().filter(|(_, range)| !range.is_empty()).collect());
-        set.0.sort_by_key(|(source, range)| (*source, range.start));
+        set.0.shared_sort_by_key(|(source, range)| (*source, range.start));
         set.close_gaps(0);
         set
     }
@@ -32,13 +33,13 @@ impl PositionSet {
     pub(super) fn widen_to(&mut self, count: usize) {
         let neighbours = self.iter().zip(self.iter().skip(1)).filter(|(a, b)| a.0 == b.0);
         let mut gaps: Vec<_> = neighbours.map(|(a, b)| b.1.start.saturating_sub(a.1.end)).collect();
-        gaps.sort_unstable();
+        gaps.shared_sort();
         self.close_gaps(gaps.into_iter().nth_back(count).unwrap_or(0));
     }
 
     /// Returns the `count` longest ranges.
     pub(super) fn longest(mut self, count: usize) -> Self {
-        self.0.sort_by_key(|(_, range)| range.start.saturating_sub(range.end));
+        self.0.shared_sort_by_key(|(_, range)| range.start.saturating_sub(range.end));
         self.iter().take(count).collect()
     }
 

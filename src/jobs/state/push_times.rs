@@ -4,9 +4,8 @@
 //! the time of the loss fails if a clock was wrong. So the timestamps at the first reused offsets are stored before their records are
 //! deleted, in about two bytes each, and a job there is done only if its record or this list has its timestamp.
 
-use std::collections::BTreeMap;
-
 use super::QueueState;
+use crate::collections::SortedMap;
 use crate::jobs::id::{JobId, Source, position_of};
 use crate::jobs::store::record::{Change, StoredKey, StoredValue};
 use crate::record::{read_varlong, write_varlong};
@@ -19,7 +18,7 @@ pub(in crate::jobs) const PUSH_TIMES_PER_BLOCK: usize = 1024;
 pub(in crate::jobs) type PushTimeBlock = ((Source, Offset), Vec<u8>);
 
 #[derive(Debug, Default)]
-pub(super) struct PushTimes(BTreeMap<(Source, Offset), Box<[u8]>>);
+pub(super) struct PushTimes(SortedMap<(Source, Offset), Box<[u8]>>);
 
 impl PushTimes {
     pub(super) fn set(&mut self, first: (Source, Offset), block: Option<&[u8]>) {

@@ -4,7 +4,6 @@
 
 pub(super) mod record;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -14,7 +13,7 @@ use super::id::{JobId, QueueTag};
 use super::state::QueueState;
 use super::status::JobStatus;
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, Record};
@@ -43,12 +42,12 @@ pub(super) struct JobStore {
 pub(super) struct StoredQueue {
     pub(super) state: QueueState,
     /// The encoded recurring jobs, by name.
-    pub(super) recurring: BTreeMap<String, Vec<u8>>,
+    pub(super) recurring: SortedMap<String, Vec<u8>>,
 }
 
 impl StoredQueue {
     pub(super) fn new(queue: Uuid) -> Self {
-        StoredQueue { state: QueueState::new(QueueTag::of(queue)), recurring: BTreeMap::new() }
+        StoredQueue { state: QueueState::new(QueueTag::of(queue)), recurring: SortedMap::new() }
     }
 }
 

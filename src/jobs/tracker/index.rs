@@ -1,6 +1,7 @@
 //! Showing the machine the schedule and the queue's partitions: at the open, for the first key, and after a reset.
 
 use super::{Locked, Tracker, ignore_permanent_error};
+use crate::collections::{SharedSort, SortedMap};
 use crate::error::Result;
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
@@ -81,14 +82,13 @@ impl Locked<'_> {
             running.extend(offsets.into_iter().map(|offset| JobLocation { offset, ..first }));
             unread.first_undelivered.push(JobLocation { offset: share.end_offset(), ..first });
         }
-        running.sort_unstable();
+        running.shared_sort();
         self.settle();
         self.keep_only(&running);
         if with_index {
             self.scan(&sources, unread, scheduled)?;
         }
-        let by_partition: std::collections::BTreeMap<_, _> =
-            sources.iter().map(|(first, _, share)| (*first, share)).collect();
+        let by_partition: SortedMap<_, _> = sources.iter().map(|(first, _, share)| (*first, share)).collect();
         let is_unfinished = |at: JobLocation| {
             let share = by_partition.get(&JobLocation { offset: 0, ..at }).and_then(|share| share.as_ref());
             share.is_some_and(|share| share.next_unfinished_offset(at.offset) == at.offset)

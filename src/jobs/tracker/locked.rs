@@ -1,10 +1,10 @@
 //! The locked machine: appending its changes, and performing its effects.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use super::Tracker;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, Result};
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
@@ -21,18 +21,18 @@ use crate::wait::Waiter;
 /// What the driver still owes.
 #[derive(Default)]
 pub(super) struct Backlog {
-    pub(super) waiters: BTreeMap<JobId, Vec<Arc<Waiter>>>,
+    pub(super) waiters: SortedMap<JobId, Vec<Arc<Waiter>>>,
     /// The withdrawals that have failed, or whose records are not visible yet.
-    pub(super) withdrawals: BTreeSet<(JobId, JobLocation)>,
+    pub(super) withdrawals: SortedSet<(JobId, JobLocation)>,
     pub(super) needs_rebuild: bool,
     /// The end of the store after the declaration of the index, unless an earlier process has made that.
     pub(super) declaration_end: Option<Offset>,
     /// Keeps the records that the schedule may send again, until it has reached them.
-    pub(super) retained: BTreeMap<JobId, Arc<RetainedRecords>>,
+    pub(super) retained: SortedMap<JobId, Arc<RetainedRecords>>,
     /// For each topic id and partition, the offset below which the aborted jobs are forgotten.
-    pub(super) checked_for_aborts: BTreeMap<(uuid::Uuid, i32), Offset>,
+    pub(super) checked_for_aborts: SortedMap<(uuid::Uuid, i32), Offset>,
     /// For each topic id and partition, the offset below which the push times are durable.
-    pub(super) stored_push_times: BTreeMap<(uuid::Uuid, i32), Offset>,
+    pub(super) stored_push_times: SortedMap<(uuid::Uuid, i32), Offset>,
     /// The earliest time of the next search for copies of expired jobs.
     pub(super) next_search: Option<Instant>,
     pub(super) is_searching: bool,

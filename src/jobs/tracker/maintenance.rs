@@ -1,9 +1,9 @@
 //! Recovery, expiry and deletion of a queue's job state, and the timer task that drives them.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::{Tracker, ignore_permanent_error};
+use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::{JobId, position_of};
@@ -174,7 +174,7 @@ impl Tracker {
         if versions.is_empty() {
             return Ok(());
         }
-        let hashes: BTreeMap<_, _> = versions.iter().map(|(hash, (version, _))| (version.id, *hash)).collect();
+        let hashes: SortedMap<_, _> = versions.iter().map(|(hash, (version, _))| (version.id, *hash)).collect();
         self.scan_dead_letters(&mut |id, letter| {
             // A letter need not have a copy of the headers.
             let hash = JobKey::find(self.topic_id(), letter.headers()).map(|key| key.hash).or(hashes.get(&id).copied());
@@ -223,7 +223,7 @@ impl Tracker {
     fn find_copies(
         &self,
         partitions: &[(JobLocation, Arc<Partition>)],
-        jobs: &mut BTreeMap<JobId, Copies>,
+        jobs: &mut SortedMap<JobId, Copies>,
     ) -> Result<u32> {
         let mut count = if partitions.is_empty() { 0 } else { self.find_scheduled_copies(jobs)? };
         for (first, partition) in partitions {
@@ -241,7 +241,7 @@ impl Tracker {
     }
 
     /// Looks for `jobs` in the schedule. Returns the number of entries that it has read.
-    fn find_scheduled_copies(&self, jobs: &mut BTreeMap<JobId, Copies>) -> Result<u32> {
+    fn find_scheduled_copies(&self, jobs: &mut SortedMap<JobId, Copies>) -> Result<u32> {
         let (schedule, mut overdue, mut count) = (&self.context.schedule, Vec::new(), 0_u32);
         for (id, copies) in jobs.iter_mut() {
             let Some(scheduled) = id.scheduled_id() else { continue };

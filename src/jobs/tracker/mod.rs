@@ -19,7 +19,6 @@ mod run_now;
 mod view;
 mod waiting;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -35,6 +34,7 @@ use super::recurring::Entry as RecurringEntry;
 use super::registry::JobsContext;
 use super::state::QueueState;
 use super::store::StoredQueue;
+use crate::collections::SortedMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::{JobLimits, QueueControls};
 use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, Mutex, Ranked, Weak};
@@ -51,7 +51,7 @@ pub(crate) struct Tracker {
     controls: Arc<QueueControls>,
     state: Ranked<Mutex<(QueueState, Backlog)>, { LockRank::Tracker as u8 }>,
     /// Held while an entry is changed or pushes its jobs, including the syncs.
-    recurring: Ranked<Mutex<BTreeMap<String, RecurringEntry>>, { LockRank::Recurring as u8 }>,
+    recurring: Ranked<Mutex<SortedMap<String, RecurringEntry>>, { LockRank::Recurring as u8 }>,
     /// The highest sequence number in a key header.
     last_key_sequence: AtomicI64,
     /// Chooses the partition of jobs without a key.
@@ -99,7 +99,7 @@ impl Tracker {
 
     /// Locks the recurring jobs. The caller must wake no task until it has released them.
     #[cfg(feature = "cron")]
-    pub(super) fn lock_recurring(&self) -> crate::sync::RankedGuard<'_, BTreeMap<String, RecurringEntry>> {
+    pub(super) fn lock_recurring(&self) -> crate::sync::RankedGuard<'_, SortedMap<String, RecurringEntry>> {
         self.recurring.lock()
     }
 
@@ -151,13 +151,13 @@ impl Tracker {
 }
 
 #[cfg(feature = "cron")]
-fn load_recurring(topic: &Topic, stored: BTreeMap<String, Vec<u8>>) -> BTreeMap<String, RecurringEntry> {
+fn load_recurring(topic: &Topic, stored: SortedMap<String, Vec<u8>>) -> SortedMap<String, RecurringEntry> {
     let load = |(name, bytes): (String, Vec<u8>)| Some((name.clone(), RecurringEntry::load(topic, &name, &bytes)?));
     stored.into_iter().filter_map(load).collect()
 }
 
 #[cfg(not(feature = "cron"))]
-fn load_recurring(topic: &Topic, stored: BTreeMap<String, Vec<u8>>) -> BTreeMap<String, RecurringEntry> {
+fn load_recurring(topic: &Topic, stored: SortedMap<String, Vec<u8>>) -> SortedMap<String, RecurringEntry> {
     if !stored.is_empty() {
         tracing::warn!(queue = &**topic.name(), "recurring jobs do not run, because thalweg lacks the feature `cron`");
     }

@@ -18,6 +18,7 @@ use super::config::MirrorConfig;
 use crate::broker::Engine;
 use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SharedSort;
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, STALE_METADATA_TIMEOUT};
@@ -294,7 +295,7 @@ impl<'a> InboundSession<'a> {
     /// `false` if `on_progress` stopped the copy.
     pub(super) fn copy_to_end(&mut self, on_progress: impl Fn(u64) -> bool) -> ClusterResult<bool> {
         let mut topics: Vec<_> = self.copies.keys().map(|name| name.topic().to_owned()).collect();
-        topics.sort();
+        topics.shared_sort();
         topics.dedup();
         for topic in topics {
             let mut open_partitions = self.assign_topic(&topic)?;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::config::MirrorConfig;
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
+use crate::collections::SharedSort;
 use crate::error::{Error, Result};
 use crate::jobs::{JobOptions, JobStatus, QueueView, count_job_options, read_stored_queues, scan_records};
 use crate::queue::{ClusterQueueSettings, DeadLetter, to_consumed_record};
@@ -124,7 +125,7 @@ fn notices_for(config: &MirrorConfig, queues: &[&dyn QueueView], topics: Vec<Str
             "the dead letters of this topic belong to no migrated queue, and will stay in the directory".to_owned(),
         );
     }
-    notices.sort_by(|a, b| a.queue.cmp(&b.queue));
+    notices.shared_sort_by(|a, b| a.queue.cmp(&b.queue));
     Ok(notices)
 }
 

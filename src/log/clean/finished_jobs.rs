@@ -11,7 +11,7 @@ use super::cleaner::{Cleaner, CleanerAbort};
 use super::filter::CompactionRecordFilter;
 use super::swap::SegmentGroup;
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
 use crate::log::retention::delete_segments::is_past_retention;
@@ -44,7 +44,7 @@ pub(crate) struct UnfinishedJobOffsets {
 impl UnfinishedJobOffsets {
     /// Creates the union of `ranges`.
     pub(crate) fn new(mut ranges: Vec<Range<Offset>>, rewinds: u64) -> Self {
-        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.shared_sort_by_key(|range| range.start);
         ranges.dedup_by(|next, merged| {
             let joins = next.start <= merged.end;
             if joins {
@@ -296,7 +296,7 @@ impl FinishedJobRemoval<'_> {
         let (mut transactional, mut plain): (Vec<_>, Vec<_>) =
             rewrites.into_iter().partition(|rewrite| rewrite.estimate.has_transactions);
         plain.retain(|rewrite| urgency.is_rewrite_worthwhile(rewrite.estimate));
-        plain.sort_by_key(|rewrite| rewrite.estimate.retained_bytes);
+        plain.shared_sort_by_key(|rewrite| rewrite.estimate.retained_bytes);
         transactional.retain(|rewrite| rewrite.segment_group.next_segment_base_offset <= skipped_from);
         let last = transactional.iter().rposition(|rewrite| urgency.is_rewrite_worthwhile(rewrite.estimate));
         transactional.truncate(last.map_or(0, |last| last + 1));

@@ -1,6 +1,5 @@
 //! The reading of a journal that an earlier process has left.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use uuid::Uuid;
@@ -10,6 +9,7 @@ use super::file::JournalFile;
 use super::format::{
     Entry, FRAME_HEADER_LEN, Frame, Sequence, find_frames, has_corrupt_header, parse_entries, starts_with_frame,
 };
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::Result;
 use crate::segment::SegmentEnd;
 use crate::types::{Offset, TopicPartition};
@@ -24,7 +24,7 @@ pub(crate) struct JournalContent {
     /// A frame that is known to be durable records that all frames before this one are retired.
     durably_retired_below: Sequence,
     /// The logs that remain to be replayed, or `None` for all.
-    deferred_logs: Option<BTreeSet<LogId>>,
+    deferred_logs: Option<SortedSet<LogId>>,
     /// Number of frames that were durable once, but are now missing or corrupt.
     damaged_frames: u64,
     /// The size of the newest frame in bytes, if a crash may have interrupted its write.
@@ -50,8 +50,8 @@ impl JournaledLog<'_> {
     }
 
     /// Returns the end of the journaled batches in each segment, by its base offset.
-    pub(crate) fn segment_ends(&self) -> BTreeMap<Offset, SegmentEnd> {
-        let mut ends = BTreeMap::new();
+    pub(crate) fn segment_ends(&self) -> SortedMap<Offset, SegmentEnd> {
+        let mut ends = SortedMap::new();
         ends.extend(self.entries.iter().map(|entry| (entry.location.segment_base, entry.end))); // the newest one wins
         ends
     }
@@ -81,7 +81,7 @@ impl JournalContent {
     /// The newest header tells which frames are still needed. Only the newest frame can be torn, because each frame is
     /// written after the previous one is durable. Any other needed frame that is not intact is damage.
     fn parse(id: u64, files: Vec<JournalFile>) -> Self {
-        let mut found = BTreeMap::<Sequence, (usize, Frame)>::new();
+        let mut found = SortedMap::<Sequence, (usize, Frame)>::new();
         for (index, file) in files.iter().enumerate() {
             found.extend(find_frames(&file.bytes, id).into_iter().map(|frame| (frame.sequence, (index, frame))));
         }
@@ -89,7 +89,7 @@ impl JournalContent {
         let (oldest, newest) = last.as_ref().map_or((0, 0), |(_, frame)| (frame.oldest_needed, frame.sequence));
         let durably_retired_below = found.values().nth_back(1).map_or(0, |(_, frame)| frame.oldest_needed);
         let (mut frames, mut damaged_frames) = (Vec::new(), newest.abs_diff(oldest));
-        for (sequence, (index, frame)) in found.split_off(&oldest) {
+        for (sequence, (index, frame)) in found.into_iter().filter(|(sequence, _)| oldest <= *sequence) {
             let is_well_formed = |range: &Range<usize>| entries_at(&files, index, range).is_some();
             let Some(range) = frame.entries.filter(is_well_formed) else { continue };
             frames.push((index, range));
@@ -144,7 +144,7 @@ impl JournalContent {
 
     /// Returns a description of the damage, if frames that were durable cannot be read or cannot be replayed.
     pub(crate) fn damage(&self) -> Option<String> {
-        if self.deferred_logs.as_ref().is_some_and(BTreeSet::is_empty) {
+        if self.deferred_logs.as_ref().is_some_and(SortedSet::is_empty) {
             return Some("the files that name the partitions of a deferred journal were deleted".to_owned());
         }
         let count = self.damaged_frames;
@@ -154,7 +154,7 @@ impl JournalContent {
 
     /// Returns the entries of each log that remains to be replayed, sorted by the log's name.
     pub(crate) fn logs(&self) -> Vec<JournaledLog<'_>> {
-        let mut logs = BTreeMap::<_, Vec<Entry<'_>>>::new();
+        let mut logs = SortedMap::<_, Vec<Entry<'_>>>::new();
         for entry in self.frames.iter().filter_map(|(index, range)| entries_at(&self.files, *index, range)).flatten() {
             let location = entry.location;
             logs.entry((location.topic, location.partition, location.topic_id)).or_default().push(entry);

@@ -13,13 +13,13 @@
 //! journal must unlink that marker before they open a log, so they fail instead of missing records. The guard is created
 //! after a journal and removed before the last one. A guard without a journal therefore shows that the journal was lost.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
 use super::inventory::{Inventory, JournalScope};
+use crate::collections::{SortedMap, SortedSet};
 use crate::entries::{CLEAN_SHUTDOWN, DEFERRED_JOURNAL, JOURNAL_DIRECTORY, name_matches};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
@@ -54,9 +54,9 @@ pub(super) enum JournalListing {
     Found {
         id: u64,
         /// The number of each file that must be read, with its minimum length in bytes.
-        files: BTreeMap<u32, u64>,
+        files: SortedMap<u32, u64>,
         /// The logs that remain to be replayed, or `None` if the journal is not deferred.
-        deferred_logs: Option<BTreeSet<LogId>>,
+        deferred_logs: Option<SortedSet<LogId>>,
     },
 }
 
@@ -147,9 +147,9 @@ impl JournalDirectory {
             Error::storage(reason).at_file(&self.path)
         })?;
         // A file is complete before the next one is created, so only the last one can be empty after a crash.
-        let numbers: BTreeSet<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        let existing = numbers.iter().map(|number| (*number, u64::from(Some(number) != numbers.last())));
-        let mut files: BTreeMap<_, _> = existing.collect();
+        let numbers: SortedSet<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let existing = numbers.iter().map(|number| (*number, u64::from(Some(number) != numbers.iter().next_back())));
+        let mut files: SortedMap<_, _> = existing.collect();
         files.extend(Inventory::from_names(&names).files);
         Ok(JournalListing::Found { id, files, deferred_logs: self.deferred_logs(&names) })
     }
@@ -294,19 +294,19 @@ impl JournalDirectory {
     }
 
     /// Returns the logs that remain to be replayed, or `None` if the journal is not deferred.
-    fn deferred_logs(&self, names: &[String]) -> Option<BTreeSet<LogId>> {
+    fn deferred_logs(&self, names: &[String]) -> Option<SortedSet<LogId>> {
         self.is_deferred().then(|| names.iter().filter_map(|name| parse_deferred_log(name)).collect())
     }
 
     /// Durably limits later replays to `logs`, and frees the journal's name for a new journal. All other logs may change
     /// afterwards.
-    pub(crate) fn defer(&self, logs: &BTreeSet<LogId>) -> io::Result<()> {
-        let mut listed = BTreeSet::from_iter(self.disk.names(&self.path)?);
+    pub(crate) fn defer(&self, logs: &SortedSet<LogId>) -> io::Result<()> {
+        let mut listed = SortedSet::from_iter(self.disk.names(&self.path)?);
         listed.retain(|name| parse_deferred_log(name).is_some());
         let entries = |(topic_id, partition): &LogId| {
             DEFERRED_LOG_SUFFIXES.map(|suffix| format!("{}_{partition}{suffix}", topic_id.simple()))
         };
-        let needed: BTreeSet<_> = logs.iter().flat_map(entries).collect();
+        let needed: SortedSet<_> = logs.iter().flat_map(entries).collect();
         for name in listed.difference(&needed) {
             self.disk.remove_file(&self.path.join(name))?;
         }

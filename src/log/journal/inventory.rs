@@ -4,9 +4,9 @@
 //! entry `file-<number>.<length>` for each file, and `topic-<id>` for each topic. Both are durable before a frame depends on
 //! them. The first journals had no inventory, and the release that wrote them ignores it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
+
+use crate::collections::{SortedMap, SortedSet};
 
 const FILE_PREFIX: &str = "file-";
 const TOPIC_PREFIX: &str = "topic-";
@@ -15,8 +15,8 @@ const TOPIC_PREFIX: &str = "topic-";
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// The length of each file in bytes, by its number.
-    pub(super) files: BTreeMap<u32, u64>,
-    pub(super) topics: BTreeSet<Uuid>,
+    pub(super) files: SortedMap<u32, u64>,
+    pub(super) topics: SortedSet<Uuid>,
 }
 
 impl Inventory {
@@ -46,9 +46,9 @@ impl Inventory {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JournalScope {
     /// The ids of the topics, or `None` if the journal does not list them.
-    pub(super) topics: Option<BTreeSet<Uuid>>,
+    pub(super) topics: Option<SortedSet<Uuid>>,
     /// The logs that remain to be replayed, if the journal is deferred.
-    pub(super) logs: Option<BTreeSet<super::LogId>>,
+    pub(super) logs: Option<SortedSet<super::LogId>>,
 }
 
 impl JournalScope {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::content::JournaledLog;
 use super::format::{Entry, end_of_valid_batches};
+use crate::collections::SharedSort;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::recovery::device_cache::open_with_cache_matching_device;
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
@@ -59,7 +60,7 @@ impl JournaledLog<'_> {
             })
         };
         let mut entries: Vec<_> = self.entries.iter().filter(is_needed).collect();
-        entries.sort_by_key(|entry| (entry.location.segment_base, entry.location.start.file_pos));
+        entries.shared_sort_by_key(|entry| (entry.location.segment_base, entry.location.start.file_pos));
         let checkpoint = checkpoint.filter(|_| checkpoint_damage.is_none());
         // Without an intact checkpoint, any segment but the last may have been compacted or deleted.
         let writable_from = match checkpoint {

@@ -18,11 +18,11 @@
 //! Retention may delete the start of a transaction, or everything except its marker. The remaining batches keep their
 //! outcome.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort, SortedSet};
 use crate::error::Result;
 use crate::log::fetch::read::{Fetched, SegmentReadError};
 use crate::log::log::{DamagedRange, Log};
@@ -126,7 +126,7 @@ impl Fetched {
     ///
     /// Follows Kafka's `LocalLog.addAbortedTransactions`.
     pub fn aborted_transactions(&self) -> impl Iterator<Item = AbortedTransaction> + '_ {
-        let mut aborted = BTreeSet::new();
+        let mut aborted = SortedSet::new();
         if let Some(transactions) = &self.transactions {
             // Do not report a transaction for an abort marker that compaction has emptied. A client would not recognize
             // the empty batch as the end of the aborted transaction, and would also skip that producer's later
@@ -267,7 +267,7 @@ impl TransactionScan {
             outcome,
         });
         let mut spans: Vec<_> = ended.chain(open).filter(|span| span.first_offset < offsets.end).collect();
-        spans.sort_unstable_by_key(|span| (span.producer_id, span.first_offset));
+        spans.shared_sort_by_key(|span| (span.producer_id, span.first_offset));
         (!spans.is_empty() || !self.unreadable_ranges.is_empty())
             .then(|| UncommittedTransactions { spans, unreadable: self.unreadable_ranges.clone() })
     }

@@ -33,6 +33,7 @@ use std::io;
 use super::aborted_txns::read_marker;
 use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name};
 use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
+use crate::collections::SharedSort;
 use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::seal::SegmentSealScope;
@@ -89,7 +90,7 @@ impl ProducerStateManager {
     /// snapshot files of the log. `was_closed_cleanly` is whether the log was closed cleanly and matches its
     /// checkpoint.
     pub(in crate::log) fn new_unloaded(mut snapshot_offsets: Vec<Offset>, was_closed_cleanly: bool) -> Self {
-        snapshot_offsets.sort_unstable();
+        snapshot_offsets.shared_sort();
         ProducerStateManager { snapshot_offsets, needs_replay: !was_closed_cleanly, ..ProducerStateManager::default() }
     }
 

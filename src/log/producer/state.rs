@@ -8,7 +8,7 @@
 
 use std::collections::hash_map::Entry;
 
-use crate::collections::{FastState, HashMap};
+use crate::collections::{FastState, HashMap, SharedSort};
 use crate::error::ErrorKind;
 use crate::record::{BatchHeader, BatchStamp};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -278,7 +278,7 @@ impl ProducerStates {
     /// Returns all producers, sorted by id.
     pub(crate) fn sorted_by_id(&self) -> Vec<(i64, &ProducerState)> {
         let mut sorted: Vec<_> = self.by_id.iter().map(|(id, state)| (*id, state)).collect();
-        sorted.sort_unstable_by_key(|(id, _)| *id);
+        sorted.shared_sort_by_key(|(id, _)| *id);
         sorted
     }
 }

@@ -5,7 +5,6 @@
 //! segment that compaction has merged into the previous one. That one then reaches beyond the name's offset, because compaction
 //! retains the last batch of what it merges.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +13,7 @@ use super::losses::LossRecorder;
 use super::recover::corruption_error;
 use super::report::DamagedFile;
 use super::swap_files::is_segment_swap_temp_file;
+use crate::collections::SortedSet;
 use crate::error::{Error, Result};
 use crate::log::LogContext;
 use crate::log::flush::checkpoint::Checkpoint;
@@ -51,7 +51,7 @@ impl MissingSegment {
         let bases_of = |file: SegmentFile| names.iter().filter_map(move |name| file.parse_base_offset(name));
         let path = |base| segment_path(dir, base, SegmentFile::Log);
         let active = checkpoint.active_segment_base_offset;
-        let (mut present, mut named) = (BTreeSet::new(), BTreeSet::new());
+        let (mut present, mut named) = (SortedSet::new(), SortedSet::new());
         for base in bases_of(SegmentFile::Log) {
             let is_emptied = base < active && disk.entry(&path(base))?.len == 0;
             if is_emptied { &mut named } else { &mut present }.insert(base);

@@ -55,6 +55,7 @@ use super::swap_files::recover_interrupted_segment_swaps;
 use super::torn_write::is_explained_by_power_cut;
 use super::truncate::QuarantineScope;
 use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
+use crate::collections::SharedSort;
 use crate::entries::{CHECKPOINT_FILE, LEADER_EPOCH_FILE, REPLACED_CHECKPOINT_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
@@ -255,7 +256,7 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<Vec<(Offset, 
         })?;
         segments.push((base, len));
     }
-    segments.sort_unstable();
+    segments.shared_sort();
     Ok(segments)
 }
 

@@ -3,7 +3,6 @@
 //! A record is sent at once if its partition has few batches in flight. Otherwise it joins the partition's open batch, which
 //! is sent when a response arrives. Batches thus grow with the load, and `linger.ms` is not needed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::calls::{AbandonTransaction, DescribeTopic, IsQueueDeleted, Produce, Produced, ScheduleRecord, WatchTopics};
@@ -12,7 +11,7 @@ use super::transactions::Transaction;
 use crate::broker::ClientSchemas;
 use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::config::{Acks, ProducerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{CallId, Client};
@@ -60,9 +59,9 @@ struct SenderState {
     topics_watch: Option<CallId>,
     queues: HashMap<TopicPartition, PartitionQueue>,
     last_batch_number: u64,
-    in_flight: BTreeMap<u64, SentBatch>,
+    in_flight: SortedMap<u64, SentBatch>,
     /// The numbers of the batches whose records have not all been reported.
-    unfinished: BTreeSet<u64>,
+    unfinished: SortedSet<u64>,
     buffered_bytes: usize,
     space_signal: Option<Arc<OneShot<()>>>,
     transaction: Option<Transaction>,

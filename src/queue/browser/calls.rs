@@ -1,11 +1,10 @@
 //! The calls of a [`JobBrowser`](super::JobBrowser) on a running broker.
 
-use std::collections::BTreeSet;
-
 use super::paging::{ChosenTopics, LazyChosenTopics};
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use super::{paging, unknown_queue_error};
 use crate::broker::Engine;
+use crate::collections::SortedSet;
 use crate::error::{ErrorKind, Result};
 use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
@@ -36,7 +35,7 @@ calls! {
 }
 
 /// Returns the names of the groups, and of the topics that may belong to a queue whose group is not loaded.
-fn possible_queues(engine: &Engine) -> BTreeSet<String> {
+fn possible_queues(engine: &Engine) -> SortedSet<String> {
     let may_be_queue = |name: &String| Priority::split_topic(name).1 == Priority::Normal && !name.starts_with("dlq.");
     let topics = engine.topics.all().into_iter().filter(|topic| topic.config().get_retention_share_hold());
     let names = topics.map(|topic| topic.name().to_string()).filter(may_be_queue);

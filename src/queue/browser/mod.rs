@@ -4,8 +4,6 @@ pub(crate) mod calls;
 mod paging;
 mod types;
 
-use std::collections::BTreeMap;
-
 use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
 use self::paging::{ChosenTopics, LazyChosenTopics};
 pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
@@ -14,6 +12,7 @@ use super::calls::ListRecurring;
 use super::calls::{GetJobStatus, GetPaused, ListJobs, WhyWaiting};
 use super::control::{JobInfo, copy_job};
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
+use crate::collections::SortedMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, Run};
 #[cfg(feature = "cron")]
@@ -57,7 +56,7 @@ pub struct JobBrowser(Origin);
 enum Origin {
     Local(Arc<Engine>),
     Ipc(Arc<Client>),
-    Stored(Arc<BTreeMap<String, Result<StoredQueueView>>>),
+    Stored(Arc<SortedMap<String, Result<StoredQueueView>>>),
 }
 
 impl Broker {

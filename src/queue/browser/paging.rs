@@ -1,8 +1,7 @@
 //! Counting, listing and finding jobs in a [`QueueView`].
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobId, JobStatus, QueueTag, QueueView, application_headers, scan_records};
 use crate::log::{OffsetSpec, Records};
@@ -102,7 +101,7 @@ impl<'a> Content<'a> {
 
 /// The dead-letter topics that groups have chosen instead of their own, and which can therefore have the letters of several.
 #[derive(Debug, Default)]
-pub(super) struct ChosenTopics(BTreeSet<String>);
+pub(super) struct ChosenTopics(SortedSet<String>);
 
 /// Finding those topics reads the settings of all queues, which only a queue with dead letters needs.
 pub(super) type LazyChosenTopics<'a> = std::cell::LazyCell<ChosenTopics, Box<dyn FnOnce() -> ChosenTopics + 'a>>;
@@ -239,8 +238,8 @@ fn list_scheduled(view: &dyn QueueView, after: Option<JobPosition>, page: &mut P
     Ok(())
 }
 
-fn read_scheduled(view: &dyn QueueView, ids: &[JobId], detail: Detail) -> Result<BTreeMap<JobId, BrowsedJob>> {
-    let mut jobs = BTreeMap::new();
+fn read_scheduled(view: &dyn QueueView, ids: &[JobId], detail: Detail) -> Result<SortedMap<JobId, BrowsedJob>> {
+    let mut jobs = SortedMap::new();
     view.read_scheduled(ids, &mut |entry| {
         let (id, due_at) = (JobId::scheduled(QueueTag::of(view.topic_id()), entry.id), entry.id.at());
         let content =

@@ -11,6 +11,7 @@ use super::transport::{FetchEvent, GroupMember, cluster_error};
 use super::window::{Job, Window};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SharedSort;
 use crate::error::Result;
 use crate::record::RecordFingerprint;
 use crate::sync::Arc;
@@ -100,7 +101,7 @@ impl Assignment {
                 jobs.push((Arc::clone(job), mark));
             }
         }
-        jobs.sort_by_key(|(job, _)| job.runnable_at);
+        jobs.shared_sort_by_key(|(job, _)| job.runnable_at);
         jobs
     }
 

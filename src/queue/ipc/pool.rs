@@ -1,12 +1,11 @@
 //! A pool of workers that takes its jobs through the local socket.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::calls::{Claim, ClosePool, DeliveryNumber, LentJob, PoolSpec, ReclaimJobs, TakeJob, WatchJobs};
 use super::delivery::IpcDelivery;
 use crate::clock::{Clock, SystemClock};
-use crate::collections::HashSet;
+use crate::collections::{HashSet, SharedSort, SortedMap};
 use crate::error::{ErrorKind, Result};
 use crate::ipc::{CallId, Client, SessionHook};
 use crate::queue::gate::PoolGate;
@@ -37,7 +36,7 @@ struct PoolState {
     /// The requests for a job that have no response yet.
     takes: HashSet<CallId>,
     /// The deliveries whose ends the owner has not answered.
-    jobs: BTreeMap<DeliveryNumber, RunningJob>,
+    jobs: SortedMap<DeliveryNumber, RunningJob>,
     /// The request that waits for a change of their standings.
     watch: Option<CallId>,
     ends_in_flight: usize,
@@ -302,7 +301,7 @@ impl SessionHook for IpcPool {
             ..claim.clone()
         };
         let mut claims: Vec<_> = state.jobs.values().map(renewed).collect();
-        claims.sort_unstable_by_key(|claim| (claim.location, claim.is_lost)); // the owner reads their records in this order
+        claims.shared_sort_by_key(|claim| (claim.location, claim.is_lost)); // the owner reads their records in this order
         claims.chunks(CLAIMS_PER_REQUEST).for_each(|claims| self.send_claims(claims.to_vec()));
         match (claims.is_empty(), state.is_released) {
             (true, true) => {}

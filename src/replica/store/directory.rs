@@ -1,12 +1,12 @@
 //! A replica in a directory. Each object is a file, which gets its name by a hard link, because that never replaces another.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use super::{Access, Store, TEMPORARY_SUFFIX, Transfer, none_if};
+use crate::collections::SortedSet;
 use crate::random::random_u64;
 use crate::replica::format::Kind;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -20,7 +20,7 @@ pub(super) struct DirectoryStore {
     /// Whether the root has had claims. If they disappear, its volume is probably no longer mounted.
     has_had_claims: AtomicBool,
     /// The subdirectories whose names are known to be durable.
-    durable: Mutex<BTreeSet<PathBuf>>,
+    durable: Mutex<SortedSet<PathBuf>>,
 }
 
 impl DirectoryStore {

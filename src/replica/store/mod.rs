@@ -19,6 +19,7 @@ use super::format::{Epoch, HEADER_LEN, Header, Kind, ObjectId, ObjectRef, decode
 use super::{ReplicaFailure, replica_error};
 use crate::cap::Cap;
 use crate::clock::Stopwatch;
+use crate::collections::SharedSort;
 use crate::config::{BrokerConfig, ReplicaLocation};
 use crate::error::{Error, Result};
 use crate::ipc::Wire;
@@ -285,7 +286,7 @@ impl Objects {
             listing.objects.extend(ObjectId::parse(kind, epoch, &name).map(|id| (id, len)));
             listing.temporary.extend(name.ends_with(TEMPORARY_SUFFIX).then(|| format!("{directory}/{name}")));
         }
-        listing.objects.sort_unstable();
+        listing.objects.shared_sort();
         Ok(listing)
     }
 
@@ -293,7 +294,7 @@ impl Objects {
     pub(super) fn list_epochs(&self) -> Result<Vec<Epoch>> {
         let names = self.request(("list", "the top", 0), |store, _, _| store.list_directories())?;
         let mut epochs: Vec<_> = names.iter().filter_map(|name| parse_epoch(name)).collect();
-        epochs.sort_unstable();
+        epochs.shared_sort();
         Ok(epochs)
     }
 

@@ -1,11 +1,11 @@
 //! A store that does not repeat the requests of an earlier process, so that a long sweep continues where that has ended.
 
-use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use bytes::Bytes;
 
 use super::{Store, Transfer};
+use crate::collections::SortedMap;
 use crate::ipc::{Decoder, Wire, encode};
 use crate::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(in crate::replica) type SaveAnswer = Box<dyn Fn(&[u8]) + Send + Sync>;
 
 pub(super) struct RememberingStore {
     store: Arc<dyn Store>,
-    answers: BTreeMap<String, Bytes>,
+    answers: SortedMap<String, Bytes>,
     save: SaveAnswer,
 }
 

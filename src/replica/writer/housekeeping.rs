@@ -4,7 +4,6 @@
 //! - A *round* moves the bytes of increments, and of small or mostly dead packs, into new packs. A manifest follows it.
 //! - A *sweep* verifies the kept points, and deletes the objects that they do not need.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::packing::{MovedBytes, PackNames, read_moved_bytes};
@@ -14,6 +13,7 @@ use super::sweep::{SweepOutcome, find_missing, is_interruption, run_sweep};
 use super::uploads::Uploads;
 use crate::broker::with_image;
 use crate::cap::Cap;
+use crate::collections::{SharedSort, SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::format::{Epoch, HEADER_LEN, INCREMENTS_MAX, Kind, ObjectId, ObjectRef};
 use crate::replica::knowledge::{Knowledge, Move, Note};
@@ -55,9 +55,9 @@ pub(super) struct Housekeeping {
     needs_check: bool,
     check_error: Option<Error>,
     sampled_at: Instant,
-    check: Option<Job<BTreeSet<ObjectId>>>,
+    check: Option<Job<SortedSet<ObjectId>>>,
     /// The objects that the running round empties.
-    round: Option<BTreeSet<ObjectId>>,
+    round: Option<SortedSet<ObjectId>>,
     pack: Option<(ObjectId, Job<UploadedPack>)>,
     last_pack_at: Instant,
     failed_at: Option<Instant>,
@@ -71,7 +71,7 @@ pub(super) struct Housekeeping {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     /// The objects that are missing or damaged.
-    pub(super) lost: BTreeSet<ObjectId>,
+    pub(super) lost: SortedSet<ObjectId>,
     pub(super) has_finished_round: bool,
     /// The outcome of a sweep, which is `None` if that has failed.
     pub(super) sweep: Option<Option<SweepOutcome>>,
@@ -187,7 +187,7 @@ impl Housekeeping {
         let sources = || known.contents().extents().map(|extent| extent.source);
         let chain = known.chain().into_iter().flat_map(|chain| chain.increments().take(1).chain([chain.manifest]));
         let ids = chain.chain(sources().min()).chain(sources().filter(|id| id.kind == Kind::Pack).max());
-        let (ids, objects) = (Vec::from_iter(ids.collect::<BTreeSet<_>>()), &shared.urgent_objects);
+        let (ids, objects) = (Vec::from_iter(ids.collect::<SortedSet<_>>()), &shared.urgent_objects);
         let found = map_in_parallel(&ids, objects.parallelism(), |id| objects.exists(*id))?;
         (self.sampled_at, self.needs_check) = (now, found.contains(&false));
         Ok(self.needs_check)
@@ -219,7 +219,7 @@ impl Housekeeping {
                 Err(error) if *error.kind() == ErrorKind::Closed => {}
                 Err(error) => shared.record_error(error),
             }
-            findings.lost.extend(result.iter().flat_map(|outcome| &outcome.lost));
+            findings.lost.extend(result.iter().flat_map(|outcome| &outcome.lost).copied());
             findings.sweep = Some(result.ok());
         }
     }
@@ -284,7 +284,7 @@ impl Housekeeping {
 fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
     let loose: Vec<_> =
         known.contents().extents().map(|it| it.source).filter(|it| it.kind == Kind::Increment).collect();
-    let (extents, increments) = (loose.len(), BTreeSet::from_iter(loose).len());
+    let (extents, increments) = (loose.len(), SortedSet::from_iter(loose).len());
     known.marks().round_due.is_some_and(|due| due <= epoch)
         || LOOSE_EXTENTS_MAX <= extents
         || INCREMENTS_MAX.get() * 4 / 5 <= increments
@@ -293,12 +293,12 @@ fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
 
 /// Returns all increments, and some mostly dead and small packs. A small pack is merged only with at least half as many bytes, so
 /// each byte moves a logarithmic number of times.
-fn sources_to_empty(known: &Knowledge, pack_bytes: u64) -> BTreeSet<ObjectId> {
-    let mut live = BTreeMap::<ObjectId, u64>::new();
+fn sources_to_empty(known: &Knowledge, pack_bytes: u64) -> SortedSet<ObjectId> {
+    let mut live = SortedMap::<ObjectId, u64>::new();
     known.contents().extents().for_each(|extent| *live.entry(extent.source).or_default() += u64::from(extent.len));
     let mut by_size: Vec<_> = live.into_iter().collect();
-    by_size.sort_by_key(|(id, live)| (id.kind == Kind::Pack, *live));
-    let (mut chosen, mut smaller, mut sum, mut merged) = (BTreeSet::new(), Vec::new(), 0, 0);
+    by_size.shared_sort_by_key(|(id, live)| (id.kind == Kind::Pack, *live));
+    let (mut chosen, mut smaller, mut sum, mut merged) = (SortedSet::new(), Vec::new(), 0, 0);
     for (id, live) in by_size {
         let is_mostly_dead = known.source(id).is_some_and(|pack| 2 * live + (HEADER_LEN as u64) < u64::from(pack.len));
         if id.kind == Kind::Increment || is_mostly_dead {

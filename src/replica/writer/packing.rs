@@ -1,7 +1,5 @@
 //! Filling packs from the segments of a cut: with the bytes that the replica lacks, or with those that move out of other objects.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -9,6 +7,7 @@ use super::shared::Shared;
 use super::state::State;
 use super::uploads::{Tail, Uploads};
 use crate::cap::Cap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, Result};
 use crate::log::CutSegment;
 use crate::record;
@@ -56,7 +55,7 @@ pub(super) fn upload_new_bytes(
     (state, uploads, names): (&mut State, &Uploads, &mut PackNames),
     image: &DirectoryImage,
     point: ObjectId,
-) -> Result<(Vec<u8>, BTreeMap<SegmentName, Tail>)> {
+) -> Result<(Vec<u8>, SortedMap<SegmentName, Tail>)> {
     let (known, mut work) = (state.knowledge(), Vec::new());
     for (partition, log) in &image.logs {
         for segment in log.cut.list_segments() {
@@ -71,7 +70,7 @@ pub(super) fn upload_new_bytes(
     }
     let bytes_left = work.iter().map(|work| work.segment.len.saturating_sub(work.from.1) as usize).sum();
     let mut packer = Packer { shared, state, names, bytes: Vec::new(), room: 0, parts: Vec::new(), bytes_left };
-    let (mut tails, mut buffer) = (BTreeMap::new(), Vec::new());
+    let (mut tails, mut buffer) = (SortedMap::new(), Vec::new());
     for work in &work {
         let txn_index = packer.add_segment(work, &mut buffer)?;
         tails.insert((work.partition.clone(), work.segment.base()), Tail { txn_index, inline: None });
@@ -189,7 +188,7 @@ pub(super) fn read_moved_bytes(
     shared: &Shared,
     (known, uploads, names): (&Knowledge, &Uploads, &mut PackNames),
     image: &DirectoryImage,
-    sources: &BTreeSet<ObjectId>,
+    sources: &SortedSet<ObjectId>,
     reading: &mut Option<ObjectId>,
 ) -> Result<Option<MovedBytes>> {
     let (id, len_max) = (names.peek(), HEADER_LEN + shared.objects.pack_bytes());

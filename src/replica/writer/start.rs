@@ -1,13 +1,12 @@
 //! The way from what the directory knows to a claimed epoch.
 
-use std::collections::BTreeMap;
-
 use uuid::Uuid;
 
 use super::shared::Shared;
 use super::state::State;
 use super::uploads::Uploads;
 use crate::broker::with_image;
+use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::replica::claims::{Chain, Identity, Newest, fenced_error};
 use crate::replica::contents::{ChainContents, read_increments};
@@ -17,7 +16,7 @@ use crate::replica::separate_damage;
 use crate::types::Offset;
 
 /// The ends of logs by topic id and partition.
-pub(super) type LogEnds = BTreeMap<(Uuid, i32), Offset>;
+pub(super) type LogEnds = SortedMap<(Uuid, i32), Offset>;
 
 /// An epoch that has just been claimed. The state has the point that it continues.
 #[derive(Debug)]

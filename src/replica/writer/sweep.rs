@@ -1,9 +1,9 @@
 //! Checking the objects of a replica, and deleting those that no kept point needs.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::shared::Shared;
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::BrokerConfig;
 use crate::entries::REPLICA_SWEEP_FILE;
 use crate::error::{Error, ErrorKind, Result};
@@ -56,7 +56,7 @@ impl Retention {
 pub(super) struct SweepOutcome {
     pub(super) damaged_objects: usize,
     /// The missing or damaged objects that can have segment bytes.
-    pub(super) lost: BTreeSet<ObjectId>,
+    pub(super) lost: SortedSet<ObjectId>,
     /// Whether the sweep's own manifest is damaged.
     pub(super) needs_manifest: bool,
     /// When another sweep can first delete a state that no later point repeats.
@@ -64,10 +64,10 @@ pub(super) struct SweepOutcome {
 }
 
 /// Returns those of `needed` that the store lacks, or has with another length.
-pub(super) fn find_missing(objects: &Objects, needed: &[ObjectRef]) -> Result<BTreeSet<ObjectId>> {
-    let mut by_directory = BTreeMap::<_, Vec<_>>::new();
+pub(super) fn find_missing(objects: &Objects, needed: &[ObjectRef]) -> Result<SortedSet<ObjectId>> {
+    let mut by_directory = SortedMap::<_, Vec<_>>::new();
     needed.iter().for_each(|object| by_directory.entry((object.id.epoch, object.id.kind)).or_default().push(*object));
-    let (directories, mut missing) = (Vec::from_iter(by_directory.into_iter().rev()), BTreeSet::new());
+    let (directories, mut missing) = (Vec::from_iter(by_directory.into_iter().rev()), SortedSet::new());
     for directories in directories.chunks(CHECKED_DIRECTORIES) {
         let found = map_in_parallel(directories, objects.parallelism(), |((epoch, kind), needed)| {
             let listed = objects.list(*kind, *epoch, needed.first().and_then(|first| first.id.previous()))?.objects;
@@ -131,14 +131,14 @@ fn check_and_delete(shared: &Shared, objects: &Objects, sweep: Sweep, claim: (Ep
         let count = history.damage.len();
         tracing::error!("{first}; {count} objects are affected, and `thalweg replica verify` lists them");
     }
-    let needed: BTreeSet<_> = history.needed().into_iter().map(|object| object.id).collect();
+    let needed: SortedSet<_> = history.needed().into_iter().map(|object| object.id).collect();
     // Nothing shows which objects a damaged point needs, and an operator may be able to put it back.
     let is_complete = history.damage.keys().all(|id| needed.contains(id));
     let is_old = |id: &&ObjectId| **id < if id.kind == Kind::Pack { next_pack } else { manifest };
     let unneeded = history.listed.keys().filter(is_old).filter(|id| is_complete && !needed.contains(id));
     check_claim(&shared.objects, claim.0, claim.1)?;
     objects.delete(&unneeded.map(ToString::to_string).chain(history.temporary.iter().cloned()).collect::<Vec<_>>())?;
-    let in_use: BTreeSet<_> = needed.iter().map(|id| id.epoch).collect();
+    let in_use: SortedSet<_> = needed.iter().map(|id| id.epoch).collect();
     let emptied = history.epochs.iter().filter(|old| **old < manifest.epoch && !in_use.contains(old));
     emptied.for_each(|old| objects.remove_if_empty(*old));
 

@@ -1,10 +1,9 @@
 //! Which local segments continue those of the replica, and how the next point differs from the newest one.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::shared::Shared;
 use super::state::State;
 use crate::cap::Cap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::entries::WALL_CLOCK_FILE;
 use crate::error::Result;
 use crate::log::{CutSegment, LogMetadata, SegmentId};
@@ -22,7 +21,7 @@ const REPEATED_SNAPSHOT_BYTES: Cap<usize> = Cap::new(512, 0);
 #[derive(Debug)]
 pub(super) struct Uploads {
     /// The segments of the last image that was [followed](Uploads::follow).
-    segments: BTreeMap<TopicPartition, BTreeMap<Offset, LocalSegment>>,
+    segments: SortedMap<TopicPartition, SortedMap<Offset, LocalSegment>>,
     /// Whether this directory wrote the newest point, so that its segments need no full comparison.
     is_own_history: bool,
 }
@@ -45,7 +44,7 @@ pub(super) struct Tail {
 impl Uploads {
     pub(super) fn new(known: &Knowledge, identity: Identity) -> Self {
         let is_own = known.base().is_restored || known.base().newest.is_some_and(|it| it.writer == identity.writer);
-        Uploads { segments: BTreeMap::new(), is_own_history: is_own }
+        Uploads { segments: SortedMap::new(), is_own_history: is_own }
     }
 
     /// Compares the new and rewritten segments of `image` with the replica, and drops the staged bytes that continue none. Returns a
@@ -109,7 +108,7 @@ impl Uploads {
 
     /// Records that the image that was followed last is now the newest point.
     pub(super) fn mark_published(&mut self) {
-        self.segments.values_mut().flat_map(BTreeMap::values_mut).for_each(|segment| segment.is_published = true);
+        self.segments.values_mut().flat_map(SortedMap::values_mut).for_each(|segment| segment.is_published = true);
         self.is_own_history = true;
     }
 
@@ -119,7 +118,7 @@ impl Uploads {
         &self,
         known: &Knowledge,
         image: &DirectoryImage,
-        mut tails: BTreeMap<SegmentName, Tail>,
+        mut tails: SortedMap<SegmentName, Tail>,
         is_manifest: bool,
     ) -> (Changes, u64) {
         let (old, mut changes, mut gap) = (known.contents(), Changes::default(), 0_u64);
@@ -151,7 +150,7 @@ impl Uploads {
                 changes.logs.push(LogChange { partition, topic_id, metadata, removed_segments, segments });
             }
         }
-        let names: BTreeSet<_> = old.files.keys().chain(image.files.keys()).collect();
+        let names: SortedSet<_> = old.files.keys().chain(image.files.keys()).collect();
         let changed = names.into_iter().filter(|name| old.files.get(*name) != image.files.get(*name));
         changes.files = changed.map(|name| (name.clone(), image.files.get(name).cloned())).collect();
         // That file changes while the broker is idle.

@@ -14,6 +14,7 @@ use apache_avro::schema::{
 
 use super::defaults::default_bytes;
 use super::schema::AvroSchema;
+use crate::collections::SharedSort;
 
 /// The steps that convert a value from a writer schema to a reader schema.
 #[derive(Debug)]
@@ -248,7 +249,7 @@ impl SchemaResolver {
             let same_name = written.name() == read.name();
             order.push((!(same_type && same_name), !same_type, index, variant));
         }
-        order.sort_by_key(|(other_name, other_type, index, _)| (*other_name, *other_type, *index));
+        order.shared_sort_by_key(|(other_name, other_type, index, _)| (*other_name, *other_type, *index));
         let mut reasons = Vec::new();
         for (.., index, variant) in order {
             let partial_incompatibility = self.incompatibility_of_some_values.clone();

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use super::files::{self, AllowedFileReaders};
+use crate::collections::SharedSort;
 use crate::topic::check_topic_name;
 
 /// Kafka's ACL operations, with their protocol codes.
@@ -130,7 +131,7 @@ impl AclRules {
     /// Returns the bindings of all rules, sorted by resource and without duplicates.
     pub(super) fn bindings(&self) -> Vec<AclBinding> {
         let mut bindings: Vec<_> = self.0.iter().flat_map(AclRule::bindings).collect();
-        bindings.sort_unstable();
+        bindings.shared_sort();
         bindings.dedup();
         bindings
     }

@@ -4,7 +4,6 @@
 //! USER MECHANISM ITERATIONS SALT STORED-KEY SERVER-KEY
 //! ```
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::num::NonZeroU32;
@@ -15,6 +14,7 @@ use ring::{digest, hmac, pbkdf2};
 use uuid::Uuid;
 
 use super::files::{self, AllowedFileReaders};
+use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::sync::OnceLock;
 
@@ -82,7 +82,7 @@ impl Credential {
 
 /// The credentials of each user in the file.
 #[derive(Default)]
-pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<ScramHash, Credential>>);
+pub(in crate::server) struct Users(SortedMap<String, SortedMap<ScramHash, Credential>>);
 
 impl Users {
     pub(super) fn read(path: &Path) -> Result<Self> {

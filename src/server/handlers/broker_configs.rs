@@ -1,7 +1,6 @@
 //! The settings that `DescribeConfigs` reports for the broker.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, ServerConfig};
 
 /// Topic keys, each with the key of Kafka's broker that holds its default.
@@ -54,8 +53,8 @@ const FIXED_SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// Returns the settings of a broker and its server, with the topic defaults under the keys of Kafka's broker.
-pub(super) fn broker_settings(broker: &BrokerConfig, server: &ServerConfig) -> BTreeMap<&'static str, String> {
-    let topic = BTreeMap::from_iter(server.get_topic_defaults().to_properties());
+pub(super) fn broker_settings(broker: &BrokerConfig, server: &ServerConfig) -> SortedMap<&'static str, String> {
+    let topic = SortedMap::from_iter(server.get_topic_defaults().to_properties());
     let fixed = FIXED_SETTINGS.iter().map(|(key, value)| (*key, (*value).to_owned()));
     let defaults = TOPIC_DEFAULT_KEYS.iter().filter_map(|(key, alias)| Some((*alias, topic.get(key)?.clone())));
     let times = COARSE_TIME_KEYS.iter().filter_map(|(key, alias, unit)| {

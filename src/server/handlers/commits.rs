@@ -1,12 +1,13 @@
 //! Handlers for committed offsets: `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use super::members::member_identity;
 use super::metadata::{TopicLookup, find_topic};
 use super::offsets::find_partition;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::client_types::OffsetAndMetadata;
+use crate::collections::SortedSet;
 use crate::error::ErrorKind;
 use crate::group::GroupError;
 use crate::server::access::{Operation, Resource};
@@ -226,7 +227,7 @@ fn requested_partitions(client: &Client, requested: &wire::OffsetFetchRequestGro
         let name: Arc<str> = topic.name.as_str().chars().take(255).collect::<String>().into();
         topic.partition_indexes.iter().map(move |number| TopicPartition::new(Arc::clone(&name), *number))
     });
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     named.filter(|partition| seen.insert(partition.clone())).collect()
 }
 

@@ -3,11 +3,10 @@
 //! A topic stores a value for every key. A value is reported as set for the topic if it was given explicitly, or if it
 //! differs from the server's default, as in topics that an older release created.
 
-use std::collections::BTreeMap;
-
 use super::broker_configs::broker_settings;
 use super::group_configs;
 use super::metadata::{find_topic, visible_topic_names};
+use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, ServerConfig, TopicConfig};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -57,7 +56,7 @@ const TOPIC_LIST_KEYS: [&str; 3] =
 /// A topic's explicit settings can grow to this length even if `store.max.bytes` is reached.
 const SHORT_SETTINGS_BYTES: usize = 1024;
 
-type Settings<'a> = BTreeMap<&'a str, String>;
+type Settings<'a> = SortedMap<&'a str, String>;
 
 pub(super) fn describe_configs(
     client: &Client,

@@ -1,13 +1,12 @@
 //! Handlers for the consumer group protocol, in which the coordinator assigns the partitions (KIP-848).
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 use super::members::{check_member_metadata_size, leaving_member};
 use super::metadata::find_topic_by_id;
 use super::share_groups::in_millis;
 use super::{duration_from_millis, to_optional_string};
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::TopicIdPartition;
 use crate::group::wire::{ConsumerHeartbeat, ConsumerMemberDescription, GroupMembership};
 use crate::server::access::{Operation, Resource};
@@ -116,9 +115,9 @@ fn to_coordinator_heartbeat(client: &Client, header: &RequestHeader, requested: 
 /// match other topics.
 fn group_partitions_by_topic(
     client: &Client,
-    partitions: &BTreeSet<TopicIdPartition>,
+    partitions: &SortedSet<TopicIdPartition>,
 ) -> impl Iterator<Item = (KafkaUuid, KafkaString, Vec<i32>)> {
-    let mut topics = BTreeMap::<_, Vec<_>>::new();
+    let mut topics = SortedMap::<_, Vec<_>>::new();
     for one in partitions {
         topics.entry(one.topic_id).or_default().push(one.partition);
     }

@@ -1,8 +1,7 @@
 //! Group configurations. Only share groups have settings.
 
-use std::collections::BTreeMap;
-
 use super::configs::{DEFAULT_CONFIG_SOURCE, DELETE, SET};
+use crate::collections::SortedMap;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
@@ -35,7 +34,7 @@ pub(super) fn alter(
     validate_only: bool,
 ) -> Result<(), ApiError> {
     client.authorize(Operation::AlterConfigs, Resource::Group(group))?;
-    let mut changes = BTreeMap::new();
+    let mut changes = SortedMap::new();
     for AlterableConfig { name, config_operation, value, .. } in requested {
         let value = match (*config_operation, value) {
             (DELETE, _) => None,

@@ -2,6 +2,7 @@
 
 use super::cluster::node_id_host_and_port;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
+use crate::collections::{SharedSort, SortedSet};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -43,7 +44,7 @@ pub(super) fn visible_topic_names(client: &Client) -> Vec<Arc<str>> {
     let mut names: Vec<_> = topics.all().iter().map(|topic| Arc::clone(topic.name())).collect();
     names.extend(topics.unreadable().into_iter().map(|(name, _)| Arc::from(name)));
     names.retain(|name| client.can_see_topic(name));
-    names.sort();
+    names.shared_sort();
     names
 }
 
@@ -169,7 +170,7 @@ pub(super) fn describe_topic_partitions(
     request: wire::DescribeTopicPartitionsRequestData,
 ) -> Result<wire::DescribeTopicPartitionsResponseData, Disconnect> {
     check_item_count([request.topics.len()])?;
-    let mut names: std::collections::BTreeSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+    let mut names: SortedSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
     if names.is_empty() {
         names.extend(visible_topic_names(client).iter().map(ToString::to_string));
     }

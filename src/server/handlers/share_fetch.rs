@@ -3,7 +3,6 @@
 //! A fetch responds as soon as a record is available, regardless of `min_bytes`. The response to acknowledgements waits
 //! until they are durable.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
@@ -15,6 +14,7 @@ use uuid::Uuid;
 use super::metadata::find_topic_by_id;
 use super::share_groups::{in_millis, member_key};
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis};
+use crate::collections::SortedMap;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::share_acknowledge_response as acknowledged;
@@ -55,7 +55,7 @@ struct ShareRequest {
     member: Option<KafkaString>,
     epoch: i32,
     is_renew_ack: bool,
-    acknowledgements_by_partition: BTreeMap<Key, Vec<Acknowledgement>>,
+    acknowledgements_by_partition: SortedMap<Key, Vec<Acknowledgement>>,
     forgotten_partitions: Vec<Key>,
     /// For `ShareFetch`: the limits on acquired records, and the maximum wait.
     fetch_limits_and_max_wait: Option<(ShareFetchLimits, Duration)>,
@@ -64,7 +64,7 @@ struct ShareRequest {
 /// A request whose acknowledgements have been appended to the log, but may not be durable yet.
 struct PendingShareRequest {
     session: Arc<ShareSession>,
-    partition_responses: BTreeMap<Key, SharePartitionResponse>,
+    partition_responses: SortedMap<Key, SharePartitionResponse>,
     acks: Vec<(Key, ShareAck)>,
     fetch_limits_and_max_wait: Option<(ShareFetchLimits, Duration)>,
 }
@@ -108,7 +108,7 @@ pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<R
 macro_rules! share_request {
     ($request:ident) => {{
         check_item_count($request.topics.iter().map(|topic| topic.partitions.len()))?;
-        let mut named = BTreeMap::<_, Vec<_>>::new();
+        let mut named = SortedMap::<_, Vec<_>>::new();
         for topic in $request.topics {
             for partition in topic.partitions {
                 let acknowledgements = partition.acknowledgement_batches.into_iter().map(|batch| Acknowledgement {
@@ -148,7 +148,7 @@ fn parse_fetch(request: wire::ShareFetchRequestData) -> Result<ShareRequest, Dis
 
 fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<PendingShareRequest, ApiError> {
     let session = find_session(client, &request)?;
-    let (mut parts, mut acks) = (BTreeMap::<_, SharePartitionResponse>::new(), Vec::new());
+    let (mut parts, mut acks) = (SortedMap::<_, SharePartitionResponse>::new(), Vec::new());
     for (key, acknowledgements) in request.acknowledgements_by_partition {
         let part = parts.entry(key).or_default();
         // Add the partition to the share session even if the ACLs currently deny access. A client lists a partition

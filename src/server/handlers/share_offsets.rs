@@ -1,8 +1,7 @@
 //! Handlers that describe, alter and delete the offsets of share groups (KIP-932, KIP-1226).
 
-use std::collections::BTreeMap;
-
 use super::metadata::{find_topic, latest_leader_epoch};
+use crate::collections::SortedMap;
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -44,9 +43,9 @@ fn describe(
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.partitions,
     };
-    let known: BTreeMap<_, _> =
+    let known: SortedMap<_, _> =
         known.iter().map(|one| ((one.partition.topic(), one.partition.partition()), one)).collect();
-    let mut selected = BTreeMap::<_, Vec<i32>>::new();
+    let mut selected = SortedMap::<_, Vec<i32>>::new();
     for topic in requested.topics.iter().flatten() {
         selected.entry(topic.topic_name.as_str()).or_default().extend(&topic.partitions);
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::topic::redrive_tracking_group_id;
 use super::writer::{DeadLetterWriterGuard, HEADER_PREFIX};
 use crate::cap::Cap;
+use crate::collections::SharedSort;
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
@@ -235,7 +236,7 @@ impl SharePartition {
 
 /// Converts disjoint, inclusive ranges of finished offsets to sorted and merged `Acknowledged` state ranges.
 fn acknowledged_ranges(mut offset_runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
-    offset_runs.sort_unstable();
+    offset_runs.shared_sort();
     let acknowledged = |(first, last)| StateRange::new(first, last, RecordState::Acknowledged, 0);
     merge_adjacent(offset_runs.into_iter().map(acknowledged).collect())
 }

@@ -3,10 +3,9 @@
 //! A queue can have millions of them, so the index by time does not list each one. It divides the offsets into sections of a few
 //! dozen runs, and lists the earliest run of each.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::runs::{DelayedOffsetRun, DueTime};
 use crate::cap::Cap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::share::run_map::OffsetRunMap;
 use crate::types::Offset;
 
@@ -17,9 +16,9 @@ const SECTION_RUNS: Cap<usize> = Cap::new(48, 2);
 pub(super) struct DelayedRuns {
     runs: OffsetRunMap<DelayedOffsetRun>,
     /// The sections by their lowest offset. A run belongs to the section of its first offset.
-    sections: BTreeMap<Offset, Section>,
+    sections: SortedMap<Offset, Section>,
     /// The [`earliest`](Section::earliest) run of each section.
-    earliest_runs: BTreeSet<(DueTime, Offset)>,
+    earliest_runs: SortedSet<(DueTime, Offset)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +71,7 @@ impl DelayedRuns {
     }
 
     fn index(&mut self, run: (DueTime, Offset)) {
-        let Some((&start, section)) = self.sections.range_mut(..=run.1).next_back() else {
+        let Some((&start, section)) = self.sections.floor_mut(&run.1) else {
             return self.add_section(Offset::MIN, Section { earliest: run, run_count: 1 });
         };
         section.run_count += 1;
@@ -86,7 +85,7 @@ impl DelayedRuns {
     }
 
     fn unindex(&mut self, first: Offset) {
-        match self.sections.range_mut(..=first).next_back() {
+        match self.sections.floor_mut(&first) {
             Some((&start, section)) if section.earliest.1 == first => self.rebuild_section(start),
             Some((_, section)) => section.run_count = section.run_count.saturating_sub(1),
             None => {}

@@ -20,7 +20,6 @@ mod summary;
 mod waits;
 mod withdrawn;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 pub(super) use self::change::{StateAfterDelivery, StateChange};
@@ -37,6 +36,7 @@ pub(crate) use self::withdrawn::RecordProgress;
 use super::run_map::OffsetRunMap;
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
+use crate::collections::{SharedSort, SortedSet};
 use crate::types::{Offset, Timestamp};
 pub(crate) use summary::{DeliveryStage, UnfinishedOffsets};
 
@@ -78,7 +78,7 @@ pub(super) struct InFlightRecords {
     acquired: OffsetRunMap<AcquiredOffsetRun>,
     /// The lock expiry time and first offset of each range of acquired records, earliest first. A range is not listed
     /// while a change of its state is being written to the share state log.
-    lock_expiries: BTreeSet<(Micros, Offset)>,
+    lock_expiries: SortedSet<(Micros, Offset)>,
     archiving: OffsetRunMap<ArchivingOffsetRun>,
     key_ordering: PerKeyOrdering,
     annotations: AnnotationMap,
@@ -263,7 +263,7 @@ impl InFlightRecords {
             return false;
         }
         let mut heads = self.key_ordering.finish_range_and_unblock_next(first, last);
-        heads.sort_unstable();
+        heads.shared_sort();
         self.due_retries_and_unblocked.push_unblocked(heads, self.log_end)
     }
 
@@ -341,7 +341,7 @@ impl InFlightRecords {
         let mut ranges = Vec::new();
         in_each_state!(self, list_ranges(&offsets, &mut ranges));
         ranges.extend(Some(self.end.max(offsets.start)..offsets.end).filter(|range| !range.is_empty()));
-        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.shared_sort_by_key(|range| range.start);
         ranges.dedup_by(|next, range| (range.end == next.start).then(|| range.end = next.end).is_some());
         ranges
     }

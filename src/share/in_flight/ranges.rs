@@ -6,6 +6,7 @@ use super::delayed::DelayedRuns;
 use super::lent::LENT;
 use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{DeliveryRange, DeliveryTime, InFlightRecords, Micros, StateAfterDelivery, StateChange};
+use crate::collections::SharedSort;
 use crate::share::run_map::OffsetRunMap;
 use crate::share::state::annotations::AnnotationMap;
 use crate::share::state::record::{RecordState, StateRange};
@@ -57,7 +58,7 @@ impl InFlightRecords {
     pub(in crate::share) fn ranges_of_changes(changes: &[StateChange], start: Offset) -> Vec<StateRange> {
         let mut ranges: Vec<_> =
             changes.iter().map(StateChange::as_state_range).filter(|range| start <= range.last).collect();
-        ranges.sort_unstable_by_key(|range| range.first);
+        ranges.shared_sort_by_key(|range| range.first);
         merge_adjacent(ranges)
     }
 
@@ -86,7 +87,7 @@ impl InFlightRecords {
         let dead =
             dead.map(|(first, dead)| StateRange::new(first, dead.last, RecordState::Archiving, dead.delivery_count));
         let mut unfinished: Vec<_> = free.chain(waiting).chain(ready).chain(blocked).chain(held).chain(dead).collect();
-        unfinished.sort_unstable_by_key(|range| range.first);
+        unfinished.shared_sort_by_key(|range| range.first);
         let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), offsets.start);
         let done = |first, last| StateRange::new(first, last, RecordState::Acknowledged, 0);
         for range in unfinished {

@@ -1,6 +1,7 @@
 //! A compact copy of the unfinished offsets of a share-partition, for listings.
 
 use super::{AcquiredOffsetRun, InFlightRecords};
+use crate::collections::SharedSort;
 use crate::types::Offset;
 
 /// How far an unfinished record has come.
@@ -40,7 +41,7 @@ impl UnfinishedOffsets {
 
     /// Returns a function that finds the first of these offsets at or after its argument, or `Offset::MAX`.
     pub(crate) fn into_finder(mut self) -> impl Fn(Offset) -> Offset {
-        self.runs.sort_unstable_by_key(|run| run.0);
+        self.runs.shared_sort_by_key(|run| run.0);
         move |from| {
             self.runs.get(self.runs.partition_point(|run| run.1 < from)).map_or(Offset::MAX, |run| run.0.max(from))
         }
@@ -66,7 +67,7 @@ impl UnfinishedOffsets {
         before: Offset,
     ) -> impl DoubleEndedIterator<Item = Offset> {
         self.runs.retain(|run| run.2 == stage && after < run.1 && run.0 < before);
-        self.runs.sort_unstable_by_key(|run| run.0);
+        self.runs.shared_sort_by_key(|run| run.0);
         self.runs.into_iter().flat_map(move |(first, last, _)| first.max(after + 1)..=last.min(before - 1))
     }
 }

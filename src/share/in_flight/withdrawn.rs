@@ -3,10 +3,9 @@
 //! A withdrawn record is archived at once if it waits below the end offset. Otherwise it is archived when its delivery
 //! ends without success, or when it would be delivered next. The state log does not store the mark.
 
-use std::collections::BTreeSet;
-
 use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
 use super::{DeliveryRange, DeliveryTime, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
+use crate::collections::SortedSet;
 use crate::share::attempts::AttemptLimit;
 use crate::share::run_map::{OffsetRunMap, ValueRun};
 use crate::share::settings::rules::GroupRules;
@@ -18,7 +17,7 @@ pub(super) struct RecordMarks {
     /// The value says whether the handlers that are running these records are asked to stop.
     withdrawn: OffsetRunMap<ValueRun<bool>>,
     /// The records that were delayed without a delivery, because another job had to end first.
-    deferred: BTreeSet<Offset>,
+    deferred: SortedSet<Offset>,
     /// The delivery limits that jobs have of their own. They are read from the records before they matter.
     delivery_limits: OffsetRunMap<ValueRun<i16>>,
 }

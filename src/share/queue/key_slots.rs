@@ -1,8 +1,7 @@
 //! Which priority gets the next free slot of a record key. It uses no lock, clock or I/O.
 
-use std::collections::BTreeMap;
-
 use super::JobLocation;
+use crate::collections::SortedMap;
 use crate::share::in_flight::Micros;
 
 /// A deferred job renews its claim whenever a worker looks at it. The claim of one that was cancelled or lacks workers must expire.
@@ -11,7 +10,7 @@ const CLAIM_MICROS: Micros = 1_000_000;
 /// For each key hash, the job of the highest priority that waits for a slot, and when its claim expires.
 #[derive(Debug, Default)]
 pub(in crate::share) struct KeySlots {
-    claims: BTreeMap<u64, (JobLocation, Micros)>,
+    claims: SortedMap<u64, (JobLocation, Micros)>,
     pruned_at: Micros,
 }
 

@@ -2,8 +2,7 @@
 //!
 //! The key of a record is a group id. Its value has all stored settings of the group, as lines of `key=value`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::log::Fetched;
@@ -14,7 +13,7 @@ use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, 
 use crate::types::{Durability, Offset};
 use crate::wait::WakeDeferringMutex;
 
-pub(in crate::share) type SettingsMap = BTreeMap<String, String>;
+pub(in crate::share) type SettingsMap = SortedMap<String, String>;
 
 /// The contents of the settings topic, which is read on demand.
 #[derive(Debug, Default)]
@@ -23,18 +22,18 @@ pub(in crate::share) struct StoredSettings {
     pub(in crate::share) alter_lock: Ranked<WakeDeferringMutex<()>, { LockRank::AlteringSettings as u8 }>,
     cache: LeafMutex<SettingsCache>,
     /// The groups whose last change is appended, but not known to be synced.
-    unsynced_groups: LeafMutex<BTreeSet<String>>,
+    unsynced_groups: LeafMutex<SortedSet<String>>,
 }
 
 /// The settings of each group, from the records of the settings topic that were read so far.
 #[derive(Debug, Default)]
 pub(in crate::share) struct SettingsCache {
     next_offset: Offset,
-    by_group: BTreeMap<String, String>,
+    by_group: SortedMap<String, String>,
     /// The groups whose settings name a dead-letter topic.
-    with_dead_letter_topic: BTreeSet<String>,
+    with_dead_letter_topic: SortedSet<String>,
     /// The groups whose settings a later, corrupt batch may have replaced.
-    doubtful: BTreeSet<String>,
+    doubtful: SortedSet<String>,
     /// The error for the first corrupt batch in the settings topic. Any group without readable settings may have had
     /// them in that batch.
     corruption: Option<Error>,

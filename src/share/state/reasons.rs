@@ -3,10 +3,11 @@
 //! The jobs of an outage fail for a few reasons, which often differ only in an id. A reason is therefore stored as the length of the
 //! start and of the end that it has in common with a *base*, and the bytes between them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::cap::Cap;
+use crate::collections::SortedMap;
 use crate::primitive::{Malformed, Reader, TooLong, Writer};
 use crate::record::{read_varlong, write_varlong};
 use crate::sync::Arc;
@@ -32,7 +33,7 @@ pub(super) struct Reason {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReasonTable {
     /// Each block has the reasons from its key to that of the next block, in order. None is empty.
-    blocks: BTreeMap<Offset, ReasonBlock>,
+    blocks: SortedMap<Offset, ReasonBlock>,
     recent: RecentReasons,
     size: Size,
 }
@@ -154,7 +155,9 @@ impl ReasonTable {
     /// Gives the reasons from `offset` on a block of their own, if they have one in common with earlier offsets.
     fn split_block_at(&mut self, offset: Offset) {
         let found = self.blocks.range(..offset).next_back().filter(|(_, block)| offset <= block.last);
-        let Some(mut head) = found.map(|(key, _)| *key).and_then(|key| self.blocks.remove_entry(&key)) else { return };
+        let Some(mut head) = found.map(|(key, _)| *key).and_then(|key| Some((key, self.blocks.remove(&key)?))) else {
+            return;
+        };
         let mut tail = (offset, head.1.clone());
         self.size.replace(head.1.size, Size::default());
         head.1.remove_range(offset, Offset::MAX);
@@ -215,8 +218,7 @@ impl ReasonTable {
 
     fn remove_range_of_some(&mut self, first: Offset, last: Offset) {
         let mut key_max = last;
-        while let Some((&key, block)) = self.blocks.range_mut(..=key_max).next_back().filter(|(_, it)| first <= it.last)
-        {
+        while let Some((&key, block)) = self.blocks.floor_mut(&key_max).filter(|(_, it)| first <= it.last) {
             let before = block.size;
             block.remove_range(first, last);
             let after = if block.entries.is_empty() { Size::default() } else { block.size };
@@ -422,7 +424,7 @@ mod tests {
             seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
             ((seed >> 33) % end).cast_signed()
         };
-        let (mut table, mut model) = (ReasonTable::default(), BTreeMap::new());
+        let (mut table, mut model) = (ReasonTable::default(), SortedMap::new());
         for _ in 0..4000 {
             let first = below(500);
             let last = first + if below(100) == 0 { below(150) } else { below(2) };

@@ -1,10 +1,9 @@
 //! The records that a share fetch returns to a remote member: unmodified log batches, and the acquired offset ranges
 //! within them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
+use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::share::partition::AcquiredRecords;
 use crate::share::partition::reader::consecutive_offset_runs;
@@ -15,9 +14,9 @@ use crate::types::Offset;
 #[derive(Debug, Default)]
 pub(crate) struct AcquiredBatches {
     /// The end offset (exclusive) and bytes of each batch, by base offset. Several deliveries can share a batch.
-    batches: BTreeMap<Offset, (Offset, Bytes)>,
+    batches: SortedMap<Offset, (Offset, Bytes)>,
     /// The last offset and delivery count of each acquired range, by first offset.
-    ranges: BTreeMap<Offset, (Offset, i16)>,
+    ranges: SortedMap<Offset, (Offset, i16)>,
     total_bytes: usize,
 }
 

@@ -1,6 +1,5 @@
 //! Heartbeat-based membership of share groups, following Kafka's `GroupMetadataManager.shareGroupHeartbeat`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use uuid::Uuid;
 
 use super::session::{MemberKey, SessionRegistry};
 use super::settings::HeartbeatTiming;
+use crate::collections::SortedMap;
 use crate::config::{AutoOffsetReset, ServerConfig};
 use crate::error::{Error, ErrorKind};
 use crate::group::GroupError;
@@ -40,7 +40,7 @@ pub(crate) struct RemoteMembers {
     /// The maximum number of remote members in a group (`group.share.max.size`).
     max_group_size: usize,
     /// The current members. This lock is never held during disk writes.
-    active_members: Ranked<Mutex<BTreeMap<MemberKey, ActiveMember>>, { LockRank::RemoteMembers as u8 }>,
+    active_members: Ranked<Mutex<SortedMap<MemberKey, ActiveMember>>, { LockRank::RemoteMembers as u8 }>,
     is_shutting_down: AtomicBool,
 }
 
@@ -57,7 +57,7 @@ struct ActiveMember {
 }
 
 /// The partition count of each assigned topic. A member is assigned all partitions of its topics.
-type PartitionCountByAssignedTopic = BTreeMap<Uuid, i32>;
+type PartitionCountByAssignedTopic = SortedMap<Uuid, i32>;
 
 /// The content of a `ShareGroupHeartbeat` request.
 #[derive(Debug)]
@@ -172,7 +172,7 @@ impl RemoteMembers {
 
     fn validate_heartbeat(
         &self,
-        all: &BTreeMap<MemberKey, ActiveMember>,
+        all: &SortedMap<MemberKey, ActiveMember>,
         request: &Heartbeat,
     ) -> Result<(), GroupError> {
         if request.epoch < JOIN_EPOCH
@@ -223,7 +223,7 @@ impl RemoteMembers {
     pub(crate) fn describe(&self, group: &str) -> Result<Vec<DescribedMember>, Error> {
         let members = self.groups.existing_group(group)?.members.lock().by_member_number.clone();
         let all = self.active_members.lock();
-        let remote: BTreeMap<_, _> =
+        let remote: SortedMap<_, _> =
             members_of_group(&all, group).map(|found| (found.1.member.member_number, found)).collect();
         let describe = |(number, MemberInfo { client_id, topics, .. })| {
             let (id, epoch, rack, host) = match remote.get(&number) {
@@ -259,7 +259,7 @@ fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<PartitionCo
 }
 
 fn members_of_group<'a>(
-    all: &'a BTreeMap<MemberKey, ActiveMember>,
+    all: &'a SortedMap<MemberKey, ActiveMember>,
     group: &'a str,
 ) -> impl Iterator<Item = (&'a MemberKey, &'a ActiveMember)> {
     all.range(MemberKey { group: group.to_owned(), id: String::new() }..)

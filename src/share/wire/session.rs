@@ -1,7 +1,6 @@
 //! Share sessions (Kafka's `ShareSession`): the partitions that a member fetches from, its next session epoch, and its
 //! acquired records.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use uuid::Uuid;
 use super::acknowledgement::Acknowledgement;
 use super::acquired_batches::AcquiredBatches;
 use super::members::RemoteMembers;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::ack::ShareAck;
 use crate::share::group::ShareGroup;
@@ -49,7 +49,7 @@ pub(crate) struct ShareFetchLimits {
 
 /// The share sessions of a server. Each session is owned by its connection.
 #[derive(Debug, Default)]
-pub(super) struct SessionRegistry(Ranked<Mutex<BTreeMap<MemberKey, Weak<ShareSession>>>, { LockRank::Branch as u8 }>);
+pub(super) struct SessionRegistry(Ranked<Mutex<SortedMap<MemberKey, Weak<ShareSession>>>, { LockRank::Branch as u8 }>);
 
 impl SessionRegistry {
     pub(super) fn find(&self, name: &MemberKey) -> Option<Arc<ShareSession>> {
@@ -68,9 +68,9 @@ pub(crate) struct ShareSession {
     lock_owner_member_number: u32,
     next_epoch: LeafMutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
-    partitions: Ranked<Mutex<BTreeMap<PartitionKey, Arc<Partition>>>, { LockRank::Session as u8 }>,
+    partitions: Ranked<Mutex<SortedMap<PartitionKey, Arc<Partition>>>, { LockRank::Session as u8 }>,
     /// The partitions that the last fetch skipped, because the caller's `check_topic` callback rejected their topic.
-    partitions_rejected_in_last_fetch: LeafMutex<BTreeSet<PartitionKey>>,
+    partitions_rejected_in_last_fetch: LeafMutex<SortedSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
     next_partition: AtomicUsize,
     is_open: AtomicBool,
@@ -143,7 +143,7 @@ impl ShareSession {
 
     /// Returns the partitions that the last fetch skipped, because the caller's `check_topic` callback rejected their
     /// topic.
-    pub(crate) fn partitions_rejected_in_last_fetch(&self) -> BTreeSet<PartitionKey> {
+    pub(crate) fn partitions_rejected_in_last_fetch(&self) -> SortedSet<PartitionKey> {
         self.partitions_rejected_in_last_fetch.lock().clone()
     }
 
@@ -187,7 +187,7 @@ impl ShareSession {
         let mut partitions = self.partitions.lock();
         let mut found = Vec::new();
         let Some(member) = self.members.find(&self.member_key).filter(|_| self.is_open()) else { return found };
-        let mut rejected = BTreeSet::new();
+        let mut rejected = SortedSet::new();
         partitions.retain(|key, partition| {
             let exists = partition.check_exists();
             let stays = exists.is_ok();

@@ -3,9 +3,9 @@
 //! These settings are [stored](crate::share::settings::stored). They can be set before the group exists, and they
 //! outlive it. The settings of local members take precedence, because they are part of the application's code.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::collections::SortedMap;
 use crate::config::ShareConsumerConfig;
 use crate::error::Result;
 use crate::share::groups::{DEAD_LETTER_TOPIC_KEY, ShareGroups, check_dead_letter_topic, invalid_config};
@@ -74,7 +74,7 @@ impl ShareGroups {
     pub(crate) fn alter_settings(
         &self,
         name: &str,
-        changes: &BTreeMap<&str, Option<&str>>,
+        changes: &SortedMap<&str, Option<&str>>,
         defaults: HeartbeatTiming,
         validate_only: bool,
     ) -> Result<()> {
@@ -216,7 +216,7 @@ fn build_config<'a>(
     let stored = stored
         .filter(|(key, _)| ![SESSION_TIMEOUT_KEY, HEARTBEAT_INTERVAL_KEY].contains(key) && !key.starts_with(LOCAL));
     let stored = stored.filter(|(key, _)| !key.starts_with(QUEUE));
-    let mut all = BTreeMap::from_iter(base);
+    let mut all = SortedMap::from_iter(base);
     if all.is_empty() {
         all.insert(DEAD_LETTER_TOPIC_KEY, ""); // as in Kafka: read access must not allow creating and filling a topic
     }
@@ -226,8 +226,8 @@ fn build_config<'a>(
 }
 
 /// Returns the keys that administrators can set, with their values.
-fn alterable_settings(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> BTreeMap<&'static str, String> {
-    let mut all: BTreeMap<_, _> = config.group_properties().into_iter().collect();
+fn alterable_settings(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> SortedMap<&'static str, String> {
+    let mut all: SortedMap<_, _> = config.group_properties().into_iter().collect();
     all.remove("share.topic.order"); // the topics of a remote member have no order
     all.insert(DEAD_LETTER_TOPIC_KEY, config.get_dead_letter_topic().unwrap_or_default());
     all.insert(SESSION_TIMEOUT_KEY, timing.session_timeout.as_millis().to_string());

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::calls;
+use crate::collections::SharedSort;
 use crate::sync::Arc;
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
@@ -56,7 +57,7 @@ impl Disk for RealDisk {
             }
         }
         entries.retain(|entry| !is_desktop_file(self, dir, &entry.name));
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        entries.shared_sort_by(|a, b| a.name.cmp(&b.name));
         entries.dedup_by(|a, b| a.name == b.name); // a concurrent rename can list a name twice
         Ok(entries)
     }
@@ -65,7 +66,7 @@ impl Disk for RealDisk {
         let name = |found: io::Result<fs::DirEntry>| Ok(found?.file_name().to_string_lossy().into_owned());
         let mut names = fs::read_dir(dir)?.map(name).collect::<io::Result<Vec<_>>>()?;
         names.retain(|name| !is_desktop_file(self, dir, name));
-        names.sort_unstable();
+        names.shared_sort();
         names.dedup();
         Ok(names)
     }

@@ -27,6 +27,7 @@ use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{RealWriteMap, write_map_kind};
 #[cfg(target_os = "linux")]
 use super::{mapping::write_back, page_cache};
+use crate::collections::SharedSort;
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
@@ -156,7 +157,7 @@ impl Disk for RealDisk {
             }
         }
         entries.retain(|entry| !is_desktop_file(self, path, &entry.name));
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        entries.shared_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }
 
@@ -164,7 +165,7 @@ impl Disk for RealDisk {
         let names = names(&self.open_dir(dir)?)?;
         let mut names: Vec<_> = names.into_iter().map(|name| name.to_string_lossy().into_owned()).collect();
         names.retain(|name| !is_desktop_file(self, dir, name));
-        names.sort_unstable();
+        names.shared_sort();
         Ok(names)
     }
 
@@ -261,7 +262,7 @@ fn names(dir: &File) -> io::Result<Vec<OsString>> {
             names.push(name.to_owned());
         }
     }
-    names.sort_unstable();
+    names.shared_sort();
     names.dedup(); // a concurrent rename can list a name twice
     Ok(names)
 }

@@ -1,10 +1,10 @@
 //! Scheduling of compaction across all logs, with retries and statistics.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::cap::Cap;
 use crate::clock::Clock;
+use crate::collections::{SharedSort, SortedMap};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
@@ -65,7 +65,7 @@ struct CompactionState {
     total: CleanerStats,
     last_run: Option<Instant>,
     partition_being_compacted: Option<TopicPartition>,
-    failed: BTreeMap<TopicPartition, CompactionFailure>,
+    failed: SortedMap<TopicPartition, CompactionFailure>,
 }
 
 #[derive(Debug)]
@@ -334,7 +334,7 @@ impl Topics {
             (is_dirty || cleanable.has_work_in_clean_part).then_some((partition, cleanable, extent))
         });
         let mut dirty: Vec<_> = dirty.collect();
-        dirty.sort_by(|(_, a, _), (_, b, _)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
+        dirty.shared_sort_by(|(_, a, _), (_, b, _)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
         for (partition, _, extent) in &dirty {
             let _ = self.compact(partition, *extent, deadline, throttle); // a failure is recorded and retried later
             let is_outdated = DIRTY_RATIO_RANKING_TTL < self.layout.clock.instant().saturating_duration_since(now);

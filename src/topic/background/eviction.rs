@@ -5,9 +5,10 @@
 //! the oldest ones across all topics.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::time::Duration;
 
+use crate::collections::SortedSet;
 use crate::error::{Error, Result};
 use crate::log::{DiskUsage, Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::Arc;
@@ -141,14 +142,14 @@ struct Eviction<'a> {
     partitions: Vec<Arc<Partition>>,
     /// Indexes into `partitions` of the partitions whose waiters must be woken after the eviction, because their log
     /// start or high watermark may have moved.
-    partition_indexes_to_wake: BTreeSet<usize>,
+    partition_indexes_to_wake: SortedSet<usize>,
     /// The first error from removing or syncing a segment.
     first_error: Option<Error>,
 }
 
 impl<'a> Eviction<'a> {
     fn new(usage: &'a DiskUsage, overhead: &'a dyn Fn() -> u64, partitions: Vec<Arc<Partition>>) -> Self {
-        Eviction { usage, overhead, partitions, partition_indexes_to_wake: BTreeSet::new(), first_error: None }
+        Eviction { usage, overhead, partitions, partition_indexes_to_wake: SortedSet::new(), first_error: None }
     }
 
     /// Deletes segments until `bytes_needed` more bytes fit within the store's size limit. It first deletes sealed

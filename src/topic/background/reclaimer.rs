@@ -23,6 +23,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::cap::Cap;
+use crate::collections::SharedSort;
 use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency};
@@ -316,7 +317,7 @@ impl Topics {
         // The owners of internal topics expect no offset gaps in them.
         let candidates = partitions.iter().filter(|partition| !is_internal(partition.name().topic()));
         let mut gains: Vec<_> = candidates.map(|it| (gain_of(it), it)).filter(|(gain, _)| 0 < *gain).collect();
-        gains.sort_by_key(|(gain, _)| Reverse(*gain));
+        gains.shared_sort_by_key(|(gain, _)| Reverse(*gain));
         for (_, partition) in gains.into_iter().take_while(|_| bytes_to_keep < self.disk_usage().bytes()) {
             let trim = || partition.log()?.trim_first_segment(by_size, self.layout.clock.now());
             self.try_to_free(partition, "trim the first segment", trim);

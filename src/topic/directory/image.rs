@@ -1,6 +1,5 @@
 //! A consistent cut as plain values, for a copy that is not a directory, and the way back to the files of topics.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use uuid::Uuid;
@@ -8,6 +7,7 @@ use uuid::Uuid;
 use super::backup::write_topic_files;
 use super::restores::{ends_with_job_ids, text_for_copy};
 use super::topic_file::TopicFile;
+use crate::collections::{SharedSort, SortedMap};
 use crate::entries::{RESTORES_FILE, topic_file_name, topic_name_from_file_name};
 use crate::error::{Error, Result};
 use crate::log::{DeletedSegments, LogCut, LogMetadata};
@@ -17,13 +17,13 @@ use crate::topic::{Topics, is_internal};
 use crate::types::{Offset, TopicPartition};
 
 /// The small files at the top of a data directory, by name.
-pub(crate) type SmallFiles = BTreeMap<String, Vec<u8>>;
+pub(crate) type SmallFiles = SortedMap<String, Vec<u8>>;
 
 /// The state of a data directory at one instant. It is durable in that directory.
 #[derive(Debug)]
 pub(crate) struct DirectoryImage {
     pub(crate) files: SmallFiles,
-    pub(crate) logs: BTreeMap<TopicPartition, LogImage>,
+    pub(crate) logs: SortedMap<TopicPartition, LogImage>,
 }
 
 #[derive(Debug)]
@@ -67,8 +67,8 @@ impl Topics {
     }
 
     /// Returns the end of each loaded partition, by topic id and number.
-    pub(crate) fn ends_by_topic_id(&self) -> BTreeMap<(Uuid, i32), Offset> {
-        let mut ends = BTreeMap::new();
+    pub(crate) fn ends_by_topic_id(&self) -> SortedMap<(Uuid, i32), Offset> {
+        let mut ends = SortedMap::new();
         for (partition, log) in self.all().iter().flat_map(|topic| topic.logs()) {
             if let Ok(log) = log.loaded() {
                 ends.insert((partition.topic_id(), partition.name().partition()), log.log_end());
@@ -90,7 +90,7 @@ impl ImageTopics {
             let file = TopicFile::from_text(&String::from_utf8_lossy(content));
             topics.push((name.into(), file.map_err(|problem| format!("the topic {name} is invalid: {problem}"))?));
         }
-        topics.sort_unstable_by(|(one, _): &(Arc<str>, _), (other, _)| one.cmp(other));
+        topics.shared_sort_by(|(one, _): &(Arc<str>, _), (other, _)| one.cmp(other));
         Ok(ImageTopics(topics))
     }
 

@@ -1,10 +1,9 @@
 //! Import of partition directories that have no topic file, such as those of a Kafka broker.
 
-use std::collections::BTreeMap;
-
 use super::layout::{DirectoryLayout, is_partially_created_partition_dir};
 use super::topic_file::{TopicFile, TopicState, topic_id_in};
 use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
+use crate::collections::SortedMap;
 use crate::entries::{CHECKPOINT_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
@@ -100,8 +99,8 @@ pub(in crate::topic) fn is_partition_created_before_topic_file(name: &str) -> bo
 }
 
 /// Returns the numbers of the partition directories in `entries`, grouped by topic.
-pub(crate) fn partition_directories(entries: &[DiskEntry]) -> BTreeMap<&str, Vec<i32>> {
-    let mut directories: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+pub(crate) fn partition_directories(entries: &[DiskEntry]) -> SortedMap<&str, Vec<i32>> {
+    let mut directories: SortedMap<&str, Vec<i32>> = SortedMap::new();
     for (topic, number) in
         entries.iter().filter(|entry| entry.is_dir).filter_map(|entry| parse_partition_dir(&entry.name))
     {

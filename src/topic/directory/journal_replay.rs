@@ -8,7 +8,6 @@
 //!
 //! Files can come back, so only a repair that accepts the loss treats the first two cases like the third.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,7 @@ use uuid::Uuid;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::read_topic_file_copy;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedSet};
 use crate::entries::{PARTITION_METADATA_FILE, check_topic_name, parse_partition_dir, topic_file_name};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{
@@ -104,7 +103,7 @@ impl Replayer<'_> {
             );
             return self.leave_in_place(journal, Error::storage(reason).at_file(journal.path()));
         }
-        let (mut problems, mut deferred) = (Vec::from_iter(content.damage()), BTreeSet::new());
+        let (mut problems, mut deferred) = (Vec::from_iter(content.damage()), SortedSet::new());
         content.remove_unneeded_files(journal);
         self.result.torn_bytes += content.torn_bytes();
         let Replayer { disk, dir, on_missing_files, .. } = *self;

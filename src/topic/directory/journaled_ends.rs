@@ -1,13 +1,12 @@
 //! The check by which a read-only broker, which cannot replay a journal, refuses the partitions that need a replay.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use uuid::Uuid;
 
 use super::journal_replay::LOST_JOURNAL_MESSAGE;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
 use crate::segment::SegmentEnd;
@@ -19,7 +18,7 @@ use crate::types::Offset;
 #[derive(Debug, Default)]
 pub(crate) struct JournaledEnds {
     /// For each log, the journaled end of each segment, and the journal with its id.
-    ends: HashMap<LogId, (BTreeMap<Offset, SegmentEnd>, JournalDirectory, u64)>,
+    ends: HashMap<LogId, (SortedMap<Offset, SegmentEnd>, JournalDirectory, u64)>,
     /// The journals that cannot be read completely, so that the ends of their logs are unknown.
     incomplete: Vec<IncompleteJournal>,
     /// The location of a journal that was deleted before its replay. Any log may lack records then.

@@ -1,6 +1,5 @@
 //! File operations on the topics and partitions of a data directory.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -12,6 +11,7 @@ use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, topic_id_in};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
+use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::entries::{
     CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE,
@@ -247,7 +247,7 @@ impl DirectoryLayout {
         &self,
         name: &str,
         file: &TopicFile,
-        strays: &BTreeSet<i32>,
+        strays: &SortedSet<i32>,
     ) -> Result<Vec<(String, Option<PathBuf>)>> {
         let mut cleared = Vec::new();
         for number in (0..file.partitions).chain(strays.range(file.partitions..).copied()) {
@@ -283,7 +283,7 @@ impl DirectoryLayout {
         &self,
         name: &str,
         file: &TopicFile,
-        strays: &mut BTreeSet<i32>,
+        strays: &mut SortedSet<i32>,
     ) -> Result<()> {
         for number in file.partitions.. {
             if self.find_partition_dir(name, number)?.is_none() {
@@ -300,7 +300,7 @@ impl DirectoryLayout {
         &self,
         name: &str,
         file: &TopicFile,
-        strays: &BTreeSet<i32>,
+        strays: &SortedSet<i32>,
     ) -> Result<Vec<String>> {
         let mut logs = Vec::new();
         for number in strays.range(file.partitions..) {

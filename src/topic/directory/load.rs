@@ -1,7 +1,5 @@
 //! Loading of the topics in a data directory, which also completes or rolls back interrupted topic changes.
 
-use std::collections::BTreeSet;
-
 use uuid::Uuid;
 
 use super::expected_topics::ExpectedTopic;
@@ -13,7 +11,7 @@ use super::report::RecoveryReport;
 use super::topic_file::{
     TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
 };
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedSet};
 use crate::config::TopicConfig;
 use crate::entries::{
     DATA_DIRECTORY, DELETED_PARTITION, EntryKind, PARTITION_METADATA_FILE, Use, topic_name_from_file_name,
@@ -42,7 +40,7 @@ pub(in crate::topic) struct TopicLoader<'a> {
     pub(in crate::topic) deletions: HashMap<String, PendingDeletion>,
     /// For each topic name, the numbers `n` of the directories `<topic>-<n>` that exist but are not partitions of a
     /// live topic.
-    pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
+    pub(in crate::topic) strays: HashMap<String, SortedSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
     /// The partitions that lack records which are in a journal, with the error that prevented the replay.
     deferred_replays: HashMap<TopicPartition, Error>,

@@ -12,13 +12,13 @@
 //! crc32=0a1b2c3d
 //! ```
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use super::layout::DirectoryLayout;
 use super::topic_file::TopicFile;
 use crate::cap::Cap;
+use crate::collections::SortedMap;
 use crate::entries::{ChecksummedText, RESTORES_FILE, RESTORES_TEMP};
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
@@ -64,7 +64,7 @@ struct RestoredBackup {
     ends: EndsByTopic,
 }
 
-pub(in crate::topic) type EndsByTopic = BTreeMap<String, Vec<Offset>>;
+pub(in crate::topic) type EndsByTopic = SortedMap<String, Vec<Offset>>;
 
 impl RestoredBackup {
     fn has(&self, topic: &str, partition: i32, offset: Offset) -> bool {
@@ -106,7 +106,7 @@ impl RestoreHistory {
         let Ok(backups) = &mut history.backups else { return history };
         let (now, ends) = (layout.clock.now(), ends_of_unsynced_queues(topics.values().filter(|_| has_crashed)));
         let mut has_changed = !ends.is_empty();
-        for (name, ends) in backups.iter_mut().flat_map(|backup| &mut backup.ends) {
+        for (name, ends) in backups.iter_mut().flat_map(|backup| backup.ends.iter_mut()) {
             for (end, current) in ends.iter_mut().zip(topics.get(name).into_iter().flat_map(|topic| ends_of(topic))) {
                 if *end == UNKNOWN_END && current != UNKNOWN_END {
                     (*end, has_changed) = (current, true);
@@ -283,7 +283,7 @@ fn parse(content: &[u8]) -> Option<Vec<RestoredBackup>> {
                 }
                 None => None,
             };
-            backups.push(RestoredBackup { is_crash: kind == "crash", first_open, ends: BTreeMap::new() });
+            backups.push(RestoredBackup { is_crash: kind == "crash", first_open, ends: SortedMap::new() });
         } else {
             let (topic, ends) = line.split_once(' ')?;
             let ends = ends.split(' ').map(|end| end.parse().ok()).collect::<Option<_>>()?;

@@ -23,13 +23,13 @@
 //! default. A line such as `explicit: retention.ms min.insync.replicas:1` lists those that were given explicitly, with the
 //! values of keys that have no effect. It has no `=` either, so older releases skip it.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
 use uuid::Uuid;
 
 use super::small_file::read_text;
+use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::entries::{ChecksummedText, PARTITION_METADATA_FILE};
 use crate::sys::Disk;
@@ -43,7 +43,7 @@ pub(crate) struct TopicFile {
     pub(crate) partitions: i32,
     /// The numbers of the partitions whose directory has been created, or `None` if that is all of them. A partition
     /// without a directory has never held a record.
-    pub(crate) partitions_with_directory: Option<BTreeSet<i32>>,
+    pub(crate) partitions_with_directory: Option<SortedSet<i32>>,
     pub(crate) config: TopicConfig,
 }
 
@@ -79,7 +79,7 @@ impl TopicFile {
         if let Some(partitions_with_directory) = &mut self.partitions_with_directory {
             partitions_with_directory.insert(partition);
         }
-        let is_all = |partitions_with_directory: &BTreeSet<i32>| {
+        let is_all = |partitions_with_directory: &SortedSet<i32>| {
             i32::try_from(partitions_with_directory.len()) == Ok(self.partitions)
         };
         self.partitions_with_directory = self
@@ -138,7 +138,7 @@ impl TopicFile {
         let partitions_with_directory = body.lines().find_map(|line| line.strip_prefix(CREATED_PARTITIONS_PREFIX)).map(
             |partitions_with_directory| {
                 let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
-                partitions_with_directory.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
+                partitions_with_directory.split_whitespace().map(number).collect::<Option<SortedSet<i32>>>()
             },
         );
         let explicit = body.lines().find_map(|line| line.strip_prefix(EXPLICIT_SETTINGS_PREFIX)).unwrap_or_default();
@@ -241,7 +241,7 @@ mod tests {
     /// Also checks that a list with an invalid partition number is rejected.
     #[test]
     fn topic_file_round_trips_the_list_of_created_partitions() {
-        let mut file = TopicFile { partitions_with_directory: Some(BTreeSet::new()), ..sample() };
+        let mut file = TopicFile { partitions_with_directory: Some(SortedSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
             assert!(!file.has_partition_directory(1));
             file = TopicFile::from_text(&file.with_partition_directory(number).to_text()).unwrap();

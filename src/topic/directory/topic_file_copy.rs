@@ -1,10 +1,10 @@
 //! The redundant copy of a topic file, which is stored in the topic's lowest-numbered partition directory.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::layout::is_partially_created_partition_dir;
 use super::topic_file::{TopicFile, topic_id_in};
+use crate::collections::SortedSet;
 use crate::entries::{TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::sys::Disk;
 use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal};
@@ -24,7 +24,7 @@ pub(crate) fn topic_file_copy_path(directory: &Path, topic: &str, file: &TopicFi
 pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
-    let numbers: BTreeSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
+    let numbers: SortedSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
     let read = |number: &i32| TopicFile::read(disk, &copy_path_in_partition(directory, topic, *number));
     let mut file = numbers.iter().find_map(read)?;
     for number in numbers {
@@ -52,7 +52,7 @@ pub(crate) fn infer_partition_count(
     directory: &Path,
     topic: &str,
     existing: &[i32],
-) -> (i32, Option<BTreeSet<i32>>) {
+) -> (i32, Option<SortedSet<i32>>) {
     let count = existing.iter().max().map_or(0, |highest| highest.saturating_add(1));
     if !is_internal(topic) || existing.is_empty() {
         return (count, None);

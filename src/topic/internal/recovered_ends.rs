@@ -11,10 +11,10 @@
 //!
 //! A line names a state partition, a partition, and the end of its log. The file and its copy exist only while they have such a line.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
+use crate::collections::SortedMap;
 use crate::entries::{ChecksummedText, RECOVERED_ENDS, RECOVERED_ENDS_COPY};
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, LossRecorder};
@@ -27,8 +27,8 @@ pub(crate) const ALL_PARTITIONS: i32 = -1;
 
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-type LogEnds = BTreeMap<TopicPartition, Offset>;
-type EndsByStatePartition = BTreeMap<TopicPartition, LogEnds>;
+type LogEnds = SortedMap<TopicPartition, Offset>;
+type EndsByStatePartition = SortedMap<TopicPartition, LogEnds>;
 
 /// The ends of the logs that may have lost records, from this open and from earlier ones.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl RecoveredEnds {
         }
         let stored = match [read(topics, RECOVERED_ENDS)?, read(topics, RECOVERED_ENDS_COPY)?] {
             [StoredFile::Valid(ends), _] | [_, StoredFile::Valid(ends)] => Some(ends),
-            [StoredFile::Absent, StoredFile::Absent] => Some(BTreeMap::new()),
+            [StoredFile::Absent, StoredFile::Absent] => Some(SortedMap::new()),
             _ => None,
         };
         let path = topics.layout.dir.join(RECOVERED_ENDS);

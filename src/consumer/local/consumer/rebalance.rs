@@ -1,9 +1,8 @@
 //! The rebalance steps that commit, call the listener and change the assignment.
 
-use std::collections::BTreeSet;
-
 use super::LocalConsumer;
 use crate::client_types::{ConsumerGroupMetadata, RebalanceProtocol};
+use crate::collections::SortedSet;
 use crate::consumer::local::membership::{AssignmentChange, RebalanceAction, RebalanceContext};
 use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::consumer::rebalance::ListenerEvent;
@@ -127,7 +126,7 @@ impl LocalConsumer {
             return Ok(()); // the consumer was removed from the group
         }
         let Some(target) = self.membership.target_assignment(&self.context, &self.subscription) else { return Ok(()) };
-        let names: BTreeSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
+        let names: SortedSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
         let owned = self.assignment();
         let revoked: Vec<_> = owned.iter().filter(|partition| !names.contains(partition)).cloned().collect();
         if !revoked.is_empty() {

@@ -8,6 +8,7 @@ use super::leader::AssignmentMetadata;
 use super::{RebalanceAction, RebalanceContext};
 use crate::assignor::client_assignor;
 use crate::client_types::{PartitionAssignor, RebalanceProtocol};
+use crate::collections::SharedSort;
 use crate::config::ConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{
@@ -269,7 +270,7 @@ impl ClassicMembership {
         self.phase = JoinPhase::Idle;
         self.generation = Some(generation);
         let mut assigned = assignment?.partitions;
-        assigned.sort();
+        assigned.shared_sort();
         assigned.dedup(); // a duplicate from a custom assignor would be read twice
         self.last_assignment.clone_from(&assigned);
         let is_subscribed =

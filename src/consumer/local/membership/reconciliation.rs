@@ -5,11 +5,11 @@
 //!
 //! Follows Kafka's `ConsumerMembershipManager`.
 
-use std::collections::BTreeSet;
 use std::result;
 
 use super::errors::to_public_error;
 use super::{RebalanceAction, RebalanceContext};
+use crate::collections::SortedSet;
 use crate::consumer::local::subscription::Subscription;
 use crate::error::Result;
 use crate::group::{GroupError, InProcessMember, TopicIdPartition};
@@ -22,9 +22,9 @@ pub(super) struct Reconciliation {
     member: InProcessMember,
     phase: MemberPhase,
     /// The target assignment from the coordinator.
-    target: BTreeSet<TopicIdPartition>,
+    target: SortedSet<TopicIdPartition>,
     /// The last target that the consumer reconciled, or `None` if there was none since it joined.
-    last_reconciled_assignment: Option<BTreeSet<TopicIdPartition>>,
+    last_reconciled_assignment: Option<SortedSet<TopicIdPartition>>,
     /// The subscription that the coordinator last received. `None` means that the next heartbeat must send the full
     /// state, because the member is new or its last heartbeat failed.
     sent_subscription: Option<SentSubscription>,
@@ -34,7 +34,7 @@ pub(super) struct Reconciliation {
 
 /// A snapshot of the target assignment.
 pub(crate) struct TargetAssignment {
-    ids: BTreeSet<TopicIdPartition>,
+    ids: SortedSet<TopicIdPartition>,
     partitions: Vec<Arc<Partition>>,
 }
 
@@ -79,7 +79,7 @@ impl Reconciliation {
         Reconciliation {
             member,
             phase: MemberPhase::Joining,
-            target: BTreeSet::new(),
+            target: SortedSet::new(),
             last_reconciled_assignment: None,
             sent_subscription: None,
             topic_list_version: 0,
@@ -110,7 +110,7 @@ impl Reconciliation {
     }
 
     /// Handles the target assignment in a heartbeat response. `None` means that it is unchanged.
-    fn on_heartbeat_response(&mut self, target: Option<BTreeSet<TopicIdPartition>>) {
+    fn on_heartbeat_response(&mut self, target: Option<SortedSet<TopicIdPartition>>) {
         self.phase = MemberPhase::Stable;
         if let Some(target) = target.filter(|target| self.last_reconciled_assignment.as_ref() != Some(target)) {
             self.target = target;

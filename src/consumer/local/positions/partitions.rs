@@ -7,12 +7,11 @@
 //! Every mutable access from outside a fetch activates the partition. So no other code needs to know about parking: a
 //! partition is always active when it is resumed or loses its position.
 
-use std::collections::BTreeMap;
 use std::task::{Wake, Waker};
 
 use super::partition_state::PartitionState;
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SortedMap};
 use crate::log::{FetchStopReason, Fetched};
 use crate::sync::{Arc, Mutex};
 use crate::topic::{DelayedFetch, Partition};
@@ -29,11 +28,11 @@ const ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING: Cap<usize> = Cap::new(16, 1);
 /// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
 #[derive(Debug, Default)]
 pub(crate) struct AssignedPartitions {
-    entries: BTreeMap<u64, PartitionEntry>,
+    entries: SortedMap<u64, PartitionEntry>,
     key_by_partition: HashMap<TopicPartition, u64>,
     /// The keys of the partitions that fetches check, indexed by their position in the fetch order. A partition that
     /// returned records moves to the end, so that no partition starves.
-    active: BTreeMap<u64, u64>,
+    active: SortedMap<u64, u64>,
     /// The last value of the counter that generates both partition keys and positions in the fetch order.
     last_issued_key_or_order: u64,
     /// The keys of parked (idle) partitions that have received a wake-up, but are not yet back in the set that fetches
@@ -57,7 +56,7 @@ impl AssignedPartitions {
     /// Iterates mutably over all partitions, and unparks them so that the next fetch checks them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
         if self.active.len() < self.entries.len() {
-            for (partition_key, entry) in &mut self.entries {
+            for (partition_key, entry) in self.entries.iter_mut() {
                 entry.data_wakeup_registration = None;
                 self.active.insert(entry.fetch_order, *partition_key);
             }

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use crate::collections::SharedSort;
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, scan};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
@@ -75,7 +76,7 @@ pub(super) fn first_stored_offset_in_ranges(
 
 /// Returns the parts of `range` that no range in `covered` covers.
 pub(super) fn subtract_ranges(range: Range<Offset>, mut covered: Vec<Range<Offset>>) -> Vec<Range<Offset>> {
-    covered.sort_unstable_by_key(|covered| covered.start);
+    covered.shared_sort_by_key(|covered| covered.start);
     let (mut from, mut gaps) = (range.start, Vec::new());
     for covered in covered.into_iter().filter(|covered| !covered.is_empty()) {
         gaps.push(from..covered.start.min(range.end));

@@ -3,19 +3,19 @@
 //! New records have reused their offsets since. Readers would look for those in the old file, because it starts later than the
 //! segment that has them.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use crate::collections::SortedSet;
 use crate::log::{Checkpoint, DamageClassifier, LeaderEpochs};
 use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
 
 /// Returns the base offsets of the segments that may be such files. Truncation deletes the index files, which sealed segments have.
-pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> BTreeSet<Offset> {
+pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> SortedSet<Offset> {
     let bases_of = |file: SegmentFile| names.iter().filter_map(move |name| file.parse_base_offset(name));
-    let indexed: BTreeSet<_> = bases_of(SegmentFile::OffsetIndex).collect();
+    let indexed: SortedSet<_> = bases_of(SegmentFile::OffsetIndex).collect();
     bases_of(SegmentFile::Log)
         .filter(|base| *base != checkpoint.active_segment_base_offset && !indexed.contains(base))
         .collect()

@@ -32,6 +32,7 @@ use super::losses::LossRecorder;
 use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
+use crate::collections::SharedSort;
 use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, offset_in_name};
 use crate::error::Result;
 use crate::log::flush::checkpoint::Checkpoint;
@@ -210,7 +211,7 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
         if has_log { plan.installs_swap_file_at(*base) } else { *base < plan.first_uncommitted_swap_offset }
     };
     let (installed, mut rejected): (Vec<_>, Vec<_>) = ending_in(SWAP_SUFFIX).partition(is_installed);
-    rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
+    rejected.shared_sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
     steps.push(SwapCleanupStep::Sync);
     // Delete the `.cleaned` file with the smallest base offset last. As long as it exists, recovery knows that the

@@ -1,7 +1,6 @@
 //! Deciding what to do with each file that an interrupted segment replacement left behind. This module modifies no
 //! file, so read-only brokers use it as well as recovery.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -10,6 +9,7 @@ use super::content::{SegmentFileScan, first_stored_offset_in_ranges, subtract_ra
 use super::discarded::{find_discarded_segments, suspect_segments};
 use super::superseded::find_superseded_segments;
 use super::{DELETED_SUFFIX, SEGMENT_COPY_TEMP_FILES, parse_base_offset};
+use crate::collections::{SharedSort, SortedMap};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::segment::{
     CLEANED_SUFFIX, Damage, SWAP_SUFFIX, SegmentEnd, SegmentFile, end_offset, segment_bases, segment_path,
@@ -47,7 +47,7 @@ impl SwapRecoveryPlan {
         checkpoint: Option<Checkpoint>,
     ) -> io::Result<Self> {
         let mut bases = segment_bases(names);
-        bases.sort_unstable();
+        bases.shared_sort();
         // Discarded files come first, because their batches would not match those of a merged segment that covers them.
         let find_discarded = |checkpoint| find_discarded_segments(disk, dir, names, &bases, checkpoint);
         let mut superseded = checkpoint.map_or(Ok(Vec::new()), find_discarded)?;
@@ -66,7 +66,7 @@ impl SwapRecoveryPlan {
             dir,
             checkpoint,
             segment_base_offsets: bases,
-            scanned_segments: BTreeMap::new(),
+            scanned_segments: SortedMap::new(),
             plan,
         };
         planner.choose_swap_files_to_install(names)?;
@@ -97,7 +97,7 @@ struct SwapRecoveryPlanner<'a> {
     /// Base offsets of the segments, sorted.
     segment_base_offsets: Vec<Offset>,
     /// The segments that have been read, by base offset.
-    scanned_segments: BTreeMap<Offset, SegmentFileScan>,
+    scanned_segments: SortedMap<Offset, SegmentFileScan>,
     plan: SwapRecoveryPlan,
 }
 
@@ -117,7 +117,7 @@ impl SwapRecoveryPlanner<'_> {
         // One old segment may have been split into several `.swap` files. Group such files, because they must be either
         // all installed or all discarded.
         let mut groups: Vec<Vec<SegmentFileScan>> = Vec::new();
-        for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
+        for (base, name) in swaps.collect::<SortedMap<_, _>>() {
             let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.valid_end.offset);
             if previous_end.is_some_and(|end| base < end) {
                 continue; // an older output, since merged into the previous one, so damage to it does not matter

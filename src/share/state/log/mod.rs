@@ -9,8 +9,6 @@
 
 mod parts;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 pub(in crate::share) use self::parts::PART_INTERVAL;
@@ -20,7 +18,7 @@ use super::record::{
     RecordState, SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update,
 };
 use crate::cap::Cap;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, SharedSort, SortedMap, SortedSet};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
@@ -57,7 +55,7 @@ pub(in crate::share) struct StateLog {
     unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
     /// The share-partitions whose state was lost to corruption, each with its topic name. They are known because
     /// `__consumer_offsets` lists them.
-    lost_states: LeafMutex<BTreeMap<StateKey, String>>,
+    lost_states: LeafMutex<SortedMap<StateKey, String>>,
     /// Whether `__consumer_offsets` could be read completely. If not, any state in a corrupt partition may be lost.
     are_all_groups_loaded: bool,
     /// The share states of topics that are unreadable or missing, and not known to be deleted. They are kept so that they still
@@ -75,7 +73,7 @@ struct CorruptStatePartition {
     is_unavailable: bool,
     /// The share-partitions that have a snapshot after the corrupt data, so that their state is known. All other state
     /// in this partition of the state topic is lost.
-    intact_states: BTreeSet<StateKey>,
+    intact_states: SortedSet<StateKey>,
 }
 
 /// The state of one share-partition, as replayed from the state log.
@@ -214,10 +212,11 @@ impl StateLog {
     /// # Errors
     ///
     /// A transient read error, which the next open may not meet.
-    pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, StoredState>> {
-        let mut states = BTreeMap::new();
+    pub(in crate::share) fn replay(&mut self) -> Result<SortedMap<StateKey, StoredState>> {
+        let mut states = SortedMap::new();
         let mut corrupt = self.corrupt.lock();
-        let unavailable = |error| CorruptStatePartition { error, is_unavailable: true, intact_states: BTreeSet::new() };
+        let unavailable =
+            |error| CorruptStatePartition { error, is_unavailable: true, intact_states: SortedSet::new() };
         let topic = self.topic.get_if_exists().unwrap_or_else(|error| {
             corrupt.insert(ALL_PARTITIONS, unavailable(error));
             None
@@ -236,7 +235,7 @@ impl StateLog {
                 }
             }
         }
-        let (unused, used): (BTreeMap<_, _>, _) =
+        let (unused, used): (SortedMap<_, _>, _) =
             states.into_iter().partition(|(_, stored)| stored.has_no_start_offset_or_ranges());
         self.unused = unused.into_iter().map(|(key, stored)| (key, stored.progress)).collect();
         Ok(used)
@@ -267,7 +266,7 @@ impl StateLog {
             (TopicPartition::new(SHARE_STATE_TOPIC, *number), corrupt.error.clone())
         };
         let mut corruption: Vec<_> = self.corrupt.lock().iter().map(named).collect();
-        corruption.sort_by(|(a, _), (b, _)| a.cmp(b));
+        corruption.shared_sort_by(|(a, _), (b, _)| a.cmp(b));
         corruption
     }
 
@@ -313,7 +312,7 @@ impl StateLog {
         if self.corrupt.lock().is_empty() {
             return;
         }
-        let mut lost = BTreeMap::new();
+        let mut lost = SortedMap::new();
         for (group, topics) in coordinator.topics_with_share_state_by_group() {
             for topic in topics.iter().filter(|topic| may_exist(&topic.topic_id)) {
                 let keys = StateKey::all_of(&group, topic).into_iter();
@@ -329,7 +328,7 @@ impl StateLog {
     }
 
     /// Returns the lost states of the loaded groups, with the names of their topics.
-    pub(in crate::share) fn lost_states(&self) -> BTreeMap<StateKey, String> {
+    pub(in crate::share) fn lost_states(&self) -> SortedMap<StateKey, String> {
         self.lost_states.lock().clone()
     }
 
@@ -672,7 +671,7 @@ fn too_long_error(cause: crate::primitive::TooLong) -> Error {
 /// states that have a snapshot after the corruption.
 ///
 /// Another process may write the partition meanwhile, and delete records that newer snapshots have superseded.
-pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, StoredState>, Option<Error>)> {
+pub(in crate::share) fn replay(partition: &Partition) -> Result<(SortedMap<StateKey, StoredState>, Option<Error>)> {
     let mut replayed = ReplayedStates::default();
     match topic::replay(partition, &mut 0, &mut replayed) {
         Err(error) if replayed.skipped_corrupt_offsets < MAX_SKIPPED_CORRUPT_OFFSETS => return Err(error),
@@ -701,7 +700,7 @@ const MAX_SKIPPED_CORRUPT_OFFSETS: usize = 100_000;
 /// The states that the replay of one partition has found so far.
 #[derive(Default)]
 struct ReplayedStates {
-    states: BTreeMap<StateKey, StoredState>,
+    states: SortedMap<StateKey, StoredState>,
     /// The first corruption that the replay met.
     corruption: Option<Error>,
     /// The number of corrupt offsets that were skipped.
@@ -734,7 +733,7 @@ impl Replay for ReplayedStates {
     }
 }
 
-fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len: usize, written_at: Timestamp) {
+fn apply(states: &mut SortedMap<StateKey, StoredState>, record: StateRecord, len: usize, written_at: Timestamp) {
     match record {
         StateRecord::Skipped => {}
         StateRecord::Snapshot(key, None) => _ = states.remove(&key),

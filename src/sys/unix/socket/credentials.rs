@@ -5,7 +5,6 @@
 //!
 //! Inside a user namespace, all users without an id there look alike, including the host's root. Only the mode tells them apart.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -14,6 +13,7 @@ use std::os::unix::net::UnixStream;
 
 use rustix::fs::{AtFlags, Gid, Mode, Stat, Uid, chmodat, chownat, statat};
 
+use crate::collections::SortedSet;
 use crate::sys::socket_access::PeerRights;
 
 const GROUP_WRITE_AND_SEARCH: u32 = 0o030;
@@ -55,7 +55,7 @@ impl SocketAccess {
             .then(|| metadata.uid())
             .into_iter()
             .chain(application.filter(|user| overflow_user != Some(*user)));
-        let (users, group) = (BTreeSet::from_iter(users), (is_group_writer && !has_group).then(|| metadata.gid()));
+        let (users, group) = (SortedSet::from_iter(users), (is_group_writer && !has_group).then(|| metadata.gid()));
         if !users.is_empty() || group.is_some() {
             if set_access_control_list(directory, name, has_group, &users, group).is_ok() {
                 admits_group = Some(is_group_writer);
@@ -157,7 +157,7 @@ fn set_access_control_list(
     directory: &File,
     name: &str,
     has_group: bool,
-    users: &BTreeSet<u32>,
+    users: &SortedSet<u32>,
     group: Option<u32>,
 ) -> io::Result<()> {
     const VERSION: u32 = 2;
@@ -177,7 +177,7 @@ fn set_access_control_list(
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_access_control_list(_: &File, _: &str, _: bool, _: &BTreeSet<u32>, _: Option<u32>) -> io::Result<()> {
+fn set_access_control_list(_: &File, _: &str, _: bool, _: &SortedSet<u32>, _: Option<u32>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
