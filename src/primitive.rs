@@ -203,6 +203,13 @@ impl<'a> Reader<'a> {
         &mut self,
         mut field: impl FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
     ) -> Result<(), Malformed> {
+        self.tagged_fields(&mut field)
+    }
+
+    fn tagged_fields(
+        &mut self,
+        field: &mut dyn FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
         if self.encoding == Encoding::Classic {
             return Ok(());
         }
@@ -222,6 +229,10 @@ impl<'a> Reader<'a> {
     /// Returns the number of unread bytes.
     pub(crate) fn remaining(&self) -> usize {
         self.unread.len()
+    }
+
+    pub(crate) fn rest(self) -> &'a [u8] {
+        self.unread
     }
 
     /// Fails if there are unread bytes.

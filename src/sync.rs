@@ -43,6 +43,14 @@ pub(crate) mod thread {
 
     #[cfg(feature = "_scheduler")]
     pub(crate) use crate::scheduler::thread::{Builder, JoinHandle, scope, sleep, yield_now};
+
+    /// Starts a thread. Boxing `run` lets all callers share one instance of the standard library's code.
+    pub(crate) fn spawn_named<T: Send + 'static>(
+        name: &str,
+        run: impl FnOnce() -> T + Send + 'static,
+    ) -> std::io::Result<JoinHandle<T>> {
+        Builder::new().name(name.to_owned()).spawn(Box::new(run) as Box<dyn FnOnce() -> T + Send>)
+    }
 }
 
 /// Lets a simulation count that it has reached a rare path, if `is_reached` says so. Otherwise it compiles to nothing.

@@ -143,7 +143,7 @@ impl Broker {
     /// The error from reading a topic's settings, or [`Closed`](crate::ErrorKind::Closed).
     pub fn try_topics(&self) -> Result<Vec<TopicDescription>> {
         self.engine.check_open()?;
-        self.engine.topics.check_readable(|_| true).map(|()| self.topics())
+        self.engine.topics.check_readable(&|_| true).map(|()| self.topics())
     }
 
     /// Returns a partition for reading by offset.

@@ -25,7 +25,7 @@ impl IdleReaders {
         let mut partitions = self.partitions.lock();
         if partitions.is_none() {
             let this = Arc::clone(self);
-            if let Err(error) = thread::Builder::new().name("thalweg-release".to_owned()).spawn(move || this.run()) {
+            if let Err(error) = thread::spawn_named("thalweg-release", move || this.run()) {
                 return tracing::warn!("cannot start a thread, so an idle reader will keep deleted segments: {error}");
             }
         }

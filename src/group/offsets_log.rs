@@ -248,7 +248,7 @@ fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
 /// During the read, a newer record for a key may be appended, and compaction may then remove the older one before it is
 /// read. So this function keeps reading the newly appended records. It stops when there are none, or when one pass has
 /// read only from the active segment, which is never compacted.
-pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
+pub(super) fn replay(partition: &Partition, apply: &mut dyn FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
     let (mut offset, mut pass_start) = (partition.log_start()?, None);
     loop {
         let end = partition.high_watermark()?;

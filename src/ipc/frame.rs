@@ -32,9 +32,16 @@ wire_struct! { RequestHeader { id, key, is_repeated } }
 
 /// Returns the frame for `call`, with its length.
 pub(crate) fn encode_request<C: Call>(id: u64, call: &C) -> Vec<u8> {
+    encode_frame(id, C::KEY, &|out| call.encode(out))
+}
+
+/// Appends the encoded fields of a call.
+pub(super) type Fields<'a> = &'a dyn Fn(&mut Vec<u8>);
+
+pub(super) fn encode_frame(id: u64, key: u16, fields: Fields<'_>) -> Vec<u8> {
     let mut frame = Vec::with_capacity(256);
-    (0_u32, RequestHeader { id, key: C::KEY, is_repeated: false }).encode(&mut frame);
-    call.encode(&mut frame);
+    (0_u32, RequestHeader { id, key, is_repeated: false }).encode(&mut frame);
+    fields(&mut frame);
     set_length(&mut frame);
     frame
 }

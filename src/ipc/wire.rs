@@ -33,7 +33,11 @@ pub(crate) trait Wire: Sized {
     fn decode_list(input: &mut Decoder<'_>) -> Result<Vec<Self>, Malformed> {
         let count = input.reader.array_count()?;
         input.items_left = input.items_left.checked_sub(count).ok_or(Malformed::BadLength { len: count as i64 })?;
-        (0..count).map(|_| input.read()).collect()
+        let mut items = Vec::new();
+        for _ in 0..count {
+            items.push(input.read()?);
+        }
+        Ok(items)
     }
 }
 
@@ -69,6 +73,10 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         self.reader.bytes()
+    }
+
+    pub(super) fn rest(self) -> &'a [u8] {
+        self.reader.rest()
     }
 
     pub(super) fn str(&mut self) -> Result<&'a str, Malformed> {

@@ -66,7 +66,7 @@ impl IpcListener {
             sessions: Vec::new(),
             is_failing: false,
         };
-        let acceptor = thread::Builder::new().name("thalweg-accept".to_owned()).spawn(|| acceptor.run())?;
+        let acceptor = thread::spawn_named("thalweg-accept", || acceptor.run())?;
         Ok(IpcListener { context, poller, acceptor: Some(acceptor) })
     }
 }
@@ -159,7 +159,7 @@ impl Acceptor {
             Session::new(&context, &stream, rights, &own_poller).run();
             stream.shutdown(std::net::Shutdown::Both); // only now may the client repeat its requests
         };
-        let thread = thread::Builder::new().name("thalweg-session".to_owned()).spawn(run);
+        let thread = thread::spawn_named("thalweg-session", run);
         self.sessions.push(SessionThread { thread: thread.map_err(|error| self.io_error(error))?, poller });
         Ok(())
     }
@@ -195,5 +195,5 @@ pub(super) fn spawn_call(call: impl FnOnce() + Send + 'static) -> io::Result<()>
         IS_SOCKET_THREAD.set(true);
         call();
     };
-    thread::Builder::new().name("thalweg-call".to_owned()).spawn(run).map(drop)
+    thread::spawn_named("thalweg-call", run).map(drop)
 }

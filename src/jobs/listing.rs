@@ -25,7 +25,7 @@ pub(crate) struct ListedJob<'a> {
 pub(crate) fn list_scheduled<T>(
     view: &dyn QueueView,
     max: usize,
-    convert: impl Fn(ListedJob<'_>) -> Result<T>,
+    convert: &dyn Fn(ListedJob<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
     let mut found = SortedMap::new();
     view.read_scheduled(&view.scheduled_ids(None, max)?, &mut |entry| {
@@ -46,7 +46,7 @@ pub(crate) fn list_scheduled<T>(
 pub(crate) fn list_unfinished<T>(
     view: &dyn QueueView,
     max: usize,
-    convert: impl Fn(ListedJob<'_>) -> Result<T>,
+    convert: &dyn Fn(ListedJob<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
     let mut found = Vec::new();
     for (first, partition) in view.partitions()? {

@@ -215,7 +215,7 @@ impl Jobs {
     /// Durably pauses every queue, and returns their names.
     pub(crate) fn pause_all(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for topic in self.context.topics.matching(|_| true)? {
+        for topic in self.context.topics.matching(&|_| true)? {
             if let Some(tracker) = self.tracker_of_topic(topic.name())?.filter(|it| it.topic_id() == topic.id()) {
                 tracker.set_paused(true)?;
                 names.push(topic.name().to_string());

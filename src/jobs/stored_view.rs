@@ -207,7 +207,7 @@ impl StoredQueueView {
                 && stored.state.progress_of(at.offset, self.read_at) == RecordProgress::Waiting
         };
         let state = &self.queue.state;
-        state.revived(is_waiting_here).into_iter().filter(|(id, _)| state.is_ending(*id)).count() as u64
+        state.revived(&is_waiting_here).into_iter().filter(|(id, _)| state.is_ending(*id)).count() as u64
     }
 
     fn add_topic(&mut self, priority: Priority, partitions: Result<Vec<Result<StoredPartition>>>) {
@@ -229,7 +229,7 @@ impl StoredQueueView {
         self.scheduled.keys().for_each(|&id| state.scan_scheduled(&mut scan, Job { id, key: None }));
         for (first, stored) in &self.partitions {
             let next_unfinished = |offset| stored.state.next_unfinished_offset(offset);
-            scan_records(&stored.log, next_unfinished, |record| {
+            scan_records(&stored.log, &next_unfinished, &mut |record| {
                 if has_job_headers(record) && record.offset() < stored.end {
                     let location = JobLocation { offset: record.offset(), ..*first };
                     let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key

@@ -108,16 +108,12 @@ pub(super) fn boot_of(clock: &dyn Clock) -> i64 {
 /// Visits the records of `partition` that are not corrupt, except those that `next_wanted` jumps over. Returns their number.
 pub(crate) fn scan_records(
     partition: &Partition,
-    next_wanted: impl Fn(Offset) -> Offset,
-    mut visit: impl FnMut(&Record<'_>),
+    next_wanted: &dyn Fn(Offset) -> Offset,
+    visit: &mut dyn FnMut(&Record<'_>),
 ) -> Result<u32> {
-    scan(partition, &next_wanted, &mut visit)
-}
-
-fn scan(log: &Partition, next_wanted: &dyn Fn(Offset) -> Offset, visit: &mut dyn FnMut(&Record<'_>)) -> Result<u32> {
-    let (mut offset, end, mut count) = (next_wanted(log.log_start()?), log.high_watermark()?, 0_u32);
+    let (mut offset, end, mut count) = (next_wanted(partition.log_start()?), partition.high_watermark()?, 0_u32);
     while offset < end {
-        let records = read_skipping_corruption(log, offset)?;
+        let records = read_skipping_corruption(partition, offset)?;
         for record in records.iter().filter(|record| next_wanted(record.offset()) == record.offset()) {
             visit(&record);
         }

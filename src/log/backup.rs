@@ -102,7 +102,7 @@ impl Log {
             let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(io_error)?;
             let len = FilePos::try_from(file.len().map_err(io_error)?).unwrap_or(FilePos::MAX);
             let offsets = ExpectedOffsets::new(base, classifier.offset_gaps_allowed_below());
-            let scan = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {}).map_err(io_error)?;
+            let scan = scan_valid_prefix(&*file, 0..len, offsets, &mut |_, _| {}).map_err(io_error)?;
             let (offset, next) =
                 (scan.next_offset, bases.get(index + 1).copied().unwrap_or(classifier.checkpointed_end_offset()));
             let damage = match scan.damage {

@@ -354,7 +354,7 @@ impl DirectoryScan<'_> {
             let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
             let scan = |from: SegmentEnd| {
                 let offsets = segment_context.expected_offsets(from.offset);
-                scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {}).map(|batches| batches.valid_end)
+                scan_valid_prefix(&*file, from.file_pos..len, offsets, &mut |_, _| {}).map(|batches| batches.valid_end)
             };
             let mut end = scan(from)?;
             // A compaction may have rewritten the segment since the checkpoint, whose position can then be inside a batch.

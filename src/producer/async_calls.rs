@@ -42,7 +42,7 @@ impl AsyncCalls {
             let this = Arc::clone(self);
             let run = move || std::iter::from_fn(|| this.next_call()).for_each(|call| call());
             let failure = |error| Error::illegal_state(format!("cannot start a thread for an async call: {error}"));
-            thread::Builder::new().name("thalweg-producer".to_owned()).spawn(run).map_err(failure)?;
+            thread::spawn_named("thalweg-producer", run).map_err(failure)?;
         }
         queued.get_or_insert_default().push_back(call);
         Ok(())

@@ -188,10 +188,10 @@ pub(super) fn list_jobs<T>(
     convert: impl Fn(ListedJob<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
     if !is_scheduled {
-        return crate::jobs::list_unfinished(tracker, max, convert);
+        return crate::jobs::list_unfinished(tracker, max, &convert);
     }
     tracker.index_scheduled_jobs()?;
-    crate::jobs::list_scheduled(tracker, max, convert)
+    crate::jobs::list_scheduled(tracker, max, &convert)
 }
 
 /// Copies a job, and adds its size to `total`.

@@ -112,7 +112,7 @@ pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     for number in first..partitions {
         let (partition, next_unhandled) = open_partition(number)?;
         let room = max - letters.len();
-        letters.extend(read_unfinished_records(&partition, next_unhandled, from, room, |name, record| {
+        letters.extend(read_unfinished_records(&partition, &next_unhandled, from, room, &|name, record| {
             DeadLetter::of_group(to_consumed_record(name, record), group)
         })?);
         from = 0;
@@ -250,10 +250,10 @@ impl Broker {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(()) };
         let group = self.if_share_group(group);
-        let select = |partition: &Partition, record: &Record<'_>| {
+        let mut select = |partition: &Partition, record: &Record<'_>| {
             DeadLetter::of_group(to_consumed_record(partition.name(), record), group).filter(filter)
         };
-        self.engine().share_groups.handle_dead_letters(&topic, select, handle)
+        self.engine().share_groups.handle_dead_letters(&topic, &mut select, handle)
     }
 
     fn if_share_group<'a>(&self, name: &'a str) -> Option<&'a str> {

@@ -68,7 +68,7 @@ impl ReadOnlyBroker {
         let partition = self.partition(partition)?;
         let unfinished = UnfinishedRecords::read(self.layout(), group, &partition)?;
         let mut found =
-            read_unfinished_records(&partition, |from| unfinished.next_unfinished_offset(from), 0, max, convert)?;
+            read_unfinished_records(&partition, &|from| unfinished.next_unfinished_offset(from), 0, max, &convert)?;
         found.extend(overdue.into_iter().take(max - found.len()));
         Ok(found)
     }
@@ -141,10 +141,10 @@ impl ReadOnlyBroker {
 /// maps an offset to the first unfinished offset at or after it.
 pub(crate) fn read_unfinished_records<T>(
     partition: &Partition,
-    next_unfinished: impl Fn(Offset) -> Offset,
+    next_unfinished: &dyn Fn(Offset) -> Offset,
     from: Offset,
     max: usize,
-    convert: impl Fn(&TopicPartition, &Record<'_>) -> Option<T>,
+    convert: &dyn Fn(&TopicPartition, &Record<'_>) -> Option<T>,
 ) -> Result<Vec<T>> {
     partition.availability().loaded()?;
     let mut found = Vec::new();

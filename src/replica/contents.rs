@@ -138,7 +138,7 @@ impl ChainContents {
         let (head, _) = objects.read_head::<ManifestHead>(chain.manifest)?;
         let (mut contents, mut info, mut increments) = (Contents::default(), head.info, Vec::new());
         contents.apply(chain.manifest, decode(chain.manifest, &objects.read_body(chain.manifest)?)?)?;
-        let damage = read_increments(objects, chain.increments(), head.info.nonce, |object, increment| {
+        let damage = read_increments(objects, chain.increments(), head.info.nonce, &mut |object, increment| {
             increments.push(PointEntry::new(object, &increment.info, increment.packs));
             info = increment.info;
             contents.apply(object.id, increment.changes)
@@ -152,7 +152,7 @@ pub(super) fn read_increments(
     objects: &Objects,
     mut ids: impl Iterator<Item = ObjectId>,
     nonce: u64,
-    mut visit: impl FnMut(ObjectRef, IncrementHead) -> Result<()>,
+    visit: &mut dyn FnMut(ObjectRef, IncrementHead) -> Result<()>,
 ) -> Result<Option<(ObjectId, Error)>> {
     let threads = objects.parallelism();
     loop {

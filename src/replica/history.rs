@@ -100,7 +100,7 @@ impl History {
                     points.extend(increments);
                     None
                 }
-                None => read_increments(objects, chain.increments(), head.info.nonce, |object, head| {
+                None => read_increments(objects, chain.increments(), head.info.nonce, &mut |object, head| {
                     points.push(PointEntry::new(object, &head.info, head.packs));
                     Ok(())
                 })?,

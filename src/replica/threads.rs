@@ -11,5 +11,5 @@ use std::io;
 use crate::sync::thread::{self, JoinHandle};
 
 pub(super) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name(name.to_owned()).spawn(run)
+    thread::spawn_named(name, run)
 }

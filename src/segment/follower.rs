@@ -109,13 +109,13 @@ impl SegmentFollower {
             return Ok(());
         }
         let offsets = context.expected_offsets(from.offset);
-        let mut scanned = scan_valid_prefix(file, from.file_pos..len, offsets, |_, _| {})?;
+        let mut scanned = scan_valid_prefix(file, from.file_pos..len, offsets, &mut |_, _| {})?;
         if let Some(end) =
             durable_end.filter(|end| scanned.valid_end < end.file_pos && scanned.next_offset < end.offset)
         {
             // A batch that the writing process has already synced is corrupt. Skip to the end of the synced data and
             // continue there. Reading the corrupt batch then fails, as it does in the writing process.
-            scanned = scan_valid_prefix(file, end.file_pos..len, offsets.starting_at(end.offset), |_, _| {})?;
+            scanned = scan_valid_prefix(file, end.file_pos..len, offsets.starting_at(end.offset), &mut |_, _| {})?;
         }
         if scanned.valid_end == from.file_pos {
             return Ok(());

@@ -94,7 +94,7 @@ pub(crate) fn scan(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     offsets: ExpectedOffsets,
-    visit: impl FnMut(FilePos, &Batch<'_>),
+    visit: &mut dyn FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<ScanResult> {
     let end = range.end;
     let mut result = scan_valid_prefix(file, range, offsets, visit)?;
@@ -117,7 +117,7 @@ pub(crate) fn scan_valid_prefix(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     offsets: ExpectedOffsets,
-    mut visit: impl FnMut(FilePos, &Batch<'_>),
+    visit: &mut dyn FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<ScanResult> {
     scan_until(file, range, offsets, &mut |file_pos, batch| {
         visit(file_pos, batch);

@@ -300,7 +300,7 @@ impl ShareGroups {
                 let key = StateKey::new(&group.name, &partition);
                 self.context.state_log.allow_overwrite_despite_corruption(&key); // in case its state was corrupt
                 group.add_share_partitions(&[Arc::clone(&partition)], 0)?;
-                self.context.state_log.clear_lost_states(|lost, _| *lost == key);
+                self.context.state_log.clear_lost_states(&|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
                 share.check_job_state_is_loaded()?; // or the skipped jobs would count as done
@@ -390,12 +390,12 @@ impl ShareGroups {
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let guard = self.lock_empty_group(name)?;
         let matches = |key: &StateKey, lost: &str| key.group == name && lost == topic;
-        self.context.state_log.check_deletable(matches)?;
+        self.context.state_log.check_deletable(&matches)?;
         let listed = self.context.coordinator.topics_with_share_state(name)?;
         let is_of_topic =
             |key: &StateKey| listed.iter().any(|it| it.topic_id == key.topic_id && matches(key, &it.name));
-        self.context.state_log.delete_preserved_states(is_of_topic, self.context.clock.now())?;
-        self.context.state_log.clear_lost_states(matches);
+        self.context.state_log.delete_preserved_states(&is_of_topic, self.context.clock.now())?;
+        self.context.state_log.clear_lost_states(&matches);
         self.delete_share_partitions(&guard.group, &|share| share.partition.name().topic() == topic)?;
         self.context.state_log.sync_replayed_records()?;
         guard.group.write_topics_with_share_state() // always, because a failed call may have cleared the lost states
@@ -408,12 +408,12 @@ impl ShareGroups {
 
     pub(super) fn delete_locked(&self, guard: &mut EmptyGroupGuard) -> Result<()> {
         let name = &*Arc::clone(&guard.group.name);
-        self.context.state_log.check_deletable(|key, _| key.group == name)?;
-        self.context.state_log.delete_preserved_states(|key| key.group == name, self.context.clock.now())?;
+        self.context.state_log.check_deletable(&|key, _| key.group == name)?;
+        self.context.state_log.delete_preserved_states(&|key| key.group == name, self.context.clock.now())?;
         self.delete_share_partitions(&guard.group, &|_| true)?;
         self.context.state_log.sync_replayed_records()?;
         self.context.coordinator.delete_share_group(name)?;
-        self.context.state_log.clear_lost_states(|key, _| key.group == name);
+        self.context.state_log.clear_lost_states(&|key, _| key.group == name);
         self.groups.lock().remove(name);
         guard.is_deleted = true;
         Ok(())
@@ -426,7 +426,7 @@ impl ShareGroups {
         self.context.queues.remove_deleted(&self.context.topics, topic);
         self.all().iter().try_for_each(|group| self.delete_share_partitions(group, &is_deleted))?;
         // A group whose state is not loaded still lists the topic, and would later report its files as missing.
-        self.context.state_log.clear_lost_states(|_, name| name == topic);
+        self.context.state_log.clear_lost_states(&|_, name| name == topic);
         for (group, listed) in self.context.coordinator.topics_with_share_state_by_group() {
             if listed.iter().any(|listed| listed.name == topic) {
                 self.get_or_create(&group).write_topics_with_share_state()?;

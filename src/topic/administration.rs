@@ -202,7 +202,7 @@ impl Topics {
         &self,
         name: &str,
         id: Option<Uuid>,
-        delete_topic_state: impl Fn(&str) -> Result<()>,
+        delete_topic_state: &dyn Fn(&str) -> Result<()>,
     ) -> Result<()> {
         let mut admin = self.lock_admin()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {

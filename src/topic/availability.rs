@@ -93,13 +93,13 @@ impl Topics {
     }
 
     /// Returns the topics whose names match, sorted by name. Fails if one of them is unreadable.
-    pub(crate) fn matching(&self, matches: impl Fn(&str) -> bool) -> Result<Vec<Arc<Topic>>> {
+    pub(crate) fn matching(&self, matches: &dyn Fn(&str) -> bool) -> Result<Vec<Arc<Topic>>> {
         self.check_readable(&matches)?;
         Ok(self.all().into_iter().filter(|topic| matches(topic.name())).collect())
     }
 
     /// Fails with the error of the first unreadable topic whose name matches.
-    pub(crate) fn check_readable(&self, matches: impl Fn(&str) -> bool) -> Result<()> {
+    pub(crate) fn check_readable(&self, matches: &dyn Fn(&str) -> bool) -> Result<()> {
         self.unreadable().into_iter().find(|(name, _)| matches(name)).map_or(Ok(()), |(_, error)| Err(error.clone()))
     }
 

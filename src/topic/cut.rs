@@ -46,7 +46,7 @@ impl Topics {
     pub(crate) fn with_consistent_cut<T>(
         &self,
         deleted_segments: DeletedSegments,
-        mut read: impl FnMut(ConsistentCut) -> Result<T>,
+        read: &mut dyn FnMut(ConsistentCut) -> Result<T>,
     ) -> Result<T> {
         let mut attempt = 1;
         loop {
@@ -92,7 +92,7 @@ impl Topics {
     /// Syncs the logs up to the cut, so that a power cut cannot leave a copy ahead of them. Deleted topics need no sync.
     fn sync_cut(&self, cut: &ConsistentCut) -> Result<()> {
         let ends: Vec<_> = cut.partitions.iter().map(|(partition, log)| (Arc::clone(partition), log.end())).collect();
-        let synced = self.flusher().sync_thread.sync_to_with_callback(&ends, Partition::handle_sync_result_under_lock);
+        let synced = self.flusher().sync_thread.sync_to_with_callback(&ends, &Partition::handle_sync_result_under_lock);
         ends.iter().zip(synced).try_for_each(|((partition, _), synced)| {
             none_if_unknown(partition.log().and_then(Log::check_not_failed).and(synced)).map(drop)
         })

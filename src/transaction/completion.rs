@@ -180,7 +180,7 @@ impl TransactionCoordinator {
         targets: &[(Arc<Partition>, Offset)],
     ) -> Vec<(TopicPartition, Error)> {
         let synced =
-            self.topics.flusher().sync_thread.sync_to_with_callback(targets, Partition::handle_sync_result_under_lock);
+            self.topics.flusher().sync_thread.sync_to_with_callback(targets, &Partition::handle_sync_result_under_lock);
         let mut failed = Vec::new();
         for ((partition, _), synced) in targets.iter().zip(synced) {
             operation.wake_partition_waiters_on_drop(partition);

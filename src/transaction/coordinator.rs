@@ -51,7 +51,7 @@ impl TransactionCoordinator {
         id: &str,
         timeout: Duration,
         current_producer: Option<ProducerIdAndEpoch>,
-        new_producer_id: impl Fn() -> Result<i64>,
+        new_producer_id: &dyn Fn() -> Result<i64>,
         deadline: Option<Instant>,
     ) -> Result<ProducerIdAndEpoch> {
         let timeout_ms =

@@ -162,7 +162,7 @@ impl TransactionEntry {
     pub(super) fn sync(&self) -> Result<()> {
         let last_state_record_end_offset = self.lock().last_state_record_end_offset;
         self.state_log_partition
-            .sync_to_with_callback(last_state_record_end_offset, Partition::handle_sync_result_under_lock)
+            .sync_to_with_callback(last_state_record_end_offset, &Partition::handle_sync_result_under_lock)
     }
 
     pub(super) fn concurrent_transactions_error(&self) -> Error {

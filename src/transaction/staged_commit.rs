@@ -173,7 +173,7 @@ impl TransactionCoordinator {
         let with_log_end = |partition: Arc<Partition>| partition.log_end().ok().map(|end| (partition, end));
         let targets: Vec<_> = unsynced().into_iter().flatten().filter_map(with_log_end).collect();
         let sync_thread = &self.topics.flusher().sync_thread;
-        let synced = sync_thread.sync_to_with_callback(&targets, Partition::handle_sync_result_under_lock);
+        let synced = sync_thread.sync_to_with_callback(&targets, &Partition::handle_sync_result_under_lock);
         let Some(partition) = unsynced().into_iter().next() else { return Ok(()) };
         partition?.log()?.check_not_failed()?;
         synced.into_iter().find(Result::is_err).unwrap_or_else(|| Err(entry.concurrent_transactions_error()))

@@ -1,5 +1,6 @@
 //! Containment of panics that must not end their thread.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::sync::{AtomicU64, Ordering};
@@ -18,12 +19,12 @@ pub(crate) struct PanicCounter(AtomicU64);
 impl PanicCounter {
     /// Runs `work`. Returns `None` if it panicked.
     pub(crate) fn catch<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
-        let outcome = catch_unwind(AssertUnwindSafe(work));
-        if outcome.is_err() {
-            self.0.fetch_add(1, Ordering::Relaxed);
-            tracing::error!("{name} panicked; this is a bug in thalweg, please report it");
-        }
-        outcome.ok()
+        catch_unwind(AssertUnwindSafe(work)).map_err(|panic| self.record(name, panic)).ok()
+    }
+
+    fn record(&self, name: &str, _panic: Box<dyn Any + Send>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        tracing::error!("{name} panicked; this is a bug in thalweg, please report it");
     }
 
     /// Returns the number of panics caught so far.

@@ -63,7 +63,7 @@ impl Engine {
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_topic_is_mutable(name)?;
         self.jobs.before_topic_deletion(name)?;
-        let outcome = self.topics.delete(name, id, |topic| self.delete_topic_state(topic));
+        let outcome = self.topics.delete(name, id, &|topic| self.delete_topic_state(topic));
         let updated = self.jobs.on_topic_deleted(name, !outcome.as_ref().is_err_and(is_missing));
         let outcome = outcome.and(updated);
         self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
@@ -77,7 +77,7 @@ impl Engine {
     }
 
     pub(in crate::broker) fn delete_remains_of_queues(&self) {
-        let delete = |topic: &str| self.topics.delete(topic, None, |topic| self.delete_topic_state(topic)).map(drop);
+        let delete = |topic: &str| self.topics.delete(topic, None, &|topic| self.delete_topic_state(topic)).map(drop);
         self.share_groups.delete_remains_of_queues(&delete);
     }
 

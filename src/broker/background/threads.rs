@@ -174,7 +174,7 @@ impl Threads {
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let run: Box<dyn FnOnce() + Send> = Box::new(run); // all threads share one instance of the generic code that starts them
         if self.background.runs_thread(name) {
-            let handle = thread::Builder::new().name(name.to_owned()).spawn(run)?;
+            let handle = thread::spawn_named(name, run)?;
             self.handles.lock().push(handle);
         }
         Ok(())
@@ -220,7 +220,7 @@ impl LingerPool {
     fn grow(self: &Arc<Self>) {
         let Some(left) = std::mem::take(&mut *self.may_grow_by.lock()).checked_sub(1) else { return };
         let pool = Arc::clone(self);
-        match thread::Builder::new().name(LINGER_THREAD.to_owned()).spawn(move || pool.run(left)) {
+        match thread::spawn_named(LINGER_THREAD, move || pool.run(left)) {
             Ok(handle) => self.handles.lock().push(handle),
             Err(_) => *self.may_grow_by.lock() = left + 1, // until a later attempt succeeds, tasks take turns
         }

@@ -30,9 +30,9 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<BackupReport> {
     let disk = &*directory.disk;
-    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, |cut| {
+    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
-        let internal_topics = InternalTopics::of(|name| cut.has_topic(name));
+        let internal_topics = InternalTopics::of(&|name| cut.has_topic(name));
         Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
     for name in copied_files() {
@@ -54,7 +54,7 @@ pub(super) struct InternalTopics {
 }
 
 impl InternalTopics {
-    pub(super) fn of(has_topic: impl Fn(&str) -> bool) -> Self {
+    pub(super) fn of(has_topic: &dyn Fn(&str) -> bool) -> Self {
         let expected = ExpectedTopic::ALL.map(|topic| has_topic(topic.name).then_some(topic));
         InternalTopics { has_transactions: has_topic(TRANSACTION_STATE_TOPIC), expected }
     }

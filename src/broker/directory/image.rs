@@ -14,9 +14,9 @@ use crate::topic::{DirectoryImage, ImageTopics, SmallFiles, Topics};
 use crate::types::{Offset, TopicPartition};
 
 /// Takes a consistent cut, makes it durable, and passes it to `read` with the files that a backup has.
-pub(crate) fn with_image<T>(topics: &Topics, mut read: impl FnMut(&DirectoryImage) -> Result<T>) -> Result<T> {
+pub(crate) fn with_image<T>(topics: &Topics, read: &mut dyn FnMut(&DirectoryImage) -> Result<T>) -> Result<T> {
     let layout = topics.layout();
-    topics.with_image_of_topics(|mut image| {
+    topics.with_image_of_topics(&mut |mut image| {
         for name in copied_files() {
             let path = layout.dir.join(name);
             match read_start(&*layout.disk, &path, u32::MAX.into()) {
@@ -42,7 +42,7 @@ pub(crate) fn finish_restore<'a>(
         write_backup_file(&**disk, &path, content).map_err(|error| Error::io("write", &path, error))?;
     }
     verify_logs(&**disk, target, target)?;
-    finish_copy(disk, clock, target, InternalTopics::of(|name| topics.get(name).is_some()), &restores)
+    finish_copy(disk, clock, target, InternalTopics::of(&|name| topics.get(name).is_some()), &restores)
 }
 
 /// Returns whether `path` is a data directory, and not an interrupted copy of one.

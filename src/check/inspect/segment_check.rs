@@ -53,7 +53,7 @@ pub(in crate::check) fn check_segment(
     let path = segment_path(context.dir, context.base, SegmentFile::Log);
     let mut batches = BatchCheck::new(path, context);
     let offsets = ExpectedOffsets::new(context.base, context.gaps_below);
-    let scanned = scan(file, 0..context.len, offsets, |file_pos, batch| {
+    let scanned = scan(file, 0..context.len, offsets, &mut |file_pos, batch| {
         indexes.on_batch(file_pos, batch);
         batches.on_batch(file_pos, batch);
     })?;

@@ -195,7 +195,7 @@ impl TransactionReplay {
         let holes = repair.iter().flat_map(|repair| &repair.unreadable_ranges).map(|hole| hole.bytes.clone());
         let mut from = 0;
         for skipped in holes.chain(std::iter::once(len..len)) {
-            scan_valid_prefix(&*file, from..skipped.start, offsets, |_, batch| {
+            scan_valid_prefix(&*file, from..skipped.start, offsets, &mut |_, batch| {
                 self.batches.extend(TransactionalBatch::from_batch(batch))
             })?;
             from = skipped.end;

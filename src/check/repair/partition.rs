@@ -442,7 +442,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let offsets = ExpectedOffsets::new(base, self.damage_classifier().offset_gaps_allowed_below());
         let mut end = SegmentEnd { offset: base, file_pos: 0 };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
-        scan(&*file, range, offsets, |file_pos, batch| {
+        scan(&*file, range, offsets, &mut |file_pos, batch| {
             if batch.next_offset() <= offset {
                 end = SegmentEnd::after(file_pos, batch);
             }

@@ -145,7 +145,7 @@ impl SegmentSalvage<'_> {
             // another scan that expects the base offset in that batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
             let offsets = ExpectedOffsets::new(from, Offset::MAX);
-            let found = scan_valid_prefix(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
+            let found = scan_valid_prefix(self.file, chain.bytes.end..self.len, offsets, &mut |file_pos, batch| {
                 let is_indexed = self.offset_index.get(&file_pos) == Some(&batch.last_offset());
                 chain.is_known_not_inside_record |= is_indexed;
                 let records = batch.for_each_record(&mut decompressor, |_| ControlFlow::<()>::Continue(()));
@@ -278,7 +278,7 @@ impl SegmentSalvage<'_> {
     fn max_records_in(&self, bytes: Range<FilePos>) -> io::Result<Offset> {
         let offsets = ExpectedOffsets::new(self.base, Offset::MAX);
         let mut is_compressed = false;
-        let intact = scan_valid_prefix(self.file, 0..bytes.start, offsets, |_, batch| {
+        let intact = scan_valid_prefix(self.file, 0..bytes.start, offsets, &mut |_, batch| {
             is_compressed |= batch.compression() != Ok(Compression::None);
         })?;
         let record_bytes = if is_compressed || intact.batch_count == 0 { 1 } else { RECORD_BYTES_MIN };

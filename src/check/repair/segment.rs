@@ -87,7 +87,7 @@ impl SegmentRepair {
             repair.add_unreadable_range(SegmentEnd { offset: limit, file_pos: len }, gaps_below, is_exact);
         } else {
             let offsets = ExpectedOffsets::new(base, 0).starting_at(repair.end.offset);
-            let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
+            let tail = scan(salvage.file, repair.end.file_pos..len, offsets, &mut |_, _| {})?;
             let is_corrupt = tail.batch_count > 0
                 || matches!(tail.damage, Some(Damage::Malformed(_)))
                     && !(policy.may_be_power_cut && is_explained_by_power_cut(salvage.file, repair.end)?);

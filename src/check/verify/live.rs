@@ -51,7 +51,7 @@ type List<'a> = &'a dyn Fn() -> Result<Vec<DiskEntry>>;
 
 fn verify_with_listing(disk: &Arc<dyn Disk>, path: &Path, list: List<'_>) -> Result<Verification> {
     let mut partitions = Vec::new();
-    let mut verification = repeat_until_confirmed(path, list, |entries| {
+    let mut verification = repeat_until_confirmed(path, list, &mut |entries| {
         let (found, listed) = DirectoryCheck::new(disk, path, entries, true).run();
         partitions = listed;
         if partitions.iter().any(|context| context.topic_id.is_none()) {
@@ -63,7 +63,7 @@ fn verify_with_listing(disk: &Arc<dyn Disk>, path: &Path, list: List<'_>) -> Res
     for context in &partitions {
         let mut intact = IntactSegments::default();
         let list = || Ok(disk.list(&context.dir).unwrap_or_default()); // the check reports an error
-        let found = repeat_until_confirmed(&context.dir, &list, |_| Ok(verify_partition(context, &mut intact)))?;
+        let found = repeat_until_confirmed(&context.dir, &list, &mut |_| Ok(verify_partition(context, &mut intact)))?;
         if found.findings.is_empty() || !is_topic_deleted(context) {
             verification.add_partition(found);
         }
@@ -82,7 +82,7 @@ fn verify_with_listing(disk: &Arc<dyn Disk>, path: &Path, list: List<'_>) -> Res
 fn repeat_until_confirmed(
     dir: &Path,
     list: List<'_>,
-    mut check: impl FnMut(&[DiskEntry]) -> Result<Verification>,
+    check: &mut dyn FnMut(&[DiskEntry]) -> Result<Verification>,
 ) -> Result<Verification> {
     let files_of = |entries: Vec<DiskEntry>| SortedSet::from_iter(entries.into_iter().map(|it| (it.name, it.inode)));
     let mut attempts: Vec<SortedSet<_>> = Vec::new();

@@ -60,7 +60,7 @@ impl CommitState {
             return consumed;
         }
         consumed
-            .filter(|partition| partition.check_exists().is_ok() || is_recreated(&context.engine().topics, partition))
+            .filter(&|partition| partition.check_exists().is_ok() || is_recreated(&context.engine().topics, partition))
     }
 
     /// Tracks an asynchronous commit until its result has been reported, and returns its acknowledgement.

@@ -94,16 +94,16 @@ impl Positions {
 
     /// Returns the assigned partitions, sorted.
     pub(super) fn topic_partitions(&self) -> Vec<TopicPartition> {
-        self.topic_partitions_matching(|_| true)
+        self.topic_partitions_matching(&|_| true)
     }
 
     /// Returns the paused partitions, sorted.
     pub(super) fn paused(&self) -> Vec<TopicPartition> {
-        self.topic_partitions_matching(PartitionState::is_paused)
+        self.topic_partitions_matching(&PartitionState::is_paused)
     }
 
     /// Returns the assigned partitions that match the predicate, sorted.
-    fn topic_partitions_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
+    fn topic_partitions_matching(&self, predicate: &dyn Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
         let wanted = self.partitions.iter().filter(|state| predicate(state));
         let mut names: Vec<_> = wanted.map(|state| state.partition().name().clone()).collect();
         names.shared_sort();
@@ -130,12 +130,12 @@ impl Positions {
 impl Positions {
     /// Sets the position of these partitions.
     pub(super) fn set_positions(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {
-        self.update_partition_states(topics, partitions, |state| state.move_to(to))
+        self.update_partition_states(topics, partitions, &|state| state.move_to(to))
     }
 
     /// Pauses or resumes these partitions.
     pub(super) fn pause(&mut self, topics: &Topics, partitions: &[TopicPartition], is_paused: bool) -> Result<()> {
-        self.update_partition_states(topics, partitions, |state| state.pause(is_paused))
+        self.update_partition_states(topics, partitions, &|state| state.pause(is_paused))
     }
 
     /// Applies `change` to these partitions. Fails without changing any if one is unassigned or its topic was
@@ -144,7 +144,7 @@ impl Positions {
         &mut self,
         topics: &Topics,
         partitions: &[TopicPartition],
-        change: impl Fn(&mut PartitionState),
+        change: &dyn Fn(&mut PartitionState),
     ) -> Result<()> {
         partitions.iter().try_for_each(|partition| self.check_topic_not_recreated(topics, partition))?;
         partitions.iter().try_for_each(|partition| self.get_mut(partition).map(&change))

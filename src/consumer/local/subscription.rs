@@ -114,7 +114,7 @@ impl Subscription {
                 names.filter(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name)).collect();
         }
         self.topics.iter().try_for_each(|name| check_topic_name(name))?;
-        context.engine().topics.check_readable(|name| match (&self.mode, self.group_pattern()) {
+        context.engine().topics.check_readable(&|name| match (&self.mode, self.group_pattern()) {
             (SubscriptionMode::Pattern(pattern), _) => !is_internal(name) && pattern.matches(name),
             (_, Some(pattern)) => !is_internal(name) && TopicPattern::new(pattern).is_ok_and(|it| it.matches(name)),
             _ => self.topics.iter().any(|topic| **topic == *name),

@@ -44,7 +44,7 @@ impl ClassicGroup {
     /// Enters `PreparingRebalance`, so that all members must rejoin. Follows Kafka's
     /// `GroupMetadataManager.prepareRebalance`.
     pub(super) fn prepare_rebalance(&mut self, now: EventTime, effects: &mut GroupEffects) {
-        self.complete_awaiting_sync_requests(now, effects, |_| Err(GroupError::RebalanceInProgress));
+        self.complete_awaiting_sync_requests(now, effects, &|_| Err(GroupError::RebalanceInProgress));
         let absent = self.members.iter().filter(|member| member.awaiting_join.is_none());
         effects.notified.extend(absent.map(|member| member.id.clone()));
         let rebalance_timeout = self.rebalance_timeout();
@@ -146,7 +146,7 @@ impl ClassicGroup {
         &mut self,
         now: EventTime,
         effects: &mut GroupEffects,
-        respond: impl Fn(&ClassicGroupMember) -> Result<Vec<u8>, GroupError>,
+        respond: &dyn Fn(&ClassicGroupMember) -> Result<Vec<u8>, GroupError>,
     ) {
         for member in self.members.iter_mut() {
             if let Some(request_id) = member.awaiting_sync.take() {

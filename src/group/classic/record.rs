@@ -51,10 +51,10 @@ impl ClassicGroup {
             (ClassicPhase::PreparingRebalance { .. }, _) => self.apply(record, now),
             (ClassicPhase::CompletingRebalance { .. }, Ok(())) => {
                 self.apply(record, now);
-                self.complete_awaiting_sync_requests(now, &mut effects, |member| Ok(member.assignment.clone()));
+                self.complete_awaiting_sync_requests(now, &mut effects, &|member| Ok(member.assignment.clone()));
             }
             (ClassicPhase::CompletingRebalance { .. }, Err(error)) => {
-                self.complete_awaiting_sync_requests(now, &mut effects, |_| Err(error.clone()));
+                self.complete_awaiting_sync_requests(now, &mut effects, &|_| Err(error.clone()));
                 self.rebalance(now, &mut effects);
             }
             (ClassicPhase::Stable { .. }, outcome) => {

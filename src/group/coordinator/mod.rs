@@ -478,7 +478,7 @@ impl GroupCoordinator {
     pub(super) fn append_records_for_each_group(
         &self,
         names: &[String],
-        build_records: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
+        build_records: &dyn Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
     ) -> Result<()> {
         let (mut outcome, mut last_writes) = (Ok(()), SortedMap::new());
         for names in names.chunks(MAX_GROUPS_PER_LOCK_ACQUISITION.get()) {

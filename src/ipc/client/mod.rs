@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use self::connection_thread::ConnectionThread;
 use self::requests::{NO_CALL, OnResponse, Requests};
-use super::call::{Call, Goodbye, Hello, PROTOCOL_VERSION, Welcome};
-use super::frame::encode_request;
+use super::call::{Call, CallKind, Goodbye, Hello, PROTOCOL_VERSION, Welcome};
+use super::frame::{Fields, encode_request};
 use super::stamps::Stamps;
-use super::wire::Decoder;
+use super::wire::{Decoder, Wire};
 use crate::clock::SystemClock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
@@ -73,6 +73,10 @@ struct Shared {
     topics_generation: AtomicU64,
 }
 
+fn decode<T: Wire>(body: Result<Decoder<'_>>) -> Result<T> {
+    body?.read().map_err(connection_thread::malformed_response_error)
+}
+
 impl Client {
     /// How long dropping a handle waits for the responses to its requests.
     pub(crate) const DROP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -121,7 +125,7 @@ impl Client {
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
-        let spawned = thread::Builder::new().name(name.to_owned()).spawn(run);
+        let spawned = thread::spawn_named(name, run);
         spawned.map(drop).map_err(|error| Error::io("start a thread for the connection", &self.shared.directory, error))
     }
 
@@ -147,18 +151,20 @@ impl Client {
         call: &C,
         on_response: impl FnOnce(Result<C::Response>) + Send + 'static,
     ) -> Result<CallId> {
+        self.submit_encoded(C::KEY, C::KIND, &|out| call.encode(out), Box::new(move |body| on_response(decode(body))))
+    }
+
+    fn submit_encoded(&self, key: u16, kind: CallKind, fields: Fields<'_>, on_response: OnResponse) -> Result<CallId> {
         self.check_not_forked()?;
-        let decode = |mut body: Decoder<'_>| body.read().map_err(connection_thread::malformed_response_error);
-        let on_response: OnResponse = Box::new(move |body| on_response(body.and_then(decode)));
         let mut requests = self.shared.requests.lock();
-        let (id, frame) = match requests.encode(call) {
+        let (id, frame) = match requests.encode(key, fields) {
             Ok(encoded) => encoded,
             Err(error) => {
                 drop(requests); // before `on_response`
                 return Err(error);
             }
         };
-        if !requests.send(id, frame, C::KIND, on_response) {
+        if !requests.send(id, frame, kind, on_response) {
             self.shared.poller.notify();
         }
         Ok(id)
@@ -201,8 +207,16 @@ impl Client {
 
     /// Sends a request, and blocks until its response arrives.
     pub(crate) fn call<C: Call>(&self, call: &C) -> Result<C::Response> {
+        let body = self.call_encoded(C::KEY, C::KIND, &|out| call.encode(out))?;
+        decode(Ok(Decoder::for_response(&body)))
+    }
+
+    /// Returns the encoded response, so that all types of calls share the code that waits.
+    fn call_encoded(&self, key: u16, kind: CallKind, fields: Fields<'_>) -> Result<Arc<[u8]>> {
         check_may_wait_for_replies()?;
-        self.start(call).wait()
+        let (reply, result) = Reply::pending();
+        self.submit_encoded(key, kind, fields, Box::new(move |body| result.complete(body.map(|it| it.rest().into()))))?;
+        reply.wait()
     }
 
     /// Returns the path of the data directory.

@@ -7,7 +7,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::collections::{SharedSort, SortedMap};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::call::{Call, CallKind, Cancel, Welcome};
-use crate::ipc::frame::{FrameWriter, encode_request, mark_as_repeated};
+use crate::ipc::frame::{Fields, FrameWriter, encode_frame, encode_request, mark_as_repeated};
 use crate::ipc::wire::Decoder;
 use crate::sync::Arc;
 use crate::sys::Stream;
@@ -94,10 +94,10 @@ impl Requests {
     }
 
     /// Assigns an id to a call, and returns it with the call's frame.
-    pub(super) fn encode<C: Call>(&mut self, call: &C) -> Result<(CallId, Vec<u8>)> {
+    pub(super) fn encode(&mut self, key: u16, fields: Fields<'_>) -> Result<(CallId, Vec<u8>)> {
         self.check_open()?;
         self.last_id += 1;
-        let frame = encode_request(self.last_id, call);
+        let frame = encode_frame(self.last_id, key, fields);
         check_size(&frame, self.request_bytes_max).map(|()| (self.last_id, frame))
     }
 
@@ -153,7 +153,7 @@ impl Requests {
     /// Sends the waiting requests in their original order. Returns those that exceed the new owner's size limit.
     pub(super) fn begin_session(&mut self, stream: &Arc<Stream>, terms: Welcome) -> Vec<Request> {
         self.request_bytes_max = terms.request_bytes_max;
-        let too_large = self.remove_if(|request| check_size(&request.frame, terms.request_bytes_max).is_err());
+        let too_large = self.remove_if(&|request| check_size(&request.frame, terms.request_bytes_max).is_err());
         let mut output = FrameWriter::for_client();
         let mut in_order: Vec<_> = self.by_id.values_mut().collect();
         in_order.shared_sort_by_key(|request| request.kind != CallKind::Opening);
@@ -175,7 +175,7 @@ impl Requests {
         for request in self.by_id.values_mut() {
             request.waiting_since.get_or_insert(now);
         }
-        self.remove_if(|request| {
+        self.remove_if(&|request| {
             request.is_cancelled || request.was_sent && matches!(request.kind, CallKind::AtMostOnce | CallKind::Opening)
         })
     }
@@ -183,14 +183,14 @@ impl Requests {
     /// Returns the requests that have waited for a session for at least `timeout`.
     pub(super) fn remove_expired(&mut self, timeout: Duration) -> Vec<Request> {
         let now = SystemClock.instant();
-        self.remove_if(|request| request.waiting_since.is_some_and(|since| timeout <= now.duration_since(since)))
+        self.remove_if(&|request| request.waiting_since.is_some_and(|since| timeout <= now.duration_since(since)))
     }
 
     pub(super) fn remove(&mut self, id: CallId) -> Option<Request> {
         self.by_id.remove(&id)
     }
 
-    fn remove_if(&mut self, is_selected: impl Fn(&Request) -> bool) -> Vec<Request> {
+    fn remove_if(&mut self, is_selected: &dyn Fn(&Request) -> bool) -> Vec<Request> {
         let ids: Vec<_> = self.by_id.iter().filter(|(_, request)| is_selected(request)).map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }

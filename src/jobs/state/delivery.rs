@@ -88,7 +88,7 @@ impl QueueState {
             self.forget_scheduled_jobs(); // the index lacks those that were deleted before the open
         }
         let is_skipped = |state: &Self, id| state.location_of(id).is_some_and(|at| skipped.contains(position_of(at)));
-        self.release_keys(is_skipped);
+        self.release_keys(&is_skipped);
         for id in self.forget_records(partition, ranges) {
             self.remove_from_index(id);
         }

@@ -196,7 +196,7 @@ impl QueueState {
     }
 
     /// Returns the jobs with an outcome whose records are unfinished, as after a crash or a reset.
-    pub(in crate::jobs) fn revived(&self, is_unfinished: impl Fn(JobLocation) -> bool) -> Vec<(JobId, JobLocation)> {
+    pub(in crate::jobs) fn revived(&self, is_unfinished: &dyn Fn(JobLocation) -> bool) -> Vec<(JobId, JobLocation)> {
         self.outcomes
             .iter()
             .filter_map(|(id, _)| Some((id, self.location_of(id).filter(|at| is_unfinished(*at))?)))

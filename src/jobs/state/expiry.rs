@@ -150,7 +150,7 @@ impl QueueState {
         }
         let lost: Vec<_> =
             self.outcomes.iter().map(|(id, _)| id).filter(|id| end_of(id.position().0) <= id.position().1).collect();
-        let mut keys = self.push_times.remove_if(|source, offsets| Some(&end_of(source)) <= offsets.last());
+        let mut keys = self.push_times.remove_if(&mut |source, offsets| Some(&end_of(source)) <= offsets.last());
         keys.extend(lost.into_iter().inspect(|id| self.outcomes.set(*id, None)).map(StoredKey::Outcome));
         keys
     }
@@ -222,7 +222,7 @@ impl QueueState {
 
     /// Frees the keys of scheduled jobs that have ended without their entries being read.
     pub(in crate::jobs) fn release_ended_scheduled_keys(&mut self) {
-        self.release_keys(|state, id| id.scheduled_id().is_some() && !state.is_indexed(id));
+        self.release_keys(&|state, id| id.scheduled_id().is_some() && !state.is_indexed(id));
     }
 
     /// Returns whether the index has a job, or its record is watched.

@@ -166,7 +166,7 @@ impl QueueState {
         }
         // Ordered insertion would leave the nodes of the B-tree half empty, so sort by bits that its order ignores at first.
         keyed.sort_unstable_by_key(|(key, id, _)| (key.hash.words()[2], key.hash, key.sequence, *id));
-        self.release_keys(|_, _| true);
+        self.release_keys(&|_, _| true);
         for jobs in keyed.chunk_by(|a, b| a.0.hash == b.0.hash) {
             let Some(&(key, newest, is_durable)) = jobs.last() else { continue };
             let older = jobs.iter().map(|(_, id, _)| *id).filter(|id| *id != newest);

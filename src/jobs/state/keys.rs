@@ -196,7 +196,7 @@ impl QueueState {
     }
 
     /// Frees the keys of jobs whose records were not read.
-    pub(super) fn release_keys(&mut self, is_gone: impl Fn(&Self, JobId) -> bool) {
+    pub(super) fn release_keys(&mut self, is_gone: &dyn Fn(&Self, JobId) -> bool) {
         let mut holders = std::mem::take(&mut self.keys.holders);
         holders.retain(|_, id| !is_gone(self, *id));
         self.keys.holders = holders;

@@ -35,7 +35,7 @@ impl PushTimes {
     /// Removes the blocks whose positions `is_obsolete` accepts, and returns their keys.
     pub(super) fn remove_if(
         &mut self,
-        mut is_obsolete: impl FnMut(Source, &[Offset]) -> bool,
+        is_obsolete: &mut dyn FnMut(Source, &[Offset]) -> bool,
     ) -> Vec<StoredKey<'static>> {
         let mut removed = Vec::new();
         self.0.retain(|&(source, first), block| {
@@ -76,7 +76,7 @@ impl QueueState {
     /// Drops the blocks whose jobs are all forgotten, and returns their keys.
     pub(in crate::jobs) fn expire_push_times(&mut self) -> Vec<StoredKey<'static>> {
         let forgotten = &self.record.forgotten;
-        self.push_times.remove_if(|source, offsets| offsets.iter().all(|at| forgotten.contains((source, *at))))
+        self.push_times.remove_if(&mut |source, offsets| offsets.iter().all(|at| forgotten.contains((source, *at))))
     }
 }
 

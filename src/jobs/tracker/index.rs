@@ -93,7 +93,7 @@ impl Locked<'_> {
             let share = by_partition.get(&JobLocation { offset: 0, ..at }).and_then(|share| share.as_ref());
             share.is_some_and(|share| share.next_unfinished_offset(at.offset) == at.offset)
         };
-        for (id, location) in self.revived(is_unfinished) {
+        for (id, location) in self.revived(&is_unfinished) {
             // If the store was unavailable after a power cut, it has kept the outcomes of lost jobs whose offsets were reused.
             let is_reused = matches!(self.job_at(location), Ok(Some(job)) if job.id != id);
             if !is_reused && !matches!(tracker.partition_at(location), Ok(Some(log)) if is_gap(&log, location.offset)) {
@@ -138,9 +138,9 @@ impl Locked<'_> {
             let has_state = tracker.share_of(partition).is_ok(); // or finished jobs would hold keys, and be replaced
             // The sync makes all records visible. If it fails for good, the others stay invisible until the next open.
             let synced =
-                partition.sync_to_with_callback(partition.log_end()?, Partition::handle_sync_result_under_lock);
+                partition.sync_to_with_callback(partition.log_end()?, &Partition::handle_sync_result_under_lock);
             ignore_permanent_error(synced)?;
-            scan_records(partition, std::convert::identity, |record| {
+            scan_records(partition, &std::convert::identity, &mut |record| {
                 let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
                 let location = JobLocation { offset, ..*first };
                 let job = Job::of_record(tracker.topic_id(), location, record);

@@ -195,7 +195,7 @@ impl Tracker {
         let (shares, mut count) = (&self.context.shares, 0_u32);
         for (letters, _) in self.dead_letters()? {
             let next_unhandled = shares.next_unhandled_offset_finder(&letters)?;
-            count = count.saturating_add(scan_records(&letters, next_unhandled, |letter| {
+            count = count.saturating_add(scan_records(&letters, &next_unhandled, &mut |letter| {
                 let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
                 if let Some(id) = ids.last().and_then(|header| JobId::parse(header.value()?)) {
                     visit(id, letter);
@@ -230,7 +230,7 @@ impl Tracker {
             let share = self.share_of(partition)?;
             let next_ended =
                 |offset| share.as_ref().map_or(offset, |share| share.next_offset_that_may_have_ended(offset));
-            count = count.saturating_add(scan_records(partition, next_ended, |record| {
+            count = count.saturating_add(scan_records(partition, &next_ended, &mut |record| {
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
                 jobs.entry(id).and_modify(|copies| copies.has_record = true);
             })?);

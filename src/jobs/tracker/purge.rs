@@ -131,7 +131,7 @@ impl Tracker {
             return Ok(());
         }
         let mut records = Vec::new();
-        match scan_records(partition, next_reused, |record| records.push((record.offset(), record.timestamp()))) {
+        match scan_records(partition, &next_reused, &mut |record| records.push((record.offset(), record.timestamp()))) {
             Err(error) if error.is_retriable() && !may_ignore(&error) => return Err(error),
             Err(error) => {
                 tracing::warn!("finished jobs of {} that cannot be read become unknown: {error}", partition.name())
@@ -150,7 +150,7 @@ impl Tracker {
     fn append_push_times(&self, first: JobLocation, records: Vec<(Offset, Timestamp)>) -> Result<()> {
         let Some(((last, _), partition)) = records.last().zip(self.partition_at(first)?) else { return Ok(()) };
         // A job that can still be lost must not be listed. A producer's callback must not run under the caller's lock.
-        partition.sync_to_with_callback(last + 1, Partition::handle_sync_result_under_lock)?;
+        partition.sync_to_with_callback(last + 1, &Partition::handle_sync_result_under_lock)?;
         self.context.store.create()?;
         let mut locked = self.lock();
         partition.check_exists()?; // or the times would outlive the deletion of the topic

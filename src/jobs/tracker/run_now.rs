@@ -147,7 +147,7 @@ impl Tracker {
             Ok(())
         });
         let sync =
-            |log: &Arc<Partition>| log.sync_to_with_callback(log.log_end()?, Partition::handle_sync_result_under_lock);
+            |log: &Arc<Partition>| log.sync_to_with_callback(log.log_end()?, &Partition::handle_sync_result_under_lock);
         partitions.iter().try_for_each(sync).and(appended)
     }
 }

@@ -218,7 +218,7 @@ impl<'a> Cleaner<'a> {
         segment: &Arc<Segment>,
         file: &dyn DiskFile,
         throttle: &CleanerThrottle<'_>,
-        mut visit: impl FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort>,
+        visit: &mut dyn FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort>,
     ) -> std::result::Result<(), CleanerAbort> {
         let end = segment.written_end().file_pos;
         let offsets = ExpectedOffsets::new(segment.base(), self.log.offset_gaps_allowed_below());

@@ -346,7 +346,7 @@ impl Cleaner<'_> {
         let (end, file) = (segment.written_end().file_pos, self.open_for_cleaning(segment)?);
         let is_cold = file.is_mostly_uncached();
         output.should_drop_from_page_cache &= is_cold;
-        self.for_each_segment_batch(segment, &*file, throttle, |file_pos, batch| {
+        self.for_each_segment_batch(segment, &*file, throttle, &mut |file_pos, batch| {
             stats.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
             self.filter_batch(

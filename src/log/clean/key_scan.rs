@@ -74,7 +74,7 @@ impl Cleaner<'_> {
         {
             let mut full = None;
             self.scan_unless_deleted(segment, throttle, &mut |file| {
-                self.for_each_segment_batch(segment, file, throttle, |_, batch| {
+                self.for_each_segment_batch(segment, file, throttle, &mut |_, batch| {
                     scan.bytes_read += batch.size() as u64;
                     if batch.last_offset() < dirty.start {
                         return Ok(ControlFlow::Continue(()));
@@ -140,7 +140,7 @@ impl Cleaner<'_> {
             keys.begin_segment(segment.base());
             self.scan_unless_deleted(segment, throttle, &mut |file| {
                 let is_cold = file.is_mostly_uncached();
-                self.for_each_segment_batch(segment, file, throttle, |_, batch| {
+                self.for_each_segment_batch(segment, file, throttle, &mut |_, batch| {
                     bytes += batch.size() as u64;
                     let Some(first) = keys.assign_record_ordinals(batch.record_count()) else {
                         end = batch.base_offset().min(dirty_end); // a continued run can end inside a segment

@@ -91,7 +91,7 @@ impl Cleaner<'_> {
         start: Offset,
     ) -> std::result::Result<bool, CleanerAbort> {
         let mut is_found = false;
-        self.for_each_segment_batch(segment, &*self.open_for_cleaning(segment)?, &|_| true, |_, batch| {
+        self.for_each_segment_batch(segment, &*self.open_for_cleaning(segment)?, &|_| true, &mut |_, batch| {
             is_found = start <= batch.last_offset()
                 && !batch.is_control()
                 && self.log.aborted_transactions.compaction_disposition(self.log, batch)?

@@ -178,7 +178,7 @@ impl JournalContent {
             find_frames(&file.bytes, id).iter().all(|frame| frame.sequence < self.durably_retired_below)
         };
         let unneeded: Vec<_> = self.files.iter().filter(is_unneeded).map(|file| file.number).collect();
-        if !unneeded.is_empty() && directory.remove_from_inventory(|number| unneeded.contains(&number)).is_ok() {
+        if !unneeded.is_empty() && directory.remove_from_inventory(&|number| unneeded.contains(&number)).is_ok() {
             for number in unneeded {
                 let _ = directory.disk().remove_file(&directory.file_path(number));
             }

@@ -160,7 +160,7 @@ impl JournalDirectory {
         Ok(self.has_guard()?
             && (names.iter().any(|name| Inventory::is_file_entry(name))
                 || names.iter().any(|name| name.parse::<u32>().is_ok())
-                    && !self.has_other_journal_with(|name| name.starts_with(MARKER_PREFIX))?))
+                    && !self.has_other_journal_with(&|name| name.starts_with(MARKER_PREFIX))?))
     }
 
     /// Returns whether a journal may exist whose id is unknown.
@@ -198,19 +198,19 @@ impl JournalDirectory {
     /// Returns whether the data directory has a guard, but no journal. No crash leaves that state.
     pub(crate) fn is_lost(&self) -> io::Result<bool> {
         let is_part = |name: &str| name.starts_with(MARKER_PREFIX) || name.parse::<u32>().is_ok();
-        Ok(self.has_guard()? && !self.has_entry(is_part)? && !self.has_other_journal_with(is_part)?)
+        Ok(self.has_guard()? && !self.has_entry(&is_part)? && !self.has_other_journal_with(&is_part)?)
     }
 
     fn has_guard(&self) -> io::Result<bool> {
         Ok(if_exists(self.disk.entry(&self.data_dir.join(CLEAN_SHUTDOWN)))?.is_some_and(|entry| entry.is_dir))
     }
 
-    fn has_entry(&self, matches: impl Fn(&str) -> bool) -> io::Result<bool> {
+    fn has_entry(&self, matches: &dyn Fn(&str) -> bool) -> io::Result<bool> {
         Ok(self.names()?.iter().flatten().any(|name| matches(name)))
     }
 
     /// Returns whether another journal of the data directory has a matching entry, or cannot be listed.
-    fn has_other_journal_with(&self, matches: impl Fn(&str) -> bool) -> io::Result<bool> {
+    fn has_other_journal_with(&self, matches: &dyn Fn(&str) -> bool) -> io::Result<bool> {
         let names = self.disk.names(&self.data_dir)?;
         let paths = names.iter().filter(|name| Self::is_journal_name(name)).map(|name| self.data_dir.join(name));
         let mut others = paths.filter(|path| *path != self.path).map(|path| JournalDirectory { path, ..self.clone() });
@@ -219,7 +219,7 @@ impl JournalDirectory {
 
     /// Durably removes the guard, unless another journal needs it. No segment may need this journal any more.
     fn release_guard(&self) -> io::Result<()> {
-        if self.has_other_journal_with(|name| name.starts_with(MARKER_PREFIX) || Inventory::is_file_entry(name))? {
+        if self.has_other_journal_with(&|name| name.starts_with(MARKER_PREFIX) || Inventory::is_file_entry(name))? {
             return Ok(());
         }
         if self.has_guard()? {
@@ -266,7 +266,7 @@ impl JournalDirectory {
     }
 
     /// Durably removes the selected files from the inventory, after which they may be deleted.
-    pub(super) fn remove_from_inventory(&self, is_selected: impl Fn(u32) -> bool) -> io::Result<()> {
+    pub(super) fn remove_from_inventory(&self, is_selected: &dyn Fn(u32) -> bool) -> io::Result<()> {
         let inventory = Inventory::from_names(&self.disk.names(&self.path)?);
         for (number, len) in inventory.files.into_iter().filter(|(number, _)| is_selected(*number)) {
             self.disk.remove_file(&self.path.join(Inventory::file_entry(number, len)))?;
@@ -279,7 +279,7 @@ impl JournalDirectory {
         let Some(names) = self.names()? else { return Ok(()) };
         self.release_guard()?;
         if self.has_guard()? {
-            self.remove_from_inventory(|_| true)?; // see `is_marker_missing`
+            self.remove_from_inventory(&|_| true)?; // see `is_marker_missing`
         }
         for marker in names.iter().filter(|name| name.starts_with(MARKER_PREFIX)) {
             self.disk.remove_file(&self.path.join(marker))?;

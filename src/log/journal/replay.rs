@@ -210,7 +210,7 @@ impl SegmentReplay<'_> {
         // An imported log can have offset gaps, but none at or after a journal entry.
         let gaps_below = self.entries.first().map_or(0, |entry| entry.location.start.offset);
         let offsets = ExpectedOffsets::new(self.base, gaps_below).starting_at(from.offset);
-        let found = scan_valid_prefix(file, from.file_pos..len.max(from.file_pos), offsets, |_, _| {})?;
+        let found = scan_valid_prefix(file, from.file_pos..len.max(from.file_pos), offsets, &mut |_, _| {})?;
         Ok(SegmentEnd { offset: found.next_offset, file_pos: found.valid_end })
     }
 }

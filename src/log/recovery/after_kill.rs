@@ -110,7 +110,7 @@ impl LogRecovery<'_> {
         let mut skim = scan_headers(segment_context, &file, from, len).map_err(io_error)?;
         let last = skim.last_batch_start;
         let offsets = segment_context.expected_offsets(last.offset);
-        let found = scan(&*file, last.file_pos..len, offsets, |file_pos, batch| {
+        let found = scan(&*file, last.file_pos..len, offsets, &mut |file_pos, batch| {
             skim.index_batch(segment_context, file_pos, batch)
         })
         .map_err(io_error)?;

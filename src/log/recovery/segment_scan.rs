@@ -90,7 +90,7 @@ impl LogRecovery<'_> {
     ) -> Result<(ScanResult, Option<Indexes>)> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(context.index_interval));
         let offsets = context.expected_offsets(from.offset);
-        let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
+        let found = scan(file, from.file_pos..len, offsets, &mut |file_pos, batch| {
             indexer.index_batch(context.base, file_pos, batch, &indexes);
         })
         .map_err(|error| self.context.io_error("read the segment", &context.path(SegmentFile::Log), error))?;

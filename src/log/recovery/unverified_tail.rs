@@ -162,7 +162,7 @@ impl UnverifiedRange {
     fn is_intact_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
         let segment_context = self.segment.context();
         let offsets = segment_context.expected_offsets(self.from.offset);
-        let found = scan_valid_prefix(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
+        let found = scan_valid_prefix(file, self.from.file_pos..self.end.file_pos, offsets, &mut |_, _| {})?;
         Ok(found.damage.is_none())
     }
 }

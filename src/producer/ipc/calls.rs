@@ -39,7 +39,7 @@ calls! {
         max_block: Duration,
     } -> ProducerIdAndEpoch = |engine: &Engine| {
         let deadline = engine.clock.instant().checked_add(max_block);
-        engine.transactions.init_producer_id(&id, timeout, current, || engine.producer_ids.next(), deadline)
+        engine.transactions.init_producer_id(&id, timeout, current, &|| engine.producer_ids.next(), deadline)
     };
     15 Deduplicated EndTransaction {
         id: String,

@@ -174,7 +174,7 @@ impl TransactionManager {
             &self.id,
             timeout,
             current,
-            || core.new_producer_id(),
+            &|| core.new_producer_id(),
             core.max_block_deadline(),
         )?;
         *self.phase.write() = (TxnPhase::Ready, producer);

@@ -179,7 +179,7 @@ impl JobBrowser {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if a running broker finds more than 64 MiB. See also [`JobBrowser`].
     pub fn unfinished_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
         self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: false, max }, &|view| {
-            list_unfinished(view, max, copy_job)
+            list_unfinished(view, max, &copy_job)
         })
     }
 
@@ -190,7 +190,7 @@ impl JobBrowser {
     /// The same as [`unfinished_jobs`](Self::unfinished_jobs).
     pub fn scheduled_jobs(&self, queue: &str, max: usize) -> Result<Vec<JobInfo>> {
         self.ask_as_queue(queue, ListJobs { queue: queue.into(), is_scheduled: true, max }, &|view| {
-            list_scheduled(view, max, copy_job)
+            list_scheduled(view, max, &copy_job)
         })
     }
 

@@ -131,7 +131,7 @@ pub(super) fn summarize(view: &dyn QueueView, chosen: &LazyChosenTopics<'_>) -> 
     let topic = view.dead_letter_topic()?;
     for (partition, unhandled) in view.dead_letters()? {
         if unhandled.first().is_some() && chosen.0.contains(&topic) {
-            scan_records(&partition, unhandled.into_finder(), |letter| {
+            scan_records(&partition, &unhandled.into_finder(), &mut |letter| {
                 summary.dead += u64::from(is_letter_of(view, letter))
             })?;
         } else {

@@ -217,7 +217,7 @@ impl LentJobs {
         pool.gate().begin_close();
         pool.wake_idle_workers();
         let released = pool.release_all();
-        self.release_where(|lent| lent.pool == request.pool);
+        self.release_where(&|lent| lent.pool == request.pool);
         released
     }
 
@@ -228,7 +228,7 @@ impl LentJobs {
         for pool in self.pools.borrow().values() {
             pool.gate().begin_close();
         }
-        self.release_where(|_| true);
+        self.release_where(&|_| true);
     }
 
     /// Leaves the jobs to the client, or releases them if it cannot claim them from the next owner.
@@ -239,7 +239,7 @@ impl LentJobs {
         self.close();
     }
 
-    fn release_where(&self, is_selected: impl Fn(&Lent) -> bool) {
+    fn release_where(&self, is_selected: &dyn Fn(&Lent) -> bool) {
         let released: Vec<_> = self.deliveries.borrow_mut().extract_if(|_, lent| is_selected(lent)).collect();
         for (_, lent) in released {
             lent.delivery.abandon(AckAction::ReleaseUncounted);

@@ -252,9 +252,9 @@ impl Housekeeping {
             self.round = Some(sources_to_empty(state.knowledge(), shared.objects.pack_bytes() as u64));
         }
         let (Some(sources), mut reading) = (&mut self.round, None) else { return };
-        let read =
+        let mut read =
             |image: &_| read_moved_bytes(shared, (state.knowledge(), uploads, names), image, sources, &mut reading);
-        match if sources.is_empty() { Ok(None) } else { with_image(&shared.topics, read) } {
+        match if sources.is_empty() { Ok(None) } else { with_image(&shared.topics, &mut read) } {
             Ok(Some(MovedBytes { id, object, moves })) => {
                 let upload = move |shared: &Arc<Shared>| Ok((shared.objects.put(id, &object)?, moves));
                 (self.pack, self.last_pack_at) = (Some((id, Job::start(shared, "thalweg-pack", upload))), now);

@@ -124,7 +124,8 @@ impl Session {
             }
         };
         if self.needs_manifest || self.mark != Some(position.mark) {
-            self.pending = with_image(&shared.topics, |image| self.prepare(shared, state, image, position, limits))?;
+            self.pending =
+                with_image(&shared.topics, &mut |image| self.prepare(shared, state, image, position, limits))?;
         }
         let is_new = self.put_pending(shared, state)?;
         if !is_new {

@@ -126,8 +126,8 @@ fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option
         return Ok(None);
     };
     let unknown = chain.increments().filter(|id| last < Some(*id));
-    let note = |object, head| state.record(shared, Note::Increment(object, Box::new(head)));
-    let Some((id, damage)) = read_increments(objects, unknown, nonce, note)? else { return Ok(None) };
+    let mut note = |object, head| state.record(shared, Note::Increment(object, Box::new(head)));
+    let Some((id, damage)) = read_increments(objects, unknown, nonce, &mut note)? else { return Ok(None) };
     state.note(shared, Note::Unreadable(Some(id), chain.last));
     Ok(Some(damage))
 }
@@ -158,7 +158,7 @@ fn check_continues(
         format!("the replica has newer records in {partition}")
     } else if identity.topic_changes < newest.topic_changes {
         "the replica has newer topics".to_owned()
-    } else if let Some(partition) = with_image(&shared.topics, |image| uploads.follow(shared, state, image))? {
+    } else if let Some(partition) = with_image(&shared.topics, &mut |image| uploads.follow(shared, state, image))? {
         format!("the replica has other records in {partition}")
     } else {
         return Ok(());

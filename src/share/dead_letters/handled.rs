@@ -57,8 +57,8 @@ impl ShareGroups {
     pub(crate) fn handle_dead_letters<T>(
         &self,
         topic: &str,
-        mut select: impl FnMut(&Partition, &Record<'_>) -> Option<T>,
-        mut handle: impl FnMut(Vec<T>) -> Vec<bool>,
+        mut select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
+        mut handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
         let letters = self.context.topics.get(topic)?;
         let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
@@ -113,8 +113,9 @@ impl ShareGroups {
                 continue;
             }
             // Check `is_deleted` again for each dead letter, because another thread may recreate the queue meanwhile.
-            let select = |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
-            match self.handle_dead_letters(&name, select, |letters| vec![true; letters.len()]) {
+            let mut select =
+                |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
+            match self.handle_dead_letters(&name, &mut select, &mut |letters| vec![true; letters.len()]) {
                 Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
                     tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
                 }

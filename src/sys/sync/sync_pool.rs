@@ -73,7 +73,7 @@ impl SyncPool {
         let mut threads = self.threads.lock();
         while threads.len() < wanted {
             let queue = Arc::clone(&self.queue);
-            match thread::Builder::new().name("thalweg-sync".to_owned()).spawn(move || queue.run_worker_loop()) {
+            match thread::spawn_named("thalweg-sync", move || queue.run_worker_loop()) {
                 Ok(thread) => threads.push(thread),
                 Err(_) => break,
             }

@@ -83,8 +83,8 @@ impl SyncThread {
             for due in due.chunks(self.max_partitions_per_sync) {
                 self.sync_partitions_together(
                     due,
-                    Log::take_over_as_sync_leader,
-                    Partition::wake_waiters_on_flush_thread,
+                    &Log::take_over_as_sync_leader,
+                    &Partition::wake_waiters_on_flush_thread,
                 );
             }
             state = self.state.lock();
@@ -100,7 +100,7 @@ impl SyncThread {
     /// Syncs each partition at least up to its target offset, and returns the results in the same order. The caller
     /// must hold no lock.
     pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> Vec<Result<()>> {
-        self.sync_to_with_callback(targets, Partition::handle_sync_result)
+        self.sync_to_with_callback(targets, &Partition::handle_sync_result)
     }
 
     /// Like [`sync_to`](SyncThread::sync_to), but passes the result of each sync to `after` instead of
@@ -108,7 +108,7 @@ impl SyncThread {
     pub(crate) fn sync_to_with_callback(
         &self,
         targets: &[(Arc<Partition>, Offset)],
-        after: impl Fn(&Arc<Partition>, Result<()>) -> Result<()>,
+        after: &dyn Fn(&Arc<Partition>, Result<()>) -> Result<()>,
     ) -> Vec<Result<()>> {
         Partition::try_sync_through_journal(targets, &after);
         for targets in targets.chunks(self.max_partitions_per_sync) {
@@ -119,7 +119,7 @@ impl SyncThread {
             if unsynced.len() < 2 {
                 continue; // the loop below offers a single partition to the journal
             }
-            self.sync_partitions_together(&unsynced, Log::try_become_sync_leader, |partition, synced| {
+            self.sync_partitions_together(&unsynced, &Log::try_become_sync_leader, &|partition, synced| {
                 _ = after(partition, synced)
             }); // the loop below reports errors from the logs
         }
@@ -136,8 +136,8 @@ impl SyncThread {
     fn sync_partitions_together(
         &self,
         partitions: &[Arc<Partition>],
-        try_lead: impl for<'a> Fn(&'a Log) -> Option<SyncLeader<'a>>,
-        on_done: impl Fn(&Arc<Partition>, Result<()>),
+        try_lead: &dyn for<'a> Fn(&'a Log) -> Option<SyncLeader<'a>>,
+        on_done: &dyn Fn(&Arc<Partition>, Result<()>),
     ) {
         let (mut started, mut panicked) = (Vec::with_capacity(partitions.len()), Vec::new());
         for partition in partitions {

@@ -45,8 +45,8 @@ impl Topics {
     /// Like [`with_consistent_cut`](Topics::with_consistent_cut). The image has the topic files and the history of restores.
     ///
     /// It keeps no deleted segment, so that a reader that hangs cannot fill the disk.
-    pub(crate) fn with_image_of_topics<T>(&self, mut read: impl FnMut(DirectoryImage) -> Result<T>) -> Result<T> {
-        self.with_consistent_cut(DeletedSegments::Released, |cut| {
+    pub(crate) fn with_image_of_topics<T>(&self, read: &mut dyn FnMut(DirectoryImage) -> Result<T>) -> Result<T> {
+        self.with_consistent_cut(DeletedSegments::Released, &mut |cut| {
             let files = cut.topics.iter().map(|(name, file)| (topic_file_name(name), file.to_text()));
             let files = files.chain(self.restores.text()?.map(|text| (RESTORES_FILE.to_owned(), text)));
             let files = files.map(|(name, text)| (name, text.into_bytes())).collect();

@@ -92,7 +92,7 @@ impl ReadAheadQueue {
         let (mut requests, partition) = (self.requests.lock(), Arc::downgrade(partition));
         if requests.is_none() {
             let queue = Arc::clone(self);
-            if thread::Builder::new().name("thalweg-read-ahead".to_owned()).spawn(move || queue.run()).is_err() {
+            if thread::spawn_named("thalweg-read-ahead", move || queue.run()).is_err() {
                 return; // the reader loads the pages itself
             }
         }

@@ -59,16 +59,16 @@ impl InternalTopic {
 
     /// Returns partition `number`, after durably creating the topic and the partition if necessary.
     pub(crate) fn partition(&self, number: i32) -> Result<Arc<Partition>> {
-        self.get_or_create_partition(|_| number)
+        self.get_or_create_partition(&|_| number)
     }
 
     /// Returns the partition that stores the records of `key`, after durably creating the topic and the partition if necessary.
     pub(crate) fn partition_for(&self, key: &str) -> Result<Arc<Partition>> {
-        self.get_or_create_partition(|count| partition_for_group(key, count))
+        self.get_or_create_partition(&|count| partition_for_group(key, count))
     }
 
     /// Returns the partition whose number `choose` computes from the topic's partition count.
-    fn get_or_create_partition(&self, choose: impl Fn(i32) -> i32) -> Result<Arc<Partition>> {
+    fn get_or_create_partition(&self, choose: &dyn Fn(i32) -> i32) -> Result<Arc<Partition>> {
         let topic = match (self.get_if_exists()?, self.layout) {
             (Some(topic), _) => topic,
             (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(choose(partitions)))?,

@@ -67,7 +67,7 @@ impl PendingWrite {
         if self.is_complete()? {
             Ok(())
         } else {
-            self.partition.sync_to_with_callback(self.end_offset, Partition::handle_sync_result_under_lock)
+            self.partition.sync_to_with_callback(self.end_offset, &Partition::handle_sync_result_under_lock)
         }
     }
 

@@ -44,7 +44,7 @@ impl Partition {
             // The thread that syncs the journal must not write the batches of other partitions. It may hold locks that
             // those writes need, and a slow write would delay every partition.
             self.write_queued_batches();
-            let synced = self.sync_to_with_callback(log.log_end(), |_, synced| synced);
+            let synced = self.sync_to_with_callback(log.log_end(), &|_, synced| synced);
             return self.handle_sync_result(synced);
         }
         let _direct = self.flusher.journal.track_direct_sync(self);
@@ -64,7 +64,7 @@ impl Partition {
     /// Blocks until every record below `target` is durable and visible. The caller must hold no lock. After a retriable
     /// error, the flush thread retries the sync.
     pub(crate) fn sync_to(self: &Arc<Self>, target: Offset) -> Result<()> {
-        self.sync_to_with_callback(target, Self::handle_sync_result)
+        self.sync_to_with_callback(target, &Self::handle_sync_result)
     }
 
     /// Like [`sync_to`](Partition::sync_to), but passes the result of each sync to `after` instead of
@@ -72,7 +72,7 @@ impl Partition {
     pub(crate) fn sync_to_with_callback(
         self: &Arc<Self>,
         target: Offset,
-        after: impl Fn(&Arc<Self>, Result<()>) -> Result<()>,
+        after: &dyn Fn(&Arc<Self>, Result<()>) -> Result<()>,
     ) -> Result<()> {
         let log = self.log()?;
         let target = target.min(log.log_end()); // a target past the log end could never be reached
@@ -99,7 +99,7 @@ impl Partition {
     /// for each partition for which that has succeeded. The caller must sync the others directly.
     pub(in crate::topic) fn try_sync_through_journal(
         targets: &[(Arc<Partition>, Offset)],
-        after: impl Fn(&Arc<Self>, Result<()>) -> Result<()>,
+        after: &dyn Fn(&Arc<Self>, Result<()>) -> Result<()>,
     ) {
         let is_unsynced = |(partition, target): &&(Arc<Partition>, Offset)| {
             partition.log().is_ok_and(|log| log.durable_offset() < *target)

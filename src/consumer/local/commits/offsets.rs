@@ -56,7 +56,7 @@ impl CommitOffsets {
     /// Marks the commit as automatic, and omits the offsets of deleted topics. Those offsets would fail the commit, and
     /// the consumer may never poll again to unassign their partitions.
     pub(crate) fn for_auto_commit(self) -> Self {
-        CommitOffsets { is_allowed_in_rebalance: true, ..self.filter(|partition| partition.check_exists().is_ok()) }
+        CommitOffsets { is_allowed_in_rebalance: true, ..self.filter(&|partition| partition.check_exists().is_ok()) }
     }
 
     /// Marks the commit as that of a rebalance listener, which the group accepts during a rebalance.
@@ -96,7 +96,7 @@ impl CommitOffsets {
     }
 
     /// Keeps only the offsets of the partitions that match the predicate.
-    pub(crate) fn filter(self, is_wanted: impl Fn(&Partition) -> bool) -> Self {
+    pub(crate) fn filter(self, is_wanted: &dyn Fn(&Partition) -> bool) -> Self {
         let wanted = self.offsets.into_iter().zip(self.partitions).filter(|(_, partition)| is_wanted(partition));
         let (offsets, partitions) = wanted.unzip();
         CommitOffsets { offsets, partitions, ..self }

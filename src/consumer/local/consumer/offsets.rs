@@ -22,7 +22,7 @@ impl LocalConsumer {
         }
         self.check_wakeup()?;
         if position.needs_committed_offset() {
-            wait_for_pending_txn_offsets(&self.context, std::slice::from_ref(partition), || {
+            wait_for_pending_txn_offsets(&self.context, std::slice::from_ref(partition), &|| {
                 self.check_lookup_allowed()
             })?;
         }
@@ -74,7 +74,7 @@ impl LocalConsumer {
 impl LocalConsumer {
     pub(crate) fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.check_lookup_allowed()?;
-        wait_for_pending_txn_offsets(&self.context, partitions, || self.check_lookup_allowed())?;
+        wait_for_pending_txn_offsets(&self.context, partitions, &|| self.check_lookup_allowed())?;
         self.context.engine().coordinator.committed(self.group()?, partitions)
     }
 
@@ -95,11 +95,11 @@ impl LocalConsumer {
     }
 
     pub(crate) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
-        self.offset_of_each(partitions, Partition::log_start)
+        self.offset_of_each(partitions, &Partition::log_start)
     }
 
     pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<Offset>> {
-        self.offset_of_each(partitions, |partition| {
+        self.offset_of_each(partitions, &|partition| {
             partition.readable_end_offset(self.context.config().get_isolation_level())
         })
     }
@@ -119,13 +119,20 @@ impl LocalConsumer {
 
     pub(crate) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
         self.check_lookup_allowed()?;
-        Ok(self.context.engine().topics.matching(|_| true)?.iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
+        Ok(self
+            .context
+            .engine()
+            .topics
+            .matching(&|_| true)?
+            .iter()
+            .map(|topic: &Arc<Topic>| topic.describe())
+            .collect())
     }
 
     fn offset_of_each(
         &self,
         partitions: &[TopicPartition],
-        get_offset: impl Fn(&Partition) -> Result<Offset>,
+        get_offset: &dyn Fn(&Partition) -> Result<Offset>,
     ) -> Result<Vec<Offset>> {
         self.check_lookup_allowed()?;
         partitions.iter().map(|name| get_offset(&*self.context.engine().topics.partition(name)?)).collect()

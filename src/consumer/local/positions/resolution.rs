@@ -114,7 +114,7 @@ impl Positions {
 pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
     context: &ConsumerContext,
     partitions: &[TopicPartition],
-    check: impl Fn() -> Result<()>,
+    check: &dyn Fn() -> Result<()>,
 ) -> Result<()> {
     let deadline = SystemClock.instant() + context.config().get_default_api_timeout();
     while let Some(partition) =

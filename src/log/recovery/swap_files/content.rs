@@ -27,7 +27,7 @@ impl SegmentFileScan {
         let file = disk.open(path, OpenMode::Read)?;
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
         let mut records = 0;
-        let found = scan(&*file, 0..len, ExpectedOffsets::new(base, Offset::MAX), |_, batch| {
+        let found = scan(&*file, 0..len, ExpectedOffsets::new(base, Offset::MAX), &mut |_, batch| {
             if log_start < batch.next_offset() {
                 records += u64::from(batch.record_count().unsigned_abs());
             }
@@ -58,7 +58,7 @@ pub(super) fn first_stored_offset_in_ranges(
     let (mut from, mut limit, mut first) = (SegmentEnd { offset: base, file_pos: 0 }, Offset::MAX, None);
     loop {
         let offsets = ExpectedOffsets::new(base, Offset::MAX).starting_at(from.offset);
-        let found = scan(&*file, from.file_pos..len, offsets, |_, batch| {
+        let found = scan(&*file, from.file_pos..len, offsets, &mut |_, batch| {
             let end = batch.next_offset().min(limit);
             let shared = |range: &Range<Offset>| (range.start.max(batch.base_offset())..range.end.min(end)).next();
             first = first.or_else(|| ranges.iter().find_map(shared));

@@ -288,7 +288,7 @@ impl StateLog {
     }
 
     /// Fails if one of the matching states is in an unavailable partition, with which it would come back after a deletion.
-    pub(in crate::share) fn check_deletable(&self, matches: impl Fn(&StateKey, &str) -> bool) -> Result<()> {
+    pub(in crate::share) fn check_deletable(&self, matches: &dyn Fn(&StateKey, &str) -> bool) -> Result<()> {
         let lost = self.lost_states();
         lost.iter().filter(|(key, topic)| matches(key, topic)).try_for_each(|(key, _)| self.check_available(key))
     }
@@ -334,7 +334,7 @@ impl StateLog {
 
     /// Removes the share-partitions that match `is_cleared` from the list of states lost to corruption, because they
     /// were reset or deleted.
-    pub(in crate::share) fn clear_lost_states(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) {
+    pub(in crate::share) fn clear_lost_states(&self, is_cleared: &dyn Fn(&StateKey, &str) -> bool) {
         self.lost_states.lock().retain(|key, topic| !is_cleared(key, topic));
     }
 
@@ -379,14 +379,14 @@ impl StateLog {
     /// Durably deletes the preserved states that match.
     pub(in crate::share) fn delete_preserved_states(
         &self,
-        matches: impl Fn(&StateKey) -> bool,
+        matches: &dyn Fn(&StateKey) -> bool,
         now: Timestamp,
     ) -> Result<()> {
         let mut orphans = self.orphans.lock();
         for (key, stored) in orphans.iter().filter(|(key, _)| matches(key)) {
             let mut writer = StateWriter::new(key.clone(), self.partition(key)?, stored.progress);
             let end = writer.write_tombstone(now)?;
-            writer.log.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)?;
+            writer.log.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock)?;
         }
         orphans.retain(|(key, _)| !matches(key));
         Ok(())
