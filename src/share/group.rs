@@ -66,6 +66,9 @@ impl ShareContext {
     }
 }
 
+/// A topic's id and a partition's number.
+pub(crate) type PartitionKey = (Uuid, i32);
+
 /// A share group (KIP-932), whose members consume the same partitions concurrently.
 #[derive(Debug)]
 pub(crate) struct ShareGroup {
@@ -83,7 +86,7 @@ pub(crate) struct ShareGroup {
     /// read only gives one delivery the previous timeout.
     job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
-    partitions: Ranked<RwLock<SortedMap<(Uuid, i32), Arc<SharePartition>>>, { LockRank::Leaf as u8 }>,
+    partitions: Ranked<RwLock<SortedMap<PartitionKey, Arc<SharePartition>>>, { LockRank::Leaf as u8 }>,
     partition_creation_lock: Ranked<WakeDeferringMutex<()>, { LockRank::AddingPartitions as u8 }>,
     /// Held while the list of topics with state is written, so that an older list cannot be written last.
     listing_lock: Ranked<WakeDeferringMutex<()>, { LockRank::Committing as u8 }>,

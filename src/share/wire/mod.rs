@@ -16,8 +16,9 @@ mod members;
 mod session;
 mod settings;
 
+pub(crate) use super::group::PartitionKey;
 pub(crate) use super::groups::DEAD_LETTER_TOPIC_KEY;
 pub(crate) use acknowledgement::Acknowledgement;
 pub(crate) use acquired_batches::AcquiredBatches;
 pub(crate) use members::{DescribedMember, Heartbeat, RemoteMembers};
-pub(crate) use session::{MemberKey, PartitionKey, SessionError, ShareFetchLimits, ShareSession};
+pub(crate) use session::{MemberKey, SessionError, ShareFetchLimits, ShareSession};

@@ -4,24 +4,19 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::acknowledgement::Acknowledgement;
 use super::acquired_batches::AcquiredBatches;
 use super::members::RemoteMembers;
 use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::ack::ShareAck;
-use crate::share::group::ShareGroup;
+use crate::share::group::{PartitionKey, ShareGroup};
 use crate::share::member::AvailabilityWatch;
 use crate::share::partition::{AckAction, AcquireRequest, SharePartition};
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, LockRank, Mutex, Ordering, Ranked};
 use crate::topic::Partition;
 use crate::wait::Waiter;
-
-/// A topic's id and a partition's number.
-pub(crate) type PartitionKey = (Uuid, i32);
 
 /// Identifies a remote member by its group and the member id that the client chose.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
