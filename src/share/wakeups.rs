@@ -1,13 +1,11 @@
 //! Wake-ups that are postponed until the calling thread has released its locks.
 
-use std::ops::DerefMut;
-
 use super::group::{ShareContext, ShareGroup};
 use super::partition::{BatchedStateWrite, SharePartition};
 use super::queue::QueueControls;
-use crate::sync::{Arc, Ranked};
+use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::wait::{WakeDeferringMutex, run_blocking_step};
+use crate::wait::run_blocking_step;
 
 /// A share-partition, with the pending state log write for the record state changes that new group settings have caused
 /// in it.
@@ -88,11 +86,5 @@ impl Drop for DeferredWakeups {
                 Ok(())
             });
         }
-    }
-}
-
-impl<T, const RANK: u8> Ranked<WakeDeferringMutex<T>, RANK> {
-    pub(crate) fn lock(&self) -> impl DerefMut<Target = T> {
-        self.lock_with(WakeDeferringMutex::lock)
     }
 }

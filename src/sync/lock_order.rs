@@ -2,7 +2,7 @@
 //!
 //! A thread that holds a ranked lock never waits for another of the same or an earlier [`LockRank`], which rules out deadlocks
 //! among them. With debug assertions, as in all tests, every acquisition is checked against the ranks that the thread already
-//! holds. Without them, a guard is only the guard of its lock.
+//! holds. An application's debug build checks only the locks of logs. Without debug assertions, a guard is only the guard of its lock.
 //!
 //! Plain locks, such as those of topics, of a segment's files and of the open transactions, have no rank and are not checked.
 
@@ -187,7 +187,12 @@ thread_local! {
 impl HeldRank {
     #[inline]
     fn check_none_from(rank: u8) {
-        let ignored = if rank < LockRank::Cleaning as u8 { 1 << LockRank::Cleaning as u8 } else { 0 };
+        let ignored = match rank < LockRank::Cleaning as u8 {
+            // An application's tracing subscriber can push a job while a later lock is held, even to another broker.
+            true if !cfg!(any(test, feature = "_scheduler")) => return,
+            true => 1 << LockRank::Cleaning as u8,
+            false => 0,
+        };
         debug_assert!(
             (HELD_RANKS.get() & !ignored) >> rank == 0,
             "lock order violated: rank {rank} was requested by a thread that holds the ranks {:#b}; see `sync::LockRank`",

@@ -8,7 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::{Mutex, MutexGuard, Ranked};
 
 thread_local! {
     /// The number of [`WakeDeferringMutex`]es that this thread holds.
@@ -41,6 +41,12 @@ impl<T> WakeDeferringMutex<T> {
 
     pub(crate) fn try_lock(&self) -> Option<WakeDeferringGuard<'_, T>> {
         Some(WakeDeferringGuard { content: self.0.try_lock()?, _deferral: Deferral::begin() })
+    }
+}
+
+impl<T, const RANK: u8> Ranked<WakeDeferringMutex<T>, RANK> {
+    pub(crate) fn lock(&self) -> impl DerefMut<Target = T> {
+        self.lock_with(WakeDeferringMutex::lock)
     }
 }
 

@@ -230,11 +230,11 @@ impl SharePartition {
                 return Ok(None);
             }
             let locked = self.lock_records(&request, rules, &plan, records, admission);
-            if needs_permit && locked.as_ref().is_none_or(|locked| locked.acquired.is_none()) {
-                self.group.release_poison_delivery_permit();
-            }
             if locked.is_some() {
                 return Ok(locked);
+            }
+            if needs_permit {
+                self.group.release_poison_delivery_permit();
             }
         }
     }
@@ -279,6 +279,10 @@ impl SharePartition {
         }
         if let Some(&(first, last)) = offset_runs.first() {
             if 0 < plan.delivery_count && state.in_flight.is_exhausted(first, last, plan.delivery_count, rules) {
+                if plan.is_poison_suspect {
+                    // The thread that writes the change wakes the other groups, and their pause must have ended by then.
+                    self.group.release_poison_delivery_permit();
+                }
                 let change = state.in_flight.archive_planned(plan, first, last, rules.state_after_rejection());
                 return staged(None, Some(state.stage(change)));
             }
