@@ -1,8 +1,8 @@
 //! Maps, sets and sorts.
 //!
 //! The standard library generates about 20 KB of machine code for each type of `BTreeMap`, and 6 KB for each call of a sort. Every
-//! application compiles that code. So the crate uses [`SortedMap`], [`SortedSet`] and [`SharedSort`], except in the public API, on hot
-//! paths, and where a map can have an entry for each stored job or record.
+//! application compiles that code. So the crate uses [`SortedMap`], [`SortedSet`] and [`SharedSort`], except in the public API, and
+//! for the indexes that can have an entry for each stored job or record.
 
 mod hash;
 mod sort;

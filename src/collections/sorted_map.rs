@@ -1,4 +1,4 @@
-//! An ordered map that generates a tenth of the code of a `BTreeMap`.
+//! An ordered map that generates much less code than a `BTreeMap`.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -109,10 +109,13 @@ impl<K, V> SortedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.insert(0, Vec::new());
         } else if self.chunks[chunk].len() == CHUNK_LEN_MAX {
-            let upper = self.chunks[chunk].split_off(CHUNK_LEN_MAX / 2);
+            // Ascending keys leave full chunks behind.
+            let is_last = (chunk + 1, index) == (self.chunks.len(), CHUNK_LEN_MAX);
+            let kept = if is_last { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
+            let upper = self.chunks[chunk].split_off(kept);
             self.chunks.insert(chunk + 1, upper);
-            if CHUNK_LEN_MAX / 2 < index {
-                (chunk, index) = (chunk + 1, index - CHUNK_LEN_MAX / 2);
+            if kept <= index {
+                (chunk, index) = (chunk + 1, index - kept);
             }
         }
         self.len += 1;
@@ -281,7 +284,7 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
     fn into_iter(mut self) -> Self::IntoIter {
         let mut entries = Vec::with_capacity(self.len);
         for chunk in &mut self.chunks {
-            entries.append(chunk);
+            entries.append(&mut std::mem::take(chunk));
         }
         entries.into_iter()
     }

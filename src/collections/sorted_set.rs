@@ -1,4 +1,4 @@
-//! An ordered set that generates a tenth of the code of a `BTreeSet`.
+//! An ordered set that generates much less code than a `BTreeSet`.
 
 use std::borrow::Borrow;
 use std::fmt;

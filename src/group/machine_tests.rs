@@ -111,7 +111,7 @@ impl TestMachine {
             member_epoch: epoch,
             rebalance_timeout: Some(Duration::from_secs(10)),
             topics: Some(vec!["t".to_owned()]),
-            owned_partitions: (epoch == 0).then(BTreeSet::new),
+            owned_partitions: (epoch == 0).then(SortedSet::new),
             client_host: host.to_owned(),
             ..ConsumerHeartbeat::default()
         };

@@ -33,7 +33,7 @@ pub(crate) fn count_job_options(queue: &dyn QueueView) -> Result<JobOptions> {
     })?;
     let partitions = queue.partitions()?;
     for (first, partition) in &partitions {
-        scan_records(partition, queue.unfinished(partition)?.into_finder(), |record| {
+        scan_records(partition, &queue.unfinished(partition)?.into_finder(), &mut |record| {
             let id = || JobId::of_record(queue.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
             // The record of a cancelled job is unfinished until a worker passes it.
             let has_ended = || queue.ended_at(id()).is_some() && queue.status(id()).is_ok_and(|it| it.is_finished());

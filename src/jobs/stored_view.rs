@@ -1,5 +1,6 @@
 //! The view of a queue that is read from the files of a directory, without a broker.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use uuid::Uuid;
@@ -45,7 +46,7 @@ pub(crate) struct StoredQueueView {
     errors: SortedMap<(Priority, Option<i32>), Error>,
     /// The dead-letter topic, and its partitions.
     dead_letters: Result<(String, Vec<StoredPartition>)>,
-    scheduled: SortedMap<JobId, (Priority, EntryPosition)>,
+    scheduled: BTreeMap<JobId, (Priority, EntryPosition)>,
 }
 
 #[derive(Debug)]
@@ -124,7 +125,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<SortedMap<S
             partitions: Vec::new(),
             errors: SortedMap::new(),
             dead_letters,
-            scheduled: SortedMap::new(),
+            scheduled: BTreeMap::new(),
         };
         for priority in Priority::ALL {
             let topic = priority.topic_of(name);

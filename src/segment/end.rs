@@ -2,7 +2,6 @@
 //!
 //! `tests/long/loom` checks this file under all thread interleavings.
 
-use crate::record::BatchHeader;
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::{FilePos, Offset};
 
@@ -13,13 +12,6 @@ pub(crate) struct SegmentEnd {
     pub(crate) offset: Offset,
     /// The file position of the boundary.
     pub(crate) file_pos: FilePos,
-}
-
-impl SegmentEnd {
-    /// Returns the end of `batch`, which starts at `file_pos`.
-    pub(crate) fn after(file_pos: FilePos, batch: &BatchHeader) -> Self {
-        SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos }
-    }
 }
 
 /// A [`SegmentEnd`] packed into one atomic word, so that offset and position are always read together. The high half

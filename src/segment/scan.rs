@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::{ControlFlow, Range};
 
+use super::end::SegmentEnd;
 use super::reader::{bad_offsets_error, has_expected_base_offset};
 use super::segment::SegmentContext;
 use crate::cap::Cap;
@@ -42,6 +43,13 @@ pub(crate) struct ExpectedOffsets {
     pub(crate) first_batch_offset: Offset,
     /// Offset gaps are allowed below this offset.
     pub(crate) offset_gaps_allowed_below: Offset,
+}
+
+impl SegmentEnd {
+    /// Returns the end of `batch`, which starts at `file_pos`.
+    pub(crate) fn after(file_pos: FilePos, batch: &BatchHeader) -> Self {
+        SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos }
+    }
 }
 
 impl ExpectedOffsets {
@@ -401,7 +409,7 @@ mod tests {
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(bytes, 0).unwrap();
         let offsets = ExpectedOffsets::new(0, 2);
-        scan(&*file, 0..bytes.len() as FilePos, offsets, |_, _| {}).unwrap()
+        scan(&*file, 0..bytes.len() as FilePos, offsets, &mut |_, _| {}).unwrap()
     }
 
     #[test]

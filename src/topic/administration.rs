@@ -376,7 +376,7 @@ mod tests {
             let is_unlocked = self.topics.admin.try_lock().is_some();
             assert!(is_unlocked && self.topics.on_demand_creation.try_lock().is_some(), "the task would deadlock");
             self.topics.create("inline", 1, TopicConfig::new()).unwrap();
-            self.topics.delete("inline", None, |_| Ok(())).unwrap();
+            self.topics.delete("inline", None, &|_| Ok(())).unwrap();
             self.runs.fetch_add(1, Ordering::SeqCst);
         }
     }
@@ -390,7 +390,7 @@ mod tests {
             |topics| topics.create("t", 1, TopicConfig::new()).map(drop),
             |topics| topics.alter("t", TopicConfig::new()).map(drop),
             |topics| topics.create_partitions("t", 2).map(drop),
-            |topics| topics.delete("t", None, |_| Ok(())),
+            |topics| topics.delete("t", None, &|_| Ok(())),
             |topics| topics.get_or_create_on_demand("dlq.t", 1, Some(0), TopicConfig::new()).map(drop),
         ];
         for (number, change) in changes.into_iter().enumerate() {
@@ -424,7 +424,7 @@ mod tests {
             // Neither the new topic file nor the restored one becomes durable, so the deletion fails the partition.
             |topics, disk, _| {
                 disk.fail(Fault::of(OperationKind::SyncDir).for_ever());
-                topics.delete("t", None, |_| Ok(())).unwrap_err();
+                topics.delete("t", None, &|_| Ok(())).unwrap_err();
             },
             // Higher layers wake their waiters when they delete a topic's state.
             |topics, _, waiter| {
@@ -432,7 +432,7 @@ mod tests {
                     waiter.wake();
                     Ok(())
                 };
-                topics.delete("t", None, delete_state).unwrap();
+                topics.delete("t", None, &delete_state).unwrap();
             },
             |topics, _, waiter| {
                 let (admin, creation) = (topics.admin.lock(), topics.on_demand_creation.lock());

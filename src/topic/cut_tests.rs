@@ -89,7 +89,7 @@ fn cut_is_unaffected_by_changes_during_the_copy() {
         let (before, count) = (TOPICS.map(|topic| records(&broker, topic)), broker.topics().len());
         broker.close().unwrap();
         let broker = open(&disk, dir.path(), mode); // no segment is open now
-        let report = broker.engine().topics.with_consistent_cut(DeletedSegments::Kept, |cut| {
+        let report = broker.engine().topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
             send(&broker, "rolled", "new");
             broker.create_partitions("rolled", 2)?;
             broker.partition(&TopicPartition::new("trimmed", 0))?.delete_records(30)?;
@@ -126,7 +126,7 @@ fn cut_is_taken_again_if_a_deleted_segment_cannot_be_kept() {
     broker.create_topic("t", 1, small()).unwrap();
     send(&broker, "t", "old");
     let mut attempts = 0;
-    let report = broker.engine().topics.with_consistent_cut(DeletedSegments::Kept, |cut| {
+    let report = broker.engine().topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
         attempts += 1;
         if attempts == 1 {
             disk.fail(Fault::of(OperationKind::Read).for_ever());

@@ -106,11 +106,14 @@ mod tests {
     fn acknowledged_offsets_round_trip_through_a_record_header() {
         let names: SortedSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
         let entry = |number| (TopicPartition::new("t", number), (Uuid::from_u128(7), 5..9));
-        let ranges = AcknowledgedRanges([entry(0), entry(2)].into());
+        let ranges = AcknowledgedRanges([entry(0), entry(2)].into_iter().collect());
         let header = ranges.encode(&names, usize::MAX);
         assert_eq!(AcknowledgedRanges::decode(&header, &names).as_ref(), Some(&ranges));
         let shortened = ranges.encode(&names, header.len() - 1);
-        assert_eq!(AcknowledgedRanges::decode(&shortened, &names), Some(AcknowledgedRanges([entry(0)].into())));
+        assert_eq!(
+            AcknowledgedRanges::decode(&shortened, &names),
+            Some(AcknowledgedRanges([entry(0)].into_iter().collect()))
+        );
         assert_eq!(AcknowledgedRanges::decode(&header[..header.len() - 1], &names), None);
         assert_eq!(AcknowledgedRanges::decode(&header, &SortedSet::new()), None);
     }

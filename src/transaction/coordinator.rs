@@ -265,7 +265,7 @@ mod tests {
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;
         let init = |current_producer| {
-            coordinator.init_producer_id("id", Duration::from_secs(60), current_producer, || Ok(1), None)
+            coordinator.init_producer_id("id", Duration::from_secs(60), current_producer, &|| Ok(1), None)
         };
         let producer = init(None).unwrap();
         let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();

@@ -195,6 +195,6 @@ mod tests {
                 assert!((0..value.len()).all(|len| TransactionMetadata::decode(&value[..len]).is_err()));
             }
         }
-        assert_eq!(states, [(0, true), (1, false), (2, false), (3, false), (4, true), (5, true)].into());
+        assert_eq!(states, [(0, true), (1, false), (2, false), (3, false), (4, true), (5, true)].into_iter().collect());
     }
 }

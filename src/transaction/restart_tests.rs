@@ -30,7 +30,7 @@ fn begin(broker: &Broker, durability: Durability) -> ProducerIdAndEpoch {
         broker.create_topic(topic, 1, TopicConfig::new().durability(durability)).unwrap();
     }
     let (transactions, groups) = (&broker.engine().transactions, &broker.engine().coordinator);
-    let producer = transactions.init_producer_id("id", TIMEOUT, None, || Ok(1), None).unwrap();
+    let producer = transactions.init_producer_id("id", TIMEOUT, None, &|| Ok(1), None).unwrap();
     let offsets = groups.offsets_partition("g").unwrap().name().clone();
     transactions.add_partitions_durably("id", producer, &[partition_zero("t"), offsets]).unwrap();
     producer
@@ -200,7 +200,7 @@ fn two_failed_creations_of_the_state_log_leave_no_missing_partition() {
         let broker = open(&disk, dir.path());
         disk.fail(Fault::of(OperationKind::SyncDir).after(syncs).for_ever());
         for _ in 0..2 {
-            let _ = broker.engine().transactions.init_producer_id("id", TIMEOUT, None, || Ok(1), None);
+            let _ = broker.engine().transactions.init_producer_id("id", TIMEOUT, None, &|| Ok(1), None);
         }
         disk.heal();
         disk.kill_broker(broker);

@@ -105,7 +105,7 @@ struct TestProducer<'a> {
 impl<'a> TestProducer<'a> {
     fn init(world: &'a World, id: &'static str) -> Result<Self> {
         let (engine, timeout) = (world.broker.engine(), std::time::Duration::from_secs(60));
-        let producer = engine.transactions.init_producer_id(id, timeout, None, || engine.producer_ids.next(), None)?;
+        let producer = engine.transactions.init_producer_id(id, timeout, None, &|| engine.producer_ids.next(), None)?;
         Ok(TestProducer { broker: &world.broker, id, producer, sequences: [0; TOPICS.len()] })
     }
 

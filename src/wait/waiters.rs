@@ -19,7 +19,7 @@ use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
 use crate::wait::wake_or_defer;
 
 /// A thread or an async task that waits on one or more [`Waiters`] lists.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Waiter {
     state: Mutex<WaiterState>,
     woken: Condvar,
@@ -37,6 +37,18 @@ struct WaiterState {
     woken: bool,
     interrupted: bool,
     waker: Option<Waker>,
+}
+
+// The model checker's locks and atomics do not implement `Default`.
+impl Default for Waiter {
+    fn default() -> Self {
+        Waiter {
+            state: Mutex::new(WaiterState::default()),
+            woken: Condvar::new(),
+            remaining_progress: AtomicI64::new(0),
+            registrations: AtomicUsize::new(0),
+        }
+    }
 }
 
 impl Waiter {

@@ -80,7 +80,7 @@ fn offsets_of_a_deleted_topic_stay_deleted_if_a_power_cut_loses_the_tombstones_o
         append_tombstone(&broker, &offsets, b"\0\x01\0\x01g\0\x01t\0\0\0\0");
         Err(crate::error::Error::storage("the process is killed"))
     };
-    broker.engine().topics.delete("t", None, interrupt).unwrap_err();
+    broker.engine().topics.delete("t", None, &interrupt).unwrap_err();
     disk.kill_broker(broker);
 
     let broker = disk.open_broker(&data, config()).unwrap();

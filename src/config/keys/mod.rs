@@ -263,11 +263,14 @@ pub(super) fn check_value_ranges<C>(table: &'static [SettingKey<C>], config: &C)
 /// Finds the entry of `keys` whose key is most similar to the mistyped `name`, and returns the entry's value. Among
 /// equally similar keys, the one that shares the longest prefix with `name` wins.
 pub(super) fn find_by_most_similar_key<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
-    let common_prefix_len = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
-    let distance =
-        |key: &str| typo_distance(name, key).or_else(|| differs_in_one_word(name, key).then_some(usize::MAX));
-    let near = keys.filter_map(|(key, value)| Some(((distance(key)?, Reverse(common_prefix_len(key))), value)));
+    let near = keys.filter_map(|(key, value)| Some((dissimilarity(key, name)?, value)));
     near.min_by_key(|(distance, _)| *distance).map(|(_, value)| value)
+}
+
+fn dissimilarity(key: &str, name: &str) -> Option<(usize, Reverse<usize>)> {
+    let common_prefix_len = key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
+    let distance = typo_distance(name, key).or_else(|| differs_in_one_word(name, key).then_some(usize::MAX))?;
+    Some((distance, Reverse(common_prefix_len)))
 }
 
 /// Returns whether two keys of at least four words differ in one, as `max.poll.timeout.ms` and `max.poll.interval.ms` do.

@@ -169,7 +169,7 @@ mod tests {
             target_epoch: 11,
             target: set(target),
             still_owned_by_others: SortedSet::new(),
-            subscribed_topic_ids: SortedSet::from([TOPIC]),
+            subscribed_topic_ids: SortedSet::from_iter([TOPIC]),
             has_subscription_changed: false,
             owned: None,
         }
@@ -230,8 +230,11 @@ mod tests {
 
     #[test]
     fn partitions_of_unsubscribed_topics_are_revoked_immediately() {
-        let at_target =
-            Reconciliation { target_epoch: 10, subscribed_topic_ids: SortedSet::from([OTHER_TOPIC]), ..towards(&[]) };
+        let at_target = Reconciliation {
+            target_epoch: 10,
+            subscribed_topic_ids: SortedSet::from_iter([OTHER_TOPIC]),
+            ..towards(&[])
+        };
         assert_eq!(at_target.next_assignment(&member()).unwrap(), member());
         let changed = Reconciliation { has_subscription_changed: true, ..at_target };
         let next = changed.next_assignment(&member()).unwrap();

@@ -192,7 +192,7 @@ impl Model {
             self.state.scan_record(&mut scan, location(index), job.job, found);
         }
         self.state.finish_scan(scan);
-        for (id, at) in self.state.revived(|at| self.jobs[at.offset as usize].progress != RecordProgress::Finished) {
+        for (id, at) in self.state.revived(&|at| self.jobs[at.offset as usize].progress != RecordProgress::Finished) {
             self.state.on_revived(id, at);
         }
         self.sync();

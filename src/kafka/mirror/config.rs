@@ -193,7 +193,7 @@ impl MirrorConfig {
 
     /// Fails if a topic to replicate is unreadable. [`local_topics`](Self::local_topics) omits it, so that the others continue.
     pub(super) fn check_topics_readable(&self, engine: &Engine) -> Result<()> {
-        engine.topics.check_readable(self.topic_filter()?)
+        engine.topics.check_readable(&self.topic_filter()?)
     }
 
     /// Returns whether a topic is replicated to the cluster. Fails for the other direction.

@@ -78,7 +78,7 @@ impl Broker {
 }
 
 pub(super) fn preview(engine: &Engine, config: &MirrorConfig) -> Result<Vec<MigrationNotice>> {
-    engine.topics.check_readable(config.outbound_filter()?)?;
+    engine.topics.check_readable(&config.outbound_filter()?)?;
     let (queues, topics) = (config.local_queues(engine)?, engine.topics.all());
     let topics = topics.iter().map(|topic| topic.name().to_string()).collect();
     notices_for(config, &Vec::from_iter(queues.iter().map(|queue| &**queue as &dyn QueueView)), topics)
@@ -107,7 +107,7 @@ fn notices_for(config: &MirrorConfig, queues: &[&dyn QueueView], topics: Vec<Str
     for queue in queues {
         let (topic, mut foreign) = (queue.dead_letter_topic()?, 0);
         for (partition, unhandled) in if moved.insert(topic.clone()) { queue.dead_letters()? } else { Vec::new() } {
-            scan_records(&partition, unhandled.into_finder(), |record| {
+            scan_records(&partition, &unhandled.into_finder(), &mut |record| {
                 let dead = DeadLetter::new(to_consumed_record(partition.name(), record));
                 foreign += u64::from(dead.is_none_or(|dead| !names.contains(&*dead.group)));
             })?;

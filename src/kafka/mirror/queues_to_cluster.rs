@@ -284,7 +284,7 @@ impl JobMover<'_> {
             partition.sync_to(partition.log_end()?)?;
             loop {
                 let letters =
-                    read_unfinished_records(&partition, &next_unhandled, from, LETTERS_PER_READ, |name, record| {
+                    read_unfinished_records(&partition, &next_unhandled, from, LETTERS_PER_READ, &|name, record| {
                         let dead = DeadLetter::new(to_consumed_record(name, record))
                             .filter(|dead| dead.group == self.queue.queue())?;
                         Some((dead, RecordFingerprint::of(record)))
@@ -352,13 +352,9 @@ fn job_of_letter(engine: &Engine, target: &Target, dead: &DeadLetter) -> Result<
     if content.is_none()
         && let Some(partition) = none_if_unknown(engine.topics.partition(&dead.origin))?
     {
-        let found = read_unfinished_records(
-            &partition,
-            |offset| offset,
-            dead.offset,
-            1,
-            |name, record| Some(to_consumed_record(name, record)),
-        );
+        let found = read_unfinished_records(&partition, &|offset| offset, dead.offset, 1, &|name, record| {
+            Some(to_consumed_record(name, record))
+        });
         // The letter of a corrupt job stays without one.
         let found = found.or_else(|error| {
             if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) { Ok(Vec::new()) } else { Err(error) }

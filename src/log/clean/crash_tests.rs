@@ -40,7 +40,7 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
             ReplacementSegment::create(log.new_segment_context(segment.base()), &log.context.disk_space_reserve)
                 .unwrap();
         let file = cleaner.open_for_cleaning(segment).unwrap();
-        let copied = cleaner.for_each_segment_batch(segment, &*file, &|_| true, |_, batch| {
+        let copied = cleaner.for_each_segment_batch(segment, &*file, &|_| true, &mut |_, batch| {
             if batch.next_offset() == segment.written_end().offset || batch.base_offset() % 2 == 0 {
                 replacement.push(batch).unwrap();
             }

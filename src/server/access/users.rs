@@ -184,7 +184,7 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
         (hash, Credential::derive(hash, password, &hash.digest(Uuid::new_v4().as_bytes()), ITERATIONS))
     };
     let set = |users: &mut Users| {
-        users.0.insert(user.to_owned(), ScramHash::ALL.map(derive).into());
+        users.0.insert(user.to_owned(), SortedMap::from_iter(ScramHash::ALL.map(derive)));
         true
     };
     update_credentials_file(file.as_ref(), set).map(drop)

@@ -177,7 +177,7 @@ pub(super) fn describe_topic_partitions(
     let cursor = request.cursor.unwrap_or_default();
     let mut remaining = request.response_partition_limit.clamp(1, MAX_PARTITIONS_PER_PAGE);
     let mut response = wire::DescribeTopicPartitionsResponseData::default();
-    for name in names.split_off(cursor.topic_name.as_str()) {
+    for name in names.into_iter().skip_while(|name| name.as_str() < cursor.topic_name.as_str()) {
         let mut page = message!(wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)) });
         match find_or_auto_create_topic(client, &name, None) {
             Err(api_error) => page.error_code = api_error.error_code,

@@ -345,7 +345,7 @@ fn write_partition_response(
         builder.add(batch);
     }
     let mut fields = builder.field_writer();
-    fields.array_count(part.acquired.ranges().len())?;
+    fields.array_count(part.acquired.ranges().count())?;
     for (first, last, count) in part.acquired.ranges() {
         fields.i64(first);
         fields.i64(last);

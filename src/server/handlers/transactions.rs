@@ -47,7 +47,7 @@ pub(super) fn init_transactional_producer(
     let (timeout, now) = (duration_from_millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
     engine
         .transactions
-        .init_producer_id(id, timeout, current_producer, || engine.producer_ids.next(), now)
+        .init_producer_id(id, timeout, current_producer, &|| engine.producer_ids.next(), now)
         .map_err(|error| to_api_error(header, error))
 }
 

@@ -214,7 +214,12 @@ impl Simulation {
         assert!((0..self.end).all(|offset| actual.is_finished(offset) != records.contains_key(&offset)));
         assert_eq!(actual.archiving_count(), len(&|model_state| matches!(model_state, ModelState::Archiving { .. })));
         let held = actual.acquired.iter().filter(|(_, held)| held.pending_change == PendingChange::Nothing);
-        assert!(held.map(|(first, held)| (held.lock_expiry, first)).collect::<BTreeSet<_>>() == actual.lock_expiries);
+        assert!(
+            held.map(|(first, held)| (held.lock_expiry, first))
+                .collect::<BTreeSet<_>>()
+                .iter()
+                .eq(&actual.lock_expiries)
+        );
         let earliest = actual.delayed.runs().iter().map(|(first, run)| (run.due, first)).min();
         assert_eq!(actual.delayed.earliest(), earliest, "a delayed run would be delivered late");
         let out = |model_state: &ModelState| match model_state {

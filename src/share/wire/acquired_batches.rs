@@ -32,7 +32,7 @@ impl AcquiredBatches {
     }
 
     /// Returns the first offset, last offset and delivery count of each acquired range, in offset order.
-    pub(crate) fn ranges(&self) -> impl ExactSizeIterator<Item = (Offset, Offset, i16)> + '_ {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
         self.ranges.iter().map(|(first, (last, count))| (*first, *last, *count))
     }
 

@@ -284,7 +284,7 @@ impl TimerTask for RemoteMembers {
         let mut all = self.active_members.lock();
         let expired: Vec<_> =
             all.iter().filter(|(_, own)| own.session_deadline <= now).map(|(name, _)| name.clone()).collect();
-        let removed: Vec<_> = expired.iter().filter_map(|name| all.remove_entry(name)).collect();
+        let removed: Vec<_> = expired.iter().filter_map(|name| Some((name, all.remove(name)?))).collect();
         let next = all.values().map(|own| own.session_deadline).min();
         drop(all);
         for (name, member) in removed {

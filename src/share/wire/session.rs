@@ -212,7 +212,7 @@ impl ShareSession {
             let (mut batches, is_first) = (AcquiredBatches::default(), request.is_first_record_of_poll);
             let outcome = acquire_from_partition(&share, &mut request, &mut batches, &mut wakeups);
             share.charge_buffer_to(&self.members.buffer_budget);
-            if batches.ranges().len() == 0 {
+            if batches.ranges().next().is_none() {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
             }

@@ -302,7 +302,7 @@ mod tests {
         let mut backups = Vec::new();
         for crash in 1..200 {
             let queue = if crash == 1 { "first" } else { "later" };
-            add_crash(&mut backups, 1000 * crash, [(queue.to_owned(), vec![10 * crash])].into());
+            add_crash(&mut backups, 1000 * crash, [(queue.to_owned(), vec![10 * crash])].into_iter().collect());
         }
         assert_eq!(backups.len(), CRASHES_MAX.get());
         let backups = Ok(parse(to_text(&backups).as_bytes()).unwrap());

@@ -199,7 +199,7 @@ mod tests {
             assert!(create_on_demand(topics).unwrap_err().to_string().contains("being created or deleted"));
             Ok(())
         };
-        topics.delete("dlq.jobs", None, delete_state).unwrap();
+        topics.delete("dlq.jobs", None, &delete_state).unwrap();
         assert_ne!(create_on_demand(topics).unwrap().id(), id);
     }
 }

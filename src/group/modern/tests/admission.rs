@@ -1,5 +1,3 @@
-use std::collections::BTreeSet;
-
 use super::test_assignor::ModuloAssignor;
 use super::test_group::{SECOND, TestGroup, heartbeat_owning, join_request, plain_heartbeat, static_join_request};
 use crate::group::event::{ConsumerHeartbeat, GroupError};
@@ -150,6 +148,7 @@ fn absent_static_member_is_removed_when_its_session_expires() {
     assert_eq!(group.group.describe().members.len(), 2);
     group.advance_time(SECOND);
     assert_eq!(group.group.describe().members.len(), 1);
-    let all = group.heartbeat(&heartbeat_owning("b", group.epoch("b"), &BTreeSet::new())).unwrap().assignment.unwrap();
+    let all =
+        group.heartbeat(&heartbeat_owning("b", group.epoch("b"), &Default::default())).unwrap().assignment.unwrap();
     assert_eq!(all.len(), 4);
 }

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::test_assignor::ModuloAssignor;
@@ -7,6 +7,7 @@ use super::test_group::{
 };
 use super::test_topics::TestTopics;
 use crate::client_types::{MemberSubscription, PartitionAssignor};
+use crate::collections::SortedSet;
 use crate::group::GroupState;
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, MemberIdentity};
 use crate::group::modern::config::ConsumerProtocolConfig;
@@ -16,7 +17,7 @@ use crate::sync::Arc;
 use crate::types::TopicPartition;
 
 /// Creates a stable group in which `a` and `b` share the 4 partitions of `t`. Also returns the partitions of each.
-fn stable_pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {
+fn stable_pair() -> (TestGroup, SortedSet<TopicIdPartition>, SortedSet<TopicIdPartition>) {
     let mut group = TestGroup::new(&[("t", 4)]);
     let all = group.heartbeat(&join_request("a", &["t"])).unwrap().assignment.unwrap();
     group.heartbeat(&join_request("b", &["t"])).unwrap();
@@ -37,7 +38,7 @@ fn partition_is_revoked_before_it_is_reassigned() {
     assert_eq!(group.names(&all), ["t-0", "t-1", "t-2", "t-3"]);
     assert_eq!(group.group.state(), GroupState::Stable);
     let second = group.heartbeat(&join_request("b", &["t"])).unwrap();
-    assert_eq!(second.assignment, Some(BTreeSet::new()));
+    assert_eq!(second.assignment, Some(SortedSet::new()));
     assert_eq!(group.group.state(), GroupState::Assigning, "the assignment interval has not passed yet");
     group.advance_time(SECOND);
     assert_eq!(group.group.state(), GroupState::Reconciling);
@@ -186,7 +187,7 @@ fn added_partitions_and_recreated_topics_are_assigned() {
     let target: Vec<_> = description.members.iter().flat_map(|member| &member.target_partitions).collect();
     assert_eq!(target.len(), 2);
     let response = group.heartbeat(&plain_heartbeat("a", group.epoch("a"))).unwrap().assignment;
-    assert_eq!(response, Some(BTreeSet::new()), "the partitions of the deleted topic must be revoked first");
+    assert_eq!(response, Some(SortedSet::new()), "the partitions of the deleted topic must be revoked first");
 }
 
 /// An assignor that gives all partitions to the first member in id order, or to the last.

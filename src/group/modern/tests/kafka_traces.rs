@@ -4,7 +4,6 @@
 //! `tests/kafka/ConsumerGroupStories.java` generates the traces. A line is an event (`topic`, `delete`, `now`, `heartbeat`,
 //! `fence`), the response to a heartbeat (`answer`, `refused`), or a record that the event produces.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use uuid::Uuid;
 use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SortedSet;
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::group::modern::config::ConsumerProtocolConfig;
 use crate::group::modern::group::ConsumerProtocolGroup;
@@ -66,10 +66,10 @@ impl TraceReplay {
                     self.now = EventTime { instant: self.start + passed, timestamp };
                     let deadlines = self.group.deadlines(self.now);
                     let expired = deadlines.filter(|(_, deadline)| *deadline <= self.now.instant);
-                    let expired: BTreeSet<_> = expired.filter_map(|(member_id, _)| member_id).collect();
+                    let expired: SortedSet<_> = expired.filter_map(|(member_id, _)| member_id).collect();
                     let follows = |line: &&&str| ["fence", "record", "state"].iter().any(|word| line.starts_with(word));
                     let events = lines.iter().rev().take_while(follows);
-                    let fenced: BTreeSet<_> = events.filter_map(|line| line.strip_prefix("fence ")).collect();
+                    let fenced: SortedSet<_> = events.filter_map(|line| line.strip_prefix("fence ")).collect();
                     assert_eq!(expired, fenced, "{location}");
                 }
                 ["fence", member_id] => {
@@ -182,7 +182,7 @@ fn partition(word: &str) -> TopicIdPartition {
     }
 }
 
-fn text(partitions: &BTreeSet<TopicIdPartition>) -> String {
+fn text(partitions: &SortedSet<TopicIdPartition>) -> String {
     let items =
         partitions.iter().map(|partition| format!("{}:{:02}", partition.topic_id.as_u64_pair().1, partition.partition));
     let items: Vec<_> = items.collect();

@@ -1,11 +1,12 @@
 //! A simulation of members with lost responses and long pauses. No partition may ever have two owners, and once the
 //! faults stop, every member must reach its target assignment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
 use super::test_group::{SECOND, TestGroup, join_request, plain_heartbeat, static_join_request};
+use crate::collections::SortedSet;
 use crate::group::GroupState;
 use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::modern::TopicsImage;
@@ -21,9 +22,9 @@ struct SimulatedMember {
     epoch: i32,
     topics: Vec<&'static str>,
     /// The partitions that the client is consuming.
-    owned: BTreeSet<TopicIdPartition>,
+    owned: SortedSet<TopicIdPartition>,
     /// The assignment from the last response that had one.
-    granted: BTreeSet<TopicIdPartition>,
+    granted: SortedSet<TopicIdPartition>,
     /// Whether the next heartbeat must be a full one, because the coordinator may not have the client's latest state.
     needs_full_heartbeat: bool,
     /// Injected bug: the client reports partitions as revoked but keeps consuming them.
@@ -202,10 +203,10 @@ impl Simulation {
     /// Returns whether no partition has two owners, either in the group's records or among the clients. Clients that
     /// are no longer members do not count: they find out with their next heartbeat, and their commits are rejected.
     fn has_unique_owners(&self) -> bool {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let members = self.group.group.describe().members;
         let recorded = members.iter().flat_map(|member| &member.assigned).all(|partition| seen.insert(*partition));
-        let mut read = BTreeSet::new();
+        let mut read = SortedSet::new();
         let is_member = |client: &&SimulatedMember| {
             members.iter().any(|member| member.member_id == client.member_id && member.epoch.is_some())
                 && client.epoch > 0
@@ -268,7 +269,7 @@ proptest! {
             let member = description.members.iter().find(|member| member.member_id == client.member_id).unwrap();
             prop_assert_eq!(&client.owned, &member.target_partitions);
         }
-        let subscribed: BTreeSet<_> = world.clients.iter().flat_map(|client| &client.topics).collect();
+        let subscribed: SortedSet<_> = world.clients.iter().flat_map(|client| &client.topics).collect();
         let count = |name: &&&str| usize::try_from(world.group.topics.find(name).unwrap().partition_count).unwrap();
         let owned: usize = world.clients.iter().map(|client| client.owned.len()).sum();
         prop_assert_eq!(owned, subscribed.iter().map(count).sum::<usize>());

@@ -1,11 +1,11 @@
 //! A test harness for a KIP-848 group, with a fake log, fake topics and a fake clock.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::SortedSet;
 use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember};
 use crate::group::modern::config::ConsumerProtocolConfig;
 use crate::group::modern::group::ConsumerProtocolGroup;
@@ -104,7 +104,7 @@ impl TestGroup {
     }
 
     /// Formats each partition as `t-0`, or as `gone` if its topic was deleted.
-    pub(super) fn names(&self, partitions: &BTreeSet<TopicIdPartition>) -> Vec<String> {
+    pub(super) fn names(&self, partitions: &SortedSet<TopicIdPartition>) -> Vec<String> {
         partitions.iter().map(|partition| self.topics.name_of(partition).unwrap_or("gone".to_owned())).collect()
     }
 }
@@ -114,7 +114,7 @@ pub(super) fn join_request(member_id: &str, topics: &[&str]) -> ConsumerHeartbea
     ConsumerHeartbeat {
         rebalance_timeout: Some(REBALANCE),
         topics: Some(topics.iter().map(|topic| (*topic).to_owned()).collect()),
-        owned_partitions: Some(BTreeSet::new()),
+        owned_partitions: Some(SortedSet::new()),
         ..plain_heartbeat(member_id, 0)
     }
 }
@@ -139,7 +139,7 @@ pub(super) fn plain_heartbeat(member_id: &str, member_epoch: i32) -> ConsumerHea
 pub(super) fn heartbeat_owning(
     member_id: &str,
     member_epoch: i32,
-    owned: &BTreeSet<TopicIdPartition>,
+    owned: &SortedSet<TopicIdPartition>,
 ) -> ConsumerHeartbeat {
     ConsumerHeartbeat { owned_partitions: Some(owned.clone()), ..plain_heartbeat(member_id, member_epoch) }
 }

@@ -1,11 +1,10 @@
 //! Tests of the KIP-848 records. The expected bytes come from `GroupCoordinatorRecordHelpers` and
 //! `GroupCoordinatorRecordSerde` of Kafka 4.4.0.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use uuid::Uuid;
 
 use super::samples::{bytes, decoded, encoded};
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::record::consumer_group_record::{
     ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetAssignmentEpoch,
 };
@@ -31,7 +30,7 @@ fn member() -> ConsumerMember {
         rack_id: None,
         client_id: "c".to_owned(),
         client_host: "/127.0.0.1".to_owned(),
-        topics: BTreeSet::from(["t", "u"].map(str::to_owned)),
+        topics: SortedSet::from_iter(["t", "u"].map(str::to_owned)),
         pattern: None,
         rebalance_timeout_ms: Some(300_000),
         assignor: None,
@@ -44,7 +43,7 @@ fn classic_member() -> ConsumerMember {
     ConsumerMember {
         instance_id: Some("i".to_owned()),
         rack_id: Some("r".to_owned()),
-        topics: BTreeSet::new(),
+        topics: SortedSet::new(),
         pattern: Some("t.*".to_owned()),
         assignor: Some("range".to_owned()),
         classic: Some(classic),
@@ -57,22 +56,22 @@ fn assignment() -> MemberAssignment {
         epoch: Some(7),
         previous_epoch: Some(6),
         state: MemberState::UnrevokedPartitions,
-        assigned: BTreeMap::from([(partition(TOPIC_1, 0), 5), (partition(TOPIC_1, 2), 7)]),
-        revoking: BTreeMap::from([(partition(TOPIC_2, 1), 3)]),
+        assigned: SortedMap::from_iter([(partition(TOPIC_1, 0), 5), (partition(TOPIC_1, 2), 7)]),
+        revoking: SortedMap::from_iter([(partition(TOPIC_2, 1), 3)]),
     }
 }
 
 /// Returns the test vectors: each record with its type, the rest of its key, and its value as Kafka writes them.
 fn vectors() -> Vec<(ConsumerGroupRecord, i16, &'static str, String)> {
     let member_id = || "m-1".to_owned();
-    let target = BTreeSet::from([partition(TOPIC_1, 0), partition(TOPIC_1, 2), partition(TOPIC_2, 1)]);
+    let target = SortedSet::from_iter([partition(TOPIC_1, 0), partition(TOPIC_1, 2), partition(TOPIC_2, 1)]);
     let target_bytes = format!("00 00 03 {TOPIC_1} 03 00 00 00 00 00 00 00 02 00 {TOPIC_2} 02 00 00 00 01 00 00");
     let assignment_bytes = format!(
         "00 00 00 00 00 07 00 00 00 06 01 02 {TOPIC_1} 03 00 00 00 00 00 00 00 02 01 00 09 03 00 00 00 05 00 00 00 07 \
          02 {TOPIC_2} 02 00 00 00 01 01 00 05 02 00 00 00 03 00"
     );
     let resolved = ResolvedPattern {
-        topics: BTreeSet::from(["t1".to_owned()]),
+        topics: SortedSet::from_iter(["t1".to_owned()]),
         topic_metadata_version: 12,
         timestamp: 1_700_000_000_000,
     };
@@ -171,9 +170,9 @@ fn missing_assignment_epochs_default_to_the_member_epoch() {
     // The cases are: no tag (Kafka before 4.3), a null list of epochs, a list that is too short, and an unknown tag.
     for (tags, epoch) in [("00", 7), ("01 00 01 00", 7), ("01 00 05 02 00 00 00 03", 7), ("01 05 01 ff", 7)] {
         let value = format!("00 00 00 00 00 07 00 00 00 06 00 02 {TOPIC_1} 03 00 00 00 00 00 00 00 02 {tags} 01 00");
-        let assigned = BTreeMap::from([(partition(TOPIC_1, 0), epoch), (partition(TOPIC_1, 2), epoch)]);
+        let assigned = SortedMap::from_iter([(partition(TOPIC_1, 0), epoch), (partition(TOPIC_1, 2), epoch)]);
         let assignment =
-            MemberAssignment { state: MemberState::Stable, assigned, revoking: BTreeMap::new(), ..assignment() };
+            MemberAssignment { state: MemberState::Stable, assigned, revoking: SortedMap::new(), ..assignment() };
         let record = ConsumerGroupRecord::Assignment { member_id: "m-1".to_owned(), assignment: Some(assignment) };
         assert_eq!(decoded(&format!("00 08 {MEMBER_KEY}"), &value), Ok(in_group(record)), "{tags}");
     }

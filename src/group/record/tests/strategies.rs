@@ -1,12 +1,11 @@
 //! Proptest strategies for arbitrary records.
 
-use std::collections::BTreeSet;
-
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 use uuid::Uuid;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::group::record::committed_offset::NO_TOPIC_ID;
 use crate::group::record::consumer_member::ClassicMember;
 use crate::group::record::group_metadata::MemberMetadata;
@@ -98,7 +97,7 @@ fn any_consumer_group_record() -> impl Strategy<Value = ConsumerGroupRecord> {
         (".{0,9}", option::of(any_consumer_member()))
             .prop_map(|(member_id, member)| ConsumerGroupRecord::Member { member_id, member }),
         option::of(target_epoch).prop_map(ConsumerGroupRecord::TargetAssignmentEpoch),
-        (".{0,9}", option::of(btree_set(any_partition(), 0..9)))
+        (".{0,9}", option::of(btree_set(any_partition(), 0..9).prop_map(SortedSet::from_iter)))
             .prop_map(|(member_id, partitions)| ConsumerGroupRecord::Target { member_id, partitions }),
         (".{0,9}", option::of(any_assignment()))
             .prop_map(|(member_id, assignment)| ConsumerGroupRecord::Assignment { member_id, assignment }),
@@ -113,8 +112,8 @@ fn any_partition() -> impl Strategy<Value = TopicIdPartition> {
         .prop_map(|(topic, partition)| TopicIdPartition { topic_id: Uuid::from_u128(topic << 100), partition })
 }
 
-fn any_topics() -> impl Strategy<Value = BTreeSet<String>> {
-    btree_set(".{0,9}", 0..4)
+fn any_topics() -> impl Strategy<Value = SortedSet<String>> {
+    btree_set(".{0,9}", 0..4).prop_map(SortedSet::from_iter)
 }
 
 prop_compose! {
@@ -151,8 +150,8 @@ prop_compose! {
             Just(MemberState::UnreleasedPartitions),
             Just(MemberState::Unknown),
         ],
-        assigned in btree_map(any_partition(), any::<i32>(), 0..9),
-        revoking in btree_map(any_partition(), any::<i32>(), 0..9),
+        assigned in btree_map(any_partition(), any::<i32>(), 0..9).prop_map(SortedMap::from_iter),
+        revoking in btree_map(any_partition(), any::<i32>(), 0..9).prop_map(SortedMap::from_iter),
     ) -> MemberAssignment {
         MemberAssignment { epoch, previous_epoch, state, assigned, revoking }
     }

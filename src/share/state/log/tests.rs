@@ -73,7 +73,7 @@ fn partly_written_snapshot_never_loads_as_a_mixed_state() {
         fs::write(copy.path().join(name.to_string()).join(NAME), &content[..usize::try_from(cut).unwrap()]).unwrap();
         let reader = ReadOnlyBroker::open(copy.path()).unwrap();
         let (states, damage) = replay(&reader.partition(&name).unwrap()).unwrap();
-        let state = &states[&key];
+        let state = states.get(&key).unwrap();
         let expected = if cut < new { (6, ranges(3)) } else { (9, ranges(2)) };
         assert!(damage.is_none());
         assert_eq!(state.start, Some(expected.0), "truncated at byte {cut}, between {old} and {new}");
