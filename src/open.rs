@@ -6,7 +6,7 @@ use crate::broker::{BackgroundMode, Broker, store_settings};
 use crate::config::{BrokerConfig, ConnectionConfig};
 use crate::error::{Error, Result};
 use crate::ipc_broker::{Connection, IpcListener};
-use crate::replica::{Host, open_broker};
+use crate::replica::{Host, open_broker, open_without_replica};
 use crate::sys::{BorrowMark, Disk, RealDisk};
 
 impl Broker {
@@ -23,7 +23,8 @@ impl Broker {
     /// In these three cases, the directory is unchanged apart from its lock file. Other errors of the operating system
     /// are also reported as `Io`.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
-        Broker::open_with(directory, BrokerConfig::new())
+        // The defaults have no replica, so a program that uses them does not link its code.
+        Broker::open_by(open_without_replica, directory.as_ref(), BrokerConfig::new())
     }
 
     /// Opens a data directory like [`open`](Broker::open), with the given settings. They apply until the broker is closed.
@@ -47,11 +48,19 @@ impl Broker {
     /// [`Replica`](crate::ErrorKind::Replica) if the replica's settings are unusable, or a directory that needs a restore
     /// does not get one.
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
+        Broker::open_by(open_broker, directory.as_ref(), config)
+    }
+
+    fn open_by(
+        open: fn(&Path, &Host, BrokerConfig, BackgroundMode) -> Result<Broker>,
+        directory: &Path,
+        config: BrokerConfig,
+    ) -> Result<Self> {
         config.check()?;
-        let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());
+        let (path, is_listening) = (absolute_path(directory)?, config.get_local_socket_enable());
         #[cfg(feature = "_scheduler")]
         let is_listening = is_listening && !crate::scheduler::is_active(); // few simulations need its threads
-        let broker = open_broker(&path, &Host::real(&config), config, BackgroundMode::Threads)?;
+        let broker = open(&path, &Host::real(&config), config, BackgroundMode::Threads)?;
         let config = &broker.engine().config;
         if !config.is_for_tool()
             && let Err(error) = store_settings(&*broker.engine().topics.layout().disk, &path, config)

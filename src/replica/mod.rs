@@ -49,7 +49,7 @@ mod writer;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use contents::decode_for_fuzzing;
 pub use history::Point;
-pub(crate) use open::{Host, open_broker};
+pub(crate) use open::{Host, open_broker, open_without_replica};
 pub use reader::Replica;
 pub use restore::{RestoreOptions, RestoreReport};
 pub use verify::ReplicaVerification;

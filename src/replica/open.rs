@@ -40,9 +40,18 @@ impl fmt::Debug for Host {
     }
 }
 
+pub(crate) fn open_without_replica(
+    path: &Path,
+    host: &Host,
+    config: BrokerConfig,
+    mode: BackgroundMode,
+) -> Result<Broker> {
+    Broker::open_configured(path, (host.new_disk)(), Arc::clone(&host.clock), config, mode)
+}
+
 /// Opens the absolute `path`. Unless that may have to be restored, the store is not contacted.
 pub(crate) fn open_broker(path: &Path, host: &Host, mut config: BrokerConfig, mode: BackgroundMode) -> Result<Broker> {
-    let open = |config| Broker::open_configured(path, (host.new_disk)(), Arc::clone(&host.clock), config, mode);
+    let open = |config| open_without_replica(path, host, config, mode);
     match config.get_replica_location()?.filter(|_| !config.is_for_tool()) {
         None => return open(config),
         Some(ReplicaLocation::S3 { .. }) => {}
