@@ -52,7 +52,7 @@ proptest! {
             if operation == 7 {
                 let keep = |key: &usize, value: &mut usize| {
                     *value += 1;
-                    !keys.contains(key) || 0 < key % stride
+                    !keys.contains(key) || !key.is_multiple_of(stride)
                 };
                 map.retain(keep);
                 model.retain(keep);

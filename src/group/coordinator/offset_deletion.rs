@@ -79,7 +79,7 @@ impl GroupCoordinator {
     pub(crate) fn expire_offsets(&self, retention: Duration) -> Result<()> {
         let (expiry_time, jumped_at) = (self.topics.current_time_for_retention(), self.topics.clock_jumped_at());
         let names = self.state().machine.group_names();
-        self.append_records_for_each_group(&names, &mut |state, name, now| match jumped_at {
+        self.append_records_for_each_group(&names, &|state, name, now| match jumped_at {
             None => {
                 // A group cannot read an unavailable partition, so it is not idle by choice.
                 let records = state.expiry_tombstones(name, now.min(expiry_time), retention);

@@ -52,7 +52,7 @@ impl GroupCoordinator {
             let groups = state.machine.subscribers_of(&subscriptions);
             (subscriptions, groups)
         };
-        let written = self.append_records_for_each_group(&groups, &mut |state, group, now| {
+        let written = self.append_records_for_each_group(&groups, &|state, group, now| {
             state.start_offset_records_for_new_partitions(group, topic, &subscriptions, now)
         });
         if let Err(error) = written {

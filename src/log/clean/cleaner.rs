@@ -15,6 +15,8 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 
+type BatchVisitor<'a> = dyn FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort> + 'a;
+
 /// The memory limit for the offset map of a compaction run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CleanerMemoryLimit {
@@ -218,7 +220,7 @@ impl<'a> Cleaner<'a> {
         segment: &Arc<Segment>,
         file: &dyn DiskFile,
         throttle: &CleanerThrottle<'_>,
-        visit: &mut dyn FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort>,
+        visit: &mut BatchVisitor<'_>,
     ) -> std::result::Result<(), CleanerAbort> {
         let end = segment.written_end().file_pos;
         let offsets = ExpectedOffsets::new(segment.base(), self.log.offset_gaps_allowed_below());

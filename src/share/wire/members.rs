@@ -294,7 +294,7 @@ impl TimerTask for RemoteMembers {
                 "removed a share group member that sent no heartbeat within share.session.timeout.ms"
             );
             drop(member);
-            self.sessions.find(&name).inspect(|session| session.close());
+            self.sessions.find(name).inspect(|session| session.close());
         }
         next
     }

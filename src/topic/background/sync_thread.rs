@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::log::{Log, SyncLeader};
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::sys::Disk;
-use crate::topic::partition::Partition;
+use crate::topic::partition::{AfterSync, Partition};
 use crate::types::Offset;
 use crate::wait::PanicCounter;
 
@@ -108,7 +108,7 @@ impl SyncThread {
     pub(crate) fn sync_to_with_callback(
         &self,
         targets: &[(Arc<Partition>, Offset)],
-        after: &dyn Fn(&Arc<Partition>, Result<()>) -> Result<()>,
+        after: &AfterSync<'_>,
     ) -> Vec<Result<()>> {
         Partition::try_sync_through_journal(targets, &after);
         for targets in targets.chunks(self.max_partitions_per_sync) {

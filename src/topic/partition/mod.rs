@@ -28,7 +28,7 @@ use uuid::Uuid;
 use self::flush_state::FlushState;
 use self::read_marks::ConsumerReadPositions;
 pub(crate) use self::retention::{DeletionObserver, SharedDeletionObserver};
-pub(crate) use self::syncs::UnwrittenProducerBatches;
+pub(crate) use self::syncs::{AfterSync, UnwrittenProducerBatches};
 use super::background::flusher::{FlushUrgency, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
 use super::topic_name::is_internal;

@@ -7,6 +7,9 @@ use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
+/// Receives the result of a partition's sync, and returns the result to report.
+pub(crate) type AfterSync<'a> = dyn Fn(&Arc<Partition>, Result<()>) -> Result<()> + 'a;
+
 /// A producer's unwritten batches for one partition. The thread that runs the partition's next fsync writes them to the
 /// log just before that fsync.
 pub(crate) trait UnwrittenProducerBatches: std::fmt::Debug + Send + Sync {
@@ -69,11 +72,7 @@ impl Partition {
 
     /// Like [`sync_to`](Partition::sync_to), but passes the result of each sync to `after` instead of
     /// `handle_sync_result`.
-    pub(crate) fn sync_to_with_callback(
-        self: &Arc<Self>,
-        target: Offset,
-        after: &dyn Fn(&Arc<Self>, Result<()>) -> Result<()>,
-    ) -> Result<()> {
+    pub(crate) fn sync_to_with_callback(self: &Arc<Self>, target: Offset, after: &AfterSync<'_>) -> Result<()> {
         let log = self.log()?;
         let target = target.min(log.log_end()); // a target past the log end could never be reached
         if log.durable_offset() < target {
@@ -97,10 +96,7 @@ impl Partition {
 
     /// Tries to make several partitions durable up to their target offsets with one fsync of the journal. Calls `after`
     /// for each partition for which that has succeeded. The caller must sync the others directly.
-    pub(in crate::topic) fn try_sync_through_journal(
-        targets: &[(Arc<Partition>, Offset)],
-        after: &dyn Fn(&Arc<Self>, Result<()>) -> Result<()>,
-    ) {
+    pub(in crate::topic) fn try_sync_through_journal(targets: &[(Arc<Partition>, Offset)], after: &AfterSync<'_>) {
         let is_unsynced = |(partition, target): &&(Arc<Partition>, Offset)| {
             partition.log().is_ok_and(|log| log.durable_offset() < *target)
         };
