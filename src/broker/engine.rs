@@ -84,13 +84,11 @@ impl fmt::Debug for Engine {
 
 impl Engine {
     /// Fails in a child process that was forked from the broker's process. See [`ForkGuard`].
-    #[inline]
     pub(crate) fn check_not_forked(&self) -> Result<()> {
         self.fork_guard.check().map_err(Error::illegal_state)
     }
 
     /// Fails once shutdown has started, and in a forked child process.
-    #[inline]
     pub(crate) fn check_open(&self) -> Result<()> {
         self.check_not_forked()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }

@@ -7,7 +7,6 @@
 ///
 /// Follows Kafka's `BuiltInPartitioner.partitionForKey`. The sign bit is masked off, which is not the same as taking
 /// the absolute value.
-#[inline]
 pub(crate) fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
     (murmur2(key) & i32::MAX) % partitions.max(1)
 }
@@ -15,7 +14,6 @@ pub(crate) fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
 /// Returns Kafka's hash of a key: 32-bit MurmurHash2 over little-endian words, with Kafka's seed.
 ///
 /// Follows Kafka's `Utils.murmur2`.
-#[inline]
 pub(crate) fn murmur2(key: &[u8]) -> i32 {
     // Kafka mixes the key's length into the seed as a 32-bit integer, so the length is truncated to 32 bits here.
     let mut hash = MURMUR2_SEED ^ key.len() as u32;

@@ -126,7 +126,6 @@ impl<'a> IntoIterator for &'a ConsumerRecords {
     type Item = ConsumerRecord<'a>;
     type IntoIter = ConsumerRecordsIter<'a>;
 
-    #[inline]
     fn into_iter(self) -> ConsumerRecordsIter<'a> {
         self.iter()
     }

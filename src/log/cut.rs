@@ -253,7 +253,6 @@ impl Log {
     }
 
     /// Saves the log's state for the cuts that have begun. Call it before a change, under the same hold of the writer lock.
-    #[inline]
     pub(super) fn save_for_cuts(&self, writer: &mut LogWriter) {
         if writer.cuts.has_unsaved {
             self.save_for_begun_cuts(writer);

@@ -17,7 +17,6 @@ impl Log {
     /// Blocks until every record below `target` is durable.
     ///
     /// See [`GroupCommit::sync_to`](super::flush::group_commit::GroupCommit::sync_to) for the errors.
-    #[inline]
     pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
         self.group_commit.sync_to(self, target)
     }
@@ -26,7 +25,6 @@ impl Log {
     /// the one that performs it.
     ///
     /// See [`GroupCommit::join_and_wait_for_sync`](super::flush::group_commit::GroupCommit::join_and_wait_for_sync).
-    #[inline]
     pub(crate) fn join_group_commit(
         &self,
         target: Option<Offset>,
@@ -38,7 +36,6 @@ impl Log {
 
     /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
     /// run, or if the log has failed.
-    #[inline]
     pub(crate) fn try_become_sync_leader(&self) -> Option<SyncLeader<'_>> {
         self.group_commit.try_become_sync_leader(self)
     }
@@ -46,7 +43,6 @@ impl Log {
     /// Acquires the exclusive right to perform the fsync that other threads are waiting for. Call this only after the
     /// previous sync leader has handed that fsync off, because it does not check for a running fsync. Returns `None` if
     /// no thread is waiting for the next fsync.
-    #[inline]
     pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
         self.group_commit.take_over_as_sync_leader(self)
     }
@@ -58,7 +54,6 @@ impl Log {
     }
 
     /// Syncs the logs of all `leaders` concurrently, and returns one result for each, in the same order.
-    #[inline]
     pub(crate) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
         SyncLeader::sync_concurrently(leaders)
     }
@@ -66,13 +61,11 @@ impl Log {
     /// Syncs and indexes the rolled segments, and advances the recovery point.
     ///
     /// See [`Checkpointer::seal_rolled_segments`](super::flush::seal::Checkpointer::seal_rolled_segments) for the errors.
-    #[inline]
     pub(crate) fn seal_rolled_segments(&self) -> Result<()> {
         self.checkpointer.seal_rolled_segments(self)
     }
 
     /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
-    #[inline]
     pub(crate) fn has_unsealed_rolled_segments(&self) -> bool {
         self.checkpointer.has_unsealed_rolled_segments(self)
     }
@@ -80,21 +73,18 @@ impl Log {
     /// Syncs the log and writes a checkpoint if enough was appended since the last one.
     ///
     /// See [`Checkpointer::checkpoint_if_due`](super::flush::seal::Checkpointer::checkpoint_if_due).
-    #[inline]
     pub(crate) fn checkpoint_if_due(&self) -> Result<()> {
         self.checkpointer.checkpoint_if_due(self)
     }
 
     /// Returns whether the log has data that an earlier process wrote before it was killed, and that has not yet been
     /// verified to be on disk.
-    #[inline]
     pub(crate) fn has_unverified_tail(&self) -> bool {
         self.unverified_tail.is_verification_pending()
     }
 
     /// Returns whether another thread is verifying that the data written by an earlier, killed process is on disk. That
     /// can take seconds.
-    #[inline]
     pub(crate) fn is_verifying_tail(&self) -> bool {
         self.unverified_tail.is_verifying()
     }
@@ -102,13 +92,11 @@ impl Log {
     /// Durably advances the log start offset to `before`, and returns the log start offset.
     ///
     /// See [`Retention::delete_records`](super::retention::delete_segments::Retention::delete_records).
-    #[inline]
     pub(crate) fn delete_records(&self, before: Offset, now: Timestamp) -> Result<Offset> {
         self.retention.delete_records(self, before, now)
     }
 
     /// Deletes the segments that exceed `retention.bytes` or, if `expire_by_age` is set, `retention.ms`.
-    #[inline]
     pub(crate) fn enforce_retention(&self, now: Timestamp, expire_by_age: bool) -> Result<RetentionStats> {
         self.retention.enforce_retention(self, now, expire_by_age)
     }
@@ -116,38 +104,32 @@ impl Log {
     /// Returns the oldest segment, if the topic's settings allow deleting it to free disk space.
     ///
     /// See [`Retention::oldest_evictable_segment`](super::retention::delete_segments::Retention::oldest_evictable_segment).
-    #[inline]
     pub(crate) fn oldest_evictable_segment(&self, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
         self.retention.oldest_evictable_segment(self, is_active, now)
     }
 
     /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since.
-    #[inline]
     pub(crate) fn remove_oldest_segment(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
         self.retention.remove_oldest_segment(self, oldest, now)
     }
 
     /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
-    #[inline]
     pub(crate) fn roll_now(&self) -> Result<Offset> {
         self.retention.roll_now(self)
     }
 
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
     /// retention deletes nothing beyond that offset.
-    #[inline]
     pub(crate) fn record_share_group_progress(&self, unfinished: &UnfinishedJobOffsets) {
         self.retention.record_share_group_progress(unfinished);
     }
 
     /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
-    #[inline]
     pub(crate) fn on_share_group_start(&self, start: Offset) {
         self.retention.on_share_group_start(start);
     }
 
     /// Returns the number of times that a share group has started or been reset on this log.
-    #[inline]
     pub(crate) fn share_group_reset_count(&self) -> u64 {
         self.retention.share_group_reset_count()
     }
@@ -161,7 +143,6 @@ impl Log {
     /// Compacts the log, unless cleaning has been stopped.
     ///
     /// See [`Cleaner::clean`] for the errors.
-    #[inline]
     pub(crate) fn clean_with(&self, options: CleanerOptions<'_>, now: Timestamp) -> Result<CleanerOutcome> {
         Cleaner::acquire(self).map_or(Ok(CleanerOutcome::default()), |cleaner| cleaner.clean(options, now))
     }
@@ -185,7 +166,6 @@ impl Log {
     }
 
     /// Drops the state of producers that have been idle for at least `idle_ms` milliseconds, and returns their number.
-    #[inline]
     pub(crate) fn expire_producers(&self, now: Timestamp, idle_ms: i64) -> usize {
         self.writer.lock().producers().expire_producers(self, now, idle_ms)
     }
@@ -208,7 +188,6 @@ impl Log {
     }
 
     /// Returns the state of every known producer, sorted by producer id.
-    #[inline]
     pub(crate) fn producers(&self, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
         self.writer.lock().producers().with_loaded_states(self, now, |states| {
             states.sorted_by_id().into_iter().map(|(id, state)| (id, *state)).collect()
@@ -222,20 +201,17 @@ impl Log {
     }
 
     /// Registers a transaction that an earlier process left open, so that it holds back the last stable offset.
-    #[inline]
     pub(crate) fn resume_transaction(&self, producer_id: i64, first: Offset) {
         self.open_transactions.resume_transaction(producer_id, first);
     }
 
     /// Returns the first offset of the producer's open transaction. Returns `None` if there is none, or if its commit
     /// or abort marker has already been appended.
-    #[inline]
     pub(crate) fn open_transaction_first_offset(&self, producer_id: i64) -> Option<Offset> {
         self.open_transactions.open_transaction_first_offset(producer_id)
     }
 
     /// Returns the offset after the last batch that this process has appended to the producer's open transaction.
-    #[inline]
     pub(crate) fn open_transaction_end_offset(&self, producer_id: i64) -> Option<Offset> {
         self.open_transactions.open_transaction_end_offset(producer_id)
     }
@@ -243,19 +219,16 @@ impl Log {
     /// Shows a durably committed transaction to readers before its marker, at offset `marker`, is durable.
     ///
     /// See [`OpenTransactions::publish_commit`](super::producer::ongoing_txns::OpenTransactions::publish_commit).
-    #[inline]
     pub(crate) fn publish_commit(&self, marker: Offset) {
         self.open_transactions.publish_commit(self, marker);
     }
 
     /// Returns the producers whose transactions hold back the last stable offset.
-    #[inline]
     pub(crate) fn producers_holding_back_lso(&self) -> Vec<i64> {
         self.open_transactions.producers_holding_back_lso(self)
     }
 
     /// Returns whether no record of the producer's open transaction is missing or corrupt within `offsets`.
-    #[inline]
     pub(crate) fn is_open_transaction_intact(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
         self.open_transactions.is_open_transaction_intact(self, producer_id, offsets)
     }

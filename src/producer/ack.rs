@@ -73,7 +73,6 @@ pub(super) struct BatchedRecord {
 }
 
 impl RecordSizesAndTimestamp {
-    #[inline]
     pub(super) fn of(record: &ProducerRecord<'_>, timestamp: Timestamp) -> Self {
         RecordSizesAndTimestamp { sizes: RecordSizes::of(record), timestamp }
     }
@@ -81,25 +80,21 @@ impl RecordSizesAndTimestamp {
 
 impl RecordSizes {
     /// Returns the sizes of an accepted record, which `max.request.size` keeps below 2 GiB.
-    #[inline]
     pub(super) fn of(record: &ProducerRecord<'_>) -> Self {
         let len = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i32);
         RecordSizes { key: len(record.key), value: len(record.value) }
     }
 
-    #[inline]
     fn key(self) -> Option<usize> {
         usize::try_from(self.key).ok()
     }
 
-    #[inline]
     fn value(self) -> Option<usize> {
         usize::try_from(self.value).ok()
     }
 
     /// Returns the metadata of a record with these sizes that is `distance` positions after `first`. Both records must
     /// have the same timestamp and be in the same batch, which must not have been split.
-    #[inline]
     pub(super) fn metadata_after(self, first: &RecordMetadata, distance: i64) -> RecordMetadata {
         RecordMetadata {
             partition: first.partition.clone(),
@@ -112,12 +107,10 @@ impl RecordSizes {
 }
 
 impl Ack {
-    #[inline]
     pub(super) fn from_batched_record(sent: BatchedRecord) -> Self {
         Ack { state: AckState::BatchedRecord(sent), waiter: None }
     }
 
-    #[inline]
     pub(super) fn from_direct_append(direct: DirectAppend, info: RecordSizesAndTimestamp) -> Self {
         Ack { state: AckState::Written(direct, info), waiter: None }
     }
@@ -419,7 +412,6 @@ impl BatchedRecord {
 
     /// Returns the metadata if the record is synced and visible, which is the usual case after waiting for an earlier
     /// record.
-    #[inline]
     fn metadata_if_synced(&self) -> Option<RecordMetadata> {
         let (appended, partition) = (self.batch.appended_whole()?, &self.batch.partition);
         let durable_offset = partition.durable_end_offset();
@@ -470,7 +462,6 @@ impl BatchedRecord {
 }
 
 impl DirectAppend {
-    #[inline]
     fn metadata(&self, RecordSizesAndTimestamp { sizes, timestamp }: RecordSizesAndTimestamp) -> RecordMetadata {
         RecordMetadata {
             partition: self.queue.name.clone(),

@@ -19,7 +19,6 @@ impl Interceptors {
     }
 
     /// Returns whether the chain is empty, in which case records need not be copied.
-    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -173,7 +173,6 @@ impl PartitionWriter {
 
     /// Tries to append a record on the fast path, by copying it into the mapped log. Returns `None` if the slow path is
     /// needed.
-    #[inline]
     fn try_append_fast(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
         let PartitionWriter { producer, target, builder, is_healthy, .. } = self;
         let engine = &producer.core().engine;
@@ -212,7 +211,6 @@ impl PartitionWriter {
     }
 
     /// Validates a record and encodes it into the batch.
-    #[inline]
     fn add_to_batch(&mut self, record: &ProducerRecord<'_>, now: Timestamp) -> Result<()> {
         self.check_destination(record)?;
         let (queues, timestamp) = (&self.target.queues, record.timestamp.unwrap_or(now));
@@ -272,7 +270,6 @@ impl PartitionWriter {
         Ok(())
     }
 
-    #[inline]
     fn check_destination(&self, record: &ProducerRecord<'_>) -> Result<()> {
         let is_own_partition = record.partition.is_none_or(|number| number == self.name.partition());
         if is_own_partition && record.topic == self.name.topic() {

@@ -76,7 +76,6 @@ impl RecordLimits {
 
     /// Validates a record, and returns an upper bound on its size as a batch of one. Records are validated individually,
     /// so that an invalid record does not fail a whole batch.
-    #[inline]
     pub(super) fn validate_record_and_estimate_size(
         &self,
         record: &ProducerRecord<'_>,
@@ -106,7 +105,6 @@ impl RecordLimits {
     }
 
     /// Returns the size in bytes of the largest batch that may be sent, before compression.
-    #[inline]
     pub(super) fn batch_size_max(&self) -> usize {
         self.size.0
     }
@@ -131,7 +129,6 @@ pub(super) fn stored_compression(producer: &ProducerConfig, topic: &TopicConfig)
 }
 
 /// Returns the size in bytes of the largest batch that the topic's logs accept.
-#[inline]
 pub(super) fn batch_size_max(topic: &TopicConfig) -> usize {
     topic.get_max_message_bytes().min(usize::try_from(topic.get_segment_bytes()).unwrap_or(usize::MAX))
 }

@@ -43,7 +43,6 @@ pub(super) struct DirectAppendCounts {
 
 impl DirectAppendCounts {
     /// Counts a record that was appended as a batch of `len` bytes. The caller must hold the partition's writer lock.
-    #[inline]
     pub(super) fn record(&self, len: usize) {
         self.records.store(self.records.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);

@@ -213,7 +213,6 @@ impl<'a> JobBuilder<'a> {
     }
 }
 
-#[inline]
 fn with_max_attempts(mut record: OwnedRecord, count: Option<i32>) -> Result<OwnedRecord> {
     let Some(count) = count else { return Ok(record) };
     if !(1..=i16::MAX.into()).contains(&count) {

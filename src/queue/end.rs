@@ -98,7 +98,6 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
 }
 
 /// Runs a handler or the code around it, and converts a panic to the failure of its job.
-#[inline]
 pub(super) fn catch_job_panic<T>(call: impl FnOnce() -> T) -> Result<T, End> {
     catch_unwind(AssertUnwindSafe(call)).map_err(job_outcome_from_panic)
 }

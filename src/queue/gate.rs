@@ -18,7 +18,6 @@ pub(super) struct PoolGate {
 impl PoolGate {
     /// Counts an acquisition. The caller must check [`is_closing`](PoolGate::is_closing) afterwards, so that a concurrent
     /// `close` either waits for the acquisition or prevents it.
-    #[inline]
     pub(super) fn enter(&self) {
         self.is_used.store(true, Ordering::Relaxed);
         self.active_deliveries.fetch_add(1, Ordering::AcqRel);
@@ -26,7 +25,6 @@ impl PoolGate {
     }
 
     /// Ends a delivery, or an acquisition that has found no record.
-    #[inline]
     pub(super) fn leave(&self) {
         if self.active_deliveries.fetch_sub(1, Ordering::AcqRel) == 1 {
             let close_waiters = self.close_waiters.lock().clone();
@@ -36,7 +34,6 @@ impl PoolGate {
         }
     }
 
-    #[inline]
     pub(super) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }

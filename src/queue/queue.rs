@@ -437,7 +437,6 @@ impl Queue {
     }
 
     /// Blocks until a record of the producer cannot overtake a [deferred](super::JobBuilder::push) job.
-    #[inline]
     pub(crate) fn finish_deferred_pushes(&self) {
         if 0 < self.deferred_pushes.load(Ordering::Acquire) {
             match &self.backend {

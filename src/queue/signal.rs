@@ -25,7 +25,6 @@ pub enum StopCause {
 }
 
 /// Returns what the `end` of a handler counts as, by the rules of [`StopCause`]. Logs a failure that does not count.
-#[inline]
 pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
     match end {
         End::Postpone(_) if Setback::Returned { has_timed_out: has_timed_out(lease) }.uses_attempt() => {

@@ -208,7 +208,6 @@ impl ShareMember {
         Ok(None)
     }
 
-    #[inline]
     fn apply_missing_settings(&self) -> Result<()> {
         if self.is_queue_handle_without_settings.load(Ordering::Acquire) {
             self.group.apply_default_queue_settings(self.member_number)?;

@@ -18,7 +18,6 @@ fn is_tsc_reliable() -> bool {
 }
 
 #[cfg(all(target_arch = "x86_64", not(miri)))]
-#[inline]
 fn read() -> Option<u64> {
     // SAFETY: every x86-64 CPU has `rdtsc`, and it accesses no memory. The kernel can disable it for user programs, but
     // does not while its vDSO clock uses it, which `is_tsc_reliable` has checked.

@@ -38,7 +38,6 @@ impl DeferredAppends {
     }
 
     /// Returns the unfinished appends for `topic`, which a new one must not overtake.
-    #[inline]
     pub(crate) fn unfinished(&self, topic: &str) -> Option<Arc<Offload>> {
         let mut locked = self.has_any.load(Ordering::Acquire).then(|| self.by_topic.lock())?;
         let by_topic = locked.as_mut()?;

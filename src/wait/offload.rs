@@ -83,7 +83,6 @@ impl Offload {
     }
 
     /// Runs `call` on this thread, and then starts its [blocking steps](run_blocking_step), if it had any.
-    #[inline]
     pub(crate) fn defer_blocking_steps<T>(&self, call: impl FnOnce() -> T) -> (T, Option<Offloaded<Result<()>>>) {
         let can_defer = self.has_thread && DEFERRED_STEPS.try_with(|_| ()).is_ok(); // not while the thread exits
         let was_deferring = IS_DEFERRING.replace(can_defer);

@@ -6,7 +6,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::sync::{AtomicU64, Ordering};
 
 /// Runs `work`, and continues after a panic, which the panic hook has already reported.
-#[inline]
 pub(crate) fn contain_panic(work: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(work));
 }

@@ -232,7 +232,6 @@ impl Waiters {
 
     /// Wakes the waiters whose target is at most `reached`, the new value of this list's counter (such as a high
     /// watermark). Call it after storing that value, with no lock held.
-    #[inline]
     pub(crate) fn wake(&self, reached: i64) {
         fence(Ordering::SeqCst);
         if self.lowest_target.load(Ordering::Relaxed) <= reached {
@@ -243,7 +242,6 @@ impl Waiters {
     /// Returns whether neither list has a waiter. To skip `wake` safely, call this after advancing the values that the
     /// waiters wait for, such as the high watermark. Otherwise a waiter that registers in between would miss its
     /// wake-up.
-    #[inline]
     pub(crate) fn are_both_empty(lists: [&Waiters; 2]) -> bool {
         fence(Ordering::SeqCst);
         lists.iter().all(|list| list.lowest_target.load(Ordering::Relaxed) == EMPTY_LIST_TARGET)

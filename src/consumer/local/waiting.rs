@@ -99,7 +99,6 @@ impl PollWaitState {
 
     /// Runs `call` with the waiter. In an async poll, `offload` runs its blocking steps afterwards, and the attempt must end if there
     /// [were any](PollWaitState::has_deferred_steps).
-    #[inline]
     pub(super) fn defer_steps_if_async<T>(&mut self, offload: &Offload, call: impl FnOnce(&Waiter) -> T) -> T {
         if !self.is_async || DEFERRALS_PER_POLL_MAX.get() <= self.deferral_count {
             return call(&self.waiter);

@@ -67,7 +67,6 @@ impl fmt::Debug for SliceSource {
 impl SegmentSlice {
     /// Creates a slice of `range`, which must consist of whole batches. Copies the bytes only if the segment is not
     /// mapped.
-    #[inline]
     pub(in crate::log) fn new(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
         let segment = match segment.is_mapped() {
             true => SliceSource::Mapped(segment),
@@ -99,7 +98,6 @@ impl SegmentSlice {
         Some(SegmentSlice { segment: SliceSource::InMemory(Arc::new(bytes)), range })
     }
 
-    #[inline]
     pub(in crate::log) fn bytes(&self) -> &[u8] {
         let range = self.range.clone();
         let bytes = match &self.segment {
@@ -113,7 +111,6 @@ impl SegmentSlice {
         bytes.unwrap_or_default() // a fetch uses only ranges of published bytes
     }
 
-    #[inline]
     pub(in crate::log) fn len(&self) -> usize {
         self.range.len()
     }
@@ -144,12 +141,10 @@ impl<T> InlineList<T> {
         InlineList { first: [None, None], more: None }
     }
 
-    #[inline]
     pub(in crate::log) const fn of(item: T) -> Self {
         InlineList { first: [Some(item), None], more: None }
     }
 
-    #[inline]
     pub(in crate::log) fn push(&mut self, item: T) {
         match self.first.iter_mut().find(|slot| slot.is_none()) {
             Some(slot) => *slot = Some(item),
@@ -157,7 +152,6 @@ impl<T> InlineList<T> {
         }
     }
 
-    #[inline]
     pub(in crate::log) fn is_empty(&self) -> bool {
         self.first[0].is_none()
     }
@@ -166,7 +160,6 @@ impl<T> InlineList<T> {
         self.more().last().or(self.first[1].as_ref()).or(self.first[0].as_ref())
     }
 
-    #[inline]
     pub(in crate::log) fn get(&self, index: usize) -> Option<&T> {
         match self.first.get(index) {
             Some(slot) => slot.as_ref(),
@@ -179,7 +172,6 @@ impl<T> InlineList<T> {
     }
 
     /// Returns a list with clones of the first `len` items.
-    #[inline]
     pub(in crate::log) fn clone_prefix(&self, len: usize) -> Self
     where
         T: Clone,
@@ -190,7 +182,6 @@ impl<T> InlineList<T> {
         }
     }
 
-    #[inline]
     fn more(&self) -> &[T] {
         self.more.as_deref().map_or(&[], Vec::as_slice)
     }

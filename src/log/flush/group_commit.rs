@@ -45,7 +45,6 @@ impl GroupCommit {
     }
 
     /// Returns the offset below which all records are known to be durable.
-    #[inline]
     pub(in crate::log) fn durable_offset(&self) -> Offset {
         self.durable_offset.load(Ordering::Acquire)
     }

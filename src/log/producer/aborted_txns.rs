@@ -414,7 +414,6 @@ impl TransactionTracker {
     ///
     /// Returns `None` if the segment list `view` is outdated, and the caller must then fetch again. This is because the
     /// transaction list does not cover segments that have been deleted.
-    #[inline]
     pub(in crate::log) fn attach_uncommitted_transactions(
         &self,
         log: &Log,

@@ -95,14 +95,12 @@ impl ProducerStateManager {
     }
 
     /// Updates the directory's number of producer states after the loaded state has changed.
-    #[inline]
     pub(in crate::log) fn update_count(&mut self, log: &Log) {
         if let Some(states) = &self.states {
             self.set_count(log, states.len());
         }
     }
 
-    #[inline]
     fn set_count(&mut self, log: &Log, count: usize) {
         if count != self.counted_states && !self.is_abandoned {
             log.context.disk_usage.replace_producer_states(std::mem::replace(&mut self.counted_states, count), count);
@@ -136,7 +134,6 @@ impl ProducerStateManager {
     }
 
     /// Returns the state of the batch's producer, if the batch has exactly the next expected sequence number.
-    #[inline]
     pub(in crate::log) fn producer_state_if_next_in_sequence(
         &mut self,
         batch: &BatchHeader,
@@ -179,7 +176,6 @@ impl ProducerStateManager {
     /// # Errors
     ///
     /// The reason why the batch is rejected, or an I/O error from loading the state.
-    #[inline]
     pub(in crate::log) fn find_duplicate(
         &mut self,
         log: &Log,

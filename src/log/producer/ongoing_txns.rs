@@ -67,7 +67,6 @@ impl OpenTransactions {
         }
     }
 
-    #[inline]
     pub(in crate::log) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Acquire)
     }

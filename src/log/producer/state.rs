@@ -205,7 +205,6 @@ impl ProducerStates {
     /// Returns the state of the batch's producer in the common case: the batch is not transactional, and has the
     /// current epoch and the next sequence number. `check_sequence` would accept such a batch. Returns `None` in all
     /// other cases.
-    #[inline]
     pub(in crate::log) fn state_if_next_in_sequence(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
         let state = self.by_id.get_mut(&header.producer_id()?)?;
         let is_next = header.producer_epoch() == state.epoch && header.base_sequence() == state.next_sequence();

@@ -89,7 +89,6 @@ impl UnverifiedLogTail {
     ///
     /// `StorageFull` or `Io` for a lack of disk space or file descriptors, which can be retried. `Storage` if the log
     /// has failed.
-    #[inline]
     pub(in crate::log) fn verify_on_disk(&self, log: &Log) -> Result<()> {
         if self.is_verification_pending() { self.verify_all_ranges(log) } else { Ok(()) }
     }
@@ -131,7 +130,6 @@ impl UnverifiedLogTail {
     /// Returns whether this process may append to the segment `active`. Returns `false` if the segment holds data of a
     /// killed process that is damaged, or that cannot be quickly verified to be on disk. The caller must then roll to a
     /// new segment.
-    #[inline]
     pub(in crate::log) fn can_append_to(&self, log: &Log, active: &Arc<Segment>) -> bool {
         if active.written_end().file_pos == 0 {
             return true; // the segment is empty

@@ -101,7 +101,6 @@ impl DiskUsage {
     }
 
     /// Returns whether `size` more bytes fit within the limit.
-    #[inline]
     pub(crate) fn has_space(&self, size: u64) -> bool {
         self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= limit)
     }

@@ -25,7 +25,6 @@ impl Log {
     }
 
     /// Opens, keeps or closes the map before an append of `size` bytes. Returns whether the append may use it.
-    #[inline]
     pub(super) fn prepare_journaled_map(&self, writer: &mut LogWriter, config: &TopicConfig, size: u64) -> bool {
         let journaled_len = writer.segment_writer.as_ref().and_then(SegmentWriter::journaled_len);
         let (unsynced, is_small) = (journaled_len.map_or(0, u64::from), size <= BATCH_BYTES_MAX.get());

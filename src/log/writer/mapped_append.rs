@@ -57,7 +57,6 @@ impl Log {
     /// Appends a batch by copying it into the segment's writable memory map, and opens a new map if the current one is
     /// full. Returns `None` without appending if the batch must be written with `pwrite` instead, or if it
     /// would get the append time although `may_stamp` is not set.
-    #[inline]
     pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp, may_stamp: bool) -> Option<AppendInfo> {
         let mut writer = self.writer.lock();
         let uses_log_append_time = writer.mapped_append_state.uses_log_append_time;
@@ -131,7 +130,6 @@ impl Log {
     }
 
     /// Replaces a guarded map that has no room for a batch of `size` bytes. Returns whether the batch may use a guarded map.
-    #[inline]
     pub(super) fn prepare_guarded_map(&self, writer: &mut LogWriter, size: u64) -> bool {
         if writer.mapped_append_state.guarded_map_end == 0 || u64::from(MAPPED_APPEND_BYTES_MAX) < size {
             return false;

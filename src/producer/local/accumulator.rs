@@ -346,7 +346,6 @@ impl QueueState {
     }
 
     /// Returns whether an open batch must be written at once. A closing broker may have stopped the linger timer.
-    #[inline]
     fn must_not_linger(&self, core: &ProducerCore) -> bool {
         self.limits.linger.is_zero() || core.memory.has_waiters() || core.is_broker_closing()
     }

@@ -109,7 +109,6 @@ impl SentBatch {
     }
 
     /// Returns the batch's append, if it has been written and was not split.
-    #[inline]
     pub(in crate::producer) fn appended_whole(&self) -> Option<&AppendInfo> {
         match self.outcome.get()? {
             BatchResult::Whole(appended) => appended.as_ref().ok(),

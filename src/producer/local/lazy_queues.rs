@@ -23,7 +23,6 @@ impl LazyQueues {
     }
 
     /// Returns the queue of a partition, if it has been created.
-    #[inline]
     pub(super) fn get(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
         self.chunks.get(number / CHUNK_LEN)?.get()?.get(number % CHUNK_LEN)?.get()
     }

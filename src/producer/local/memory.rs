@@ -83,7 +83,6 @@ impl BufferPool {
     }
 
     /// Returns whether any sender is waiting for memory, in which case batches should be written without lingering.
-    #[inline]
     pub(super) fn has_waiters(&self) -> bool {
         self.waiting_sender_count.load(Ordering::Relaxed) > 0
     }

@@ -42,7 +42,6 @@ impl LocalProducer {
         LocalProducer { core }
     }
 
-    #[inline]
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let core = &*self.core;
         if !core.interceptors.is_empty() {

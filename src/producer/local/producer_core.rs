@@ -95,7 +95,6 @@ impl ProducerCore {
     }
 
     /// Returns whether the producer accepts records, and needs no transaction for them.
-    #[inline]
     pub(super) fn is_open_without_transactions(&self) -> bool {
         self.engine.check_open().is_ok() && !self.needs_send_check.load(Ordering::Acquire)
     }
@@ -112,7 +111,6 @@ impl ProducerCore {
 
     /// Like [`check_open`](ProducerCore::check_open), but a transactional producer also needs an open transaction, which is
     /// returned.
-    #[inline]
     pub(super) fn check_can_send(&self) -> Result<TxnNumber> {
         self.engine.check_open()?;
         if self.needs_send_check.load(Ordering::Acquire) { self.check_can_send_slow_path() } else { Ok(None) }
@@ -125,7 +123,6 @@ impl ProducerCore {
     }
 
     /// Returns whether the transaction in which a send started has stopped accepting records.
-    #[inline]
     pub(in crate::producer) fn has_transaction_ended(&self, txn: TxnNumber) -> bool {
         txn.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.has_ended(txn))
     }

@@ -91,7 +91,6 @@ impl JoinRule {
 pub(in crate::producer) type EnqueueResult = std::result::Result<Option<Arc<SentBatch>>, Box<SendFailure>>;
 
 impl<'r, 'a> SendAttempt<'r, 'a> {
-    #[inline]
     pub(in crate::producer) fn new(record: &'r ProducerRecord<'a>, timestamp: Timestamp, txn: TxnNumber) -> Self {
         SendAttempt {
             record,
@@ -329,7 +328,6 @@ impl ProducerCore {
 
     /// Converts the result of a send. `Closed` and `IllegalArgument` are returned directly. Any other error becomes a
     /// failed `Ack`, and fails the record's transaction.
-    #[inline]
     pub(in crate::producer) fn finish_send(&self, txn: TxnNumber, outcome: Result<Ack>) -> Result<Ack> {
         match outcome {
             Ok(ack) => Ok(ack),
@@ -379,7 +377,6 @@ impl ProducerCore {
         })
     }
 
-    #[inline]
     fn enqueue_in_topic(&self, queues: &TopicPartitionQueues, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
         let SendAttempt { record, timestamp, .. } = *attempt;
         let now = if record.timestamp.is_some() { self.now() } else { timestamp };

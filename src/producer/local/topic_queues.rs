@@ -77,7 +77,6 @@ impl LookupKey {
 }
 
 impl TopicLookup {
-    #[inline]
     pub(super) fn queues(&self) -> &TopicPartitionQueues {
         &self.0.1
     }
@@ -102,7 +101,6 @@ impl QueuesByTopic {
     }
 
     /// Returns the queues of topic `name`. Fails with `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
-    #[inline]
     pub(super) fn look_up(&self, core: &ProducerCore, name: &str) -> Result<TopicLookup> {
         if let Some(last) = self.last_lookup(core, name) {
             return Ok(last);
@@ -246,7 +244,6 @@ impl TopicPartitionQueues {
     }
 
     /// Returns the queue of a partition, if the partition has received a record.
-    #[inline]
     pub(in crate::producer) fn queue(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
         self.partition_queues.get(number)
     }
@@ -257,7 +254,6 @@ impl TopicPartitionQueues {
     }
 
     /// Returns the number of partitions.
-    #[inline]
     pub(in crate::producer) fn partition_count(&self) -> i32 {
         i32::try_from(self.partition_count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }

@@ -25,7 +25,6 @@ pub(crate) struct PartitionChoice {
 ///
 /// `IllegalArgument` for a negative partition, which `send` returns directly. `UnknownTopicOrPartition` for a partition
 /// that does not exist, which is reported through the acknowledgement, because the topic may still grow.
-#[inline]
 pub(crate) fn choose_partition(
     record: &ProducerRecord<'_>,
     config: &ProducerConfig,
@@ -50,7 +49,6 @@ pub(crate) fn choose_partition(
 }
 
 /// Like [`choose_partition`], for a record without a partition and a producer without a custom partitioner.
-#[inline]
 pub(crate) fn choose_by_key_or_sticky(
     record: &ProducerRecord<'_>,
     config: &ProducerConfig,
@@ -65,7 +63,6 @@ pub(crate) fn choose_by_key_or_sticky(
     }
 }
 
-#[inline]
 fn check_partition_exists(record: &ProducerRecord<'_>, partition: i32, partitions: i32) -> Result<PartitionChoice> {
     if partition < partitions {
         return Ok(PartitionChoice { partition, is_sticky: false });

@@ -50,7 +50,6 @@ impl StickyPartitioner {
 
     /// Returns the partition for the next record without a key, out of `partitions` (1 or more). It changes only when
     /// [`on_append`](Self::on_append) switches, or when the partition no longer exists.
-    #[inline]
     pub(crate) fn current(&self, partitions: i32) -> i32 {
         let state = self.packed_partition_and_bytes.load(Ordering::Relaxed);
         let (partition, _) = unpack(state);

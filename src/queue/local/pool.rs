@@ -91,7 +91,6 @@ impl WorkerPool {
     }
 
     /// Ends a handler's job, and returns its next job if one is available now. A failure to end the job is logged.
-    #[inline]
     pub(in crate::queue) fn exchange(
         &self,
         slot: &ExchangeSlot,
@@ -106,7 +105,6 @@ impl WorkerPool {
     /// Returns whether a job that was just acquired may start. If not, dropping it releases it without using an attempt.
     ///
     /// A `close` waits for an acquisition only during its grace period, so it may have returned meanwhile.
-    #[inline]
     fn admit(&self, job: &mut LocalDelivery) -> bool {
         let is_closing = self.gate.is_closing();
         if is_closing {
@@ -146,7 +144,6 @@ impl WorkerPool {
         }
     }
 
-    #[inline]
     fn acquire_with(
         self: &Arc<Self>,
         is_for_in_process_handler: bool,
@@ -308,7 +305,6 @@ impl Pool for WorkerPool {
         self.share_member.group.name()
     }
 
-    #[inline]
     fn gate(&self) -> &PoolGate {
         &self.gate
     }

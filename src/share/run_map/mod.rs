@@ -216,7 +216,6 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
     }
 
     /// Removes the offsets from `first` to `last`, inclusive, and returns the removed runs.
-    #[inline]
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) -> Vec<(Offset, T)> {
         if self.runs.len() == 0 { Vec::new() } else { self.remove_range_of_some(first, last) }
     }

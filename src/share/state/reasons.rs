@@ -209,7 +209,6 @@ impl ReasonTable {
     }
 
     /// Drops the reasons of the records from `first` to `last`, inclusive.
-    #[inline]
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
         if !self.blocks.is_empty() && first <= last {
             self.remove_range_of_some(first, last);

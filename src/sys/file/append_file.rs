@@ -306,7 +306,6 @@ impl AppendFile {
     }
 
     /// Returns the position after the last appended byte.
-    #[inline]
     pub(crate) fn published_len(&self) -> FilePos {
         self.published_len.load(Ordering::Acquire)
     }
@@ -411,7 +410,6 @@ impl AppendFile {
     }
 
     /// Returns the number of unsynced bytes if the journal makes the appends durable.
-    #[inline]
     pub(crate) fn journaled_len(&self) -> Option<FilePos> {
         self.journal_tail.is_journaled().then(|| self.unsynced_len())
     }
@@ -423,7 +421,6 @@ impl AppendFile {
 
     /// Returns whether callers keep syncing the file after few bytes. Appends should then use `pwrite`, after which a sync writes
     /// only the modified blocks.
-    #[inline]
     pub(crate) fn is_synced_often(&self) -> bool {
         SMALL_COMMITS_FOR_PWRITE <= self.small_commit_count.load(Ordering::Relaxed)
             && self.unsynced_len() < SMALL_COMMIT_BYTES.get()
@@ -461,7 +458,6 @@ impl AppendFile {
     }
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.
-    #[inline]
     pub(crate) fn publish_up_to(&self, end: FilePos) {
         self.published_len.store(end, Ordering::Release);
         self.handle.dirty.store(true, Ordering::Release);
@@ -485,7 +481,6 @@ impl AppendFile {
     }
 
     /// Fails if the sync that precedes the eviction of the descriptor has failed.
-    #[inline]
     pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
         if self.handle.eviction_sync_failed.load(Ordering::Acquire) { Err(earlier_sync_error()) } else { Ok(()) }
     }

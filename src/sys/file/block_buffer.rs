@@ -27,19 +27,16 @@ impl BlockBuffer {
     }
 
     /// Appends blocks of zeros until the buffer has at least `len` bytes.
-    #[inline]
     pub(crate) fn grow_to(&mut self, len: usize) {
         let missing = len.div_ceil(BLOCK_BYTES).saturating_sub(self.0.len());
         self.0.reserve(missing);
         (0..missing).for_each(|_| self.0.extend_from_slice(&ZERO_BLOCK));
     }
 
-    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    #[inline]
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         self.0.as_mut_bytes()
     }

@@ -43,7 +43,6 @@ pub(super) struct StartedSync {
 
 impl JournalTail {
     /// Returns whether the journal is expected to copy the next appends.
-    #[inline]
     pub(super) fn is_journaled(&self) -> bool {
         self.is_journaled.load(Ordering::Relaxed)
     }
@@ -53,7 +52,6 @@ impl JournalTail {
     }
 
     /// Keeps a copy of `parts`, which were appended at `position`, if the journal is expected to need it.
-    #[inline]
     pub(super) fn on_appended(&self, position: FilePos, parts: &[IoSlice<'_>]) {
         if !self.is_journaled() {
             return;

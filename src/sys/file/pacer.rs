@@ -78,7 +78,6 @@ impl IoPacer {
     }
 
     /// Returns `bytes`, a size that triggers or splits background work. Only a simulation makes it smaller.
-    #[inline]
     pub(crate) fn scaled(&self, bytes: u64) -> u64 {
         bytes >> self.size_shift.load(Ordering::Relaxed)
     }

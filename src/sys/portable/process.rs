@@ -11,13 +11,11 @@ impl ForkGuard {
     }
 
     /// Always returns true.
-    #[inline]
     pub(crate) fn is_current(self) -> bool {
         true
     }
 
     /// Always succeeds. The Unix implementation fails in a forked child.
-    #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
         Ok(())
     }

@@ -193,7 +193,6 @@ impl DiskSpaceReserve {
     }
 
     /// Returns whether a write has found the disk full, and the disk space reserve has not been fully restored since.
-    #[inline]
     pub(crate) fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }
@@ -203,7 +202,6 @@ impl DiskSpaceReserve {
     /// # Errors
     ///
     /// Fails if the allocation fails, which means that there is no space for ordinary writes either.
-    #[inline]
     pub(crate) fn restore_if_depleted(&self) -> io::Result<()> {
         if self.is_depleted.load(Ordering::Relaxed) { self.reacquire() } else { Ok(()) }
     }

@@ -105,7 +105,6 @@ impl GuardedWriteMap {
     }
 
     /// Returns the number of bytes that were stored, or `None` if there are none.
-    #[inline]
     fn store(&mut self, pos: FilePos, batch: &[u8]) -> Option<usize> {
         let (to_head, to_rest) = self.map.destination(pos, batch.len())?.split_at_mut_checked(LOG_OVERHEAD)?;
         let mut slot =

@@ -145,13 +145,11 @@ impl PinnedDirectory {
 
     /// Fails if `check_ownership` has found that the data directory was replaced or its lock was lost, or if the caller
     /// is a forked child. Called before each modification.
-    #[inline]
     pub(super) fn check_not_lost_or_forked(&self) -> io::Result<()> {
         if self.is_owned() { Ok(()) } else { self.fail_as_lost_or_forked() }
     }
 
     /// Returns whether [`check_not_lost_or_forked`](Self::check_not_lost_or_forked) succeeds.
-    #[inline]
     pub(super) fn is_owned(&self) -> bool {
         self.fork_guard.is_current() && self.ownership_lost_reason.get().is_none()
     }

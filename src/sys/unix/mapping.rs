@@ -122,7 +122,6 @@ impl Mapping {
     }
 
     /// Returns the number of readable bytes.
-    #[inline]
     pub(crate) fn published(&self) -> FilePos {
         self.published.load(Ordering::Acquire)
     }
@@ -135,7 +134,6 @@ impl Mapping {
     }
 
     /// Returns the bytes of `range`, or `None` if `range` extends beyond the readable length, `published`.
-    #[inline]
     pub(crate) fn slice(&self, range: Range<FilePos>) -> Option<&[u8]> {
         if range.end > self.published() {
             return None;
@@ -144,7 +142,6 @@ impl Mapping {
     }
 
     /// See [`FileBytes::expect_access`](crate::sys::FileBytes::expect_access).
-    #[inline]
     pub(crate) fn expect_access(&self, pattern: AccessPattern) {
         if self.access_pattern.load(Ordering::Relaxed) < pattern as u32 {
             self.change_access_pattern(pattern);

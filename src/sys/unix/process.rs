@@ -71,13 +71,11 @@ impl ForkGuard {
     }
 
     /// Returns whether the caller runs in the process that created this value. Costs one atomic load.
-    #[inline]
     pub(crate) fn is_current(self) -> bool {
         self.0 == FORKS.load(Ordering::Relaxed)
     }
 
     /// Fails with an explanatory message if the caller runs in a forked child.
-    #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
         if self.is_current() { Ok(()) } else { Err(FORKED_MESSAGE) }
     }

@@ -328,7 +328,6 @@ struct RealFile {
 impl RealFile {
     /// Fails if the data directory is known to have been replaced or its lock to have been lost, or if the caller is a
     /// forked child.
-    #[inline]
     fn check_not_lost_or_forked(&self) -> io::Result<()> {
         self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_not_lost_or_forked())
     }

@@ -73,7 +73,6 @@ impl WriteMap for RealWriteMap {
 ///
 /// `to` must hold zeros and have the batch's length; with another length nothing is copied. The write order is enforced
 /// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
-#[inline]
 fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
     let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
     let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())

@@ -110,7 +110,6 @@ struct SearchHistory {
 
 impl SpaceReclaimer {
     /// Returns whether writers must help retention before they append more.
-    #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Relaxed)
     }
@@ -182,13 +181,11 @@ impl Topics {
     }
 
     /// Returns whether a writer should call [`make_room`](Topics::make_room) before it appends.
-    #[inline]
     pub(crate) fn needs_room(&self) -> bool {
         self.disk_space_reserve().is_disk_full() || self.reclaimer().is_behind()
     }
 
     /// Frees space if the disk is full, or if the writers have outpaced retention. The caller must hold no lock.
-    #[inline]
     pub(crate) fn make_room(&self) {
         if self.reclaimer().is_behind() {
             let _hurry = self.pacer().hurry();

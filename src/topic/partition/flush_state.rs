@@ -52,7 +52,6 @@ impl FlushState {
         }
     }
 
-    #[inline]
     fn pending_flag(&self, flush: FlushUrgency) -> &AtomicBool {
         match flush {
             FlushUrgency::Now => &self.immediate_flush_pending,
@@ -62,13 +61,11 @@ impl FlushState {
 
     /// Marks an immediate or delayed flush as pending. Returns true if no such flush was pending before. The caller
     /// must then queue a request with the `Flusher`.
-    #[inline]
     pub(super) fn try_mark_flush_pending(&self, flush: FlushUrgency) -> bool {
         !self.pending_flag(flush).swap(true, Ordering::AcqRel)
     }
 
     /// Like [`try_mark_flush_pending`](FlushState::try_mark_flush_pending), for a delayed sync of the records below `end`.
-    #[inline]
     pub(super) fn try_mark_delayed_sync_pending(&self, end: Offset) -> bool {
         let is_new = self.try_mark_flush_pending(FlushUrgency::Later);
         if is_new {
@@ -98,19 +95,16 @@ impl FlushState {
 
     /// Records that an append needs the log to be synced up to offset `end`, even if the topic's own durability
     /// requires no fsync.
-    #[inline]
     pub(super) fn raise_requested_sync_end(&self, end: Offset) {
         self.requested_sync_end.fetch_max(end, Ordering::AcqRel);
     }
 
     /// Returns the end offset of the last append that requested a sync, or 0 if none has.
-    #[inline]
     pub(super) fn requested_sync_end(&self) -> Offset {
         self.requested_sync_end.load(Ordering::Acquire)
     }
 
     /// Records that the next background flush must seal rolled segments.
-    #[inline]
     pub(super) fn request_segment_seal(&self) {
         self.segment_seal_pending.store(true, Ordering::Release);
     }
@@ -126,7 +120,6 @@ impl FlushState {
     }
 
     /// Queues `batches` to be written before the next sync, unless they are already last in the queue.
-    #[inline]
     pub(super) fn queue_batches(&self, batches: &Arc<dyn UnwrittenProducerBatches>) {
         let mut batches_to_write = self.batches_to_write.lock();
         if !batches_to_write.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
@@ -136,7 +129,6 @@ impl FlushState {
 
     /// Writes the queued producer batches to the log. Batches that have waiters are kept in a list, so that
     /// `notify_written_batches` can wake those waiters later.
-    #[inline]
     pub(super) fn write_queued_batches(&self) {
         let queued = std::mem::take(&mut *self.batches_to_write.lock());
         let mut written: Vec<_> = queued.iter().filter_map(Weak::upgrade).filter(|batches| batches.write()).collect();
@@ -148,7 +140,6 @@ impl FlushState {
     }
 
     /// Returns whether written batches have waiters that are not notified yet.
-    #[inline]
     pub(super) fn has_batches_to_notify(&self) -> bool {
         self.has_batches_to_notify.load(Ordering::Acquire)
     }

@@ -174,7 +174,6 @@ impl Partition {
     }
 
     /// Reads the available batches from `offset` within `budget`, without waiting.
-    #[inline]
     pub(super) fn fetch_now(&self, offset: Offset, level: IsolationLevel, budget: FetchBudget) -> Result<Fetched> {
         let log = self.log()?;
         self.fail_if_topic_deleted(log.fetch_with_isolation_level(level, offset, budget))
@@ -198,7 +197,6 @@ impl Partition {
     }
 
     /// Returns the log. Fails if it could not be opened, if the topic was deleted, or in a forked child process.
-    #[inline]
     pub(crate) fn log(&self) -> Result<&Log> {
         self.check_not_forked()?;
         self.check_exists()?;
@@ -218,13 +216,11 @@ impl Partition {
     }
 
     /// Fails if the topic was deleted.
-    #[inline]
     pub(crate) fn check_exists(&self) -> Result<()> {
         if self.exists() { Ok(()) } else { Err(self.unknown_partition_error()) }
     }
 
     /// Returns `false` once the topic has been deleted.
-    #[inline]
     pub(crate) fn exists(&self) -> bool {
         !self.deleted.load(Ordering::Acquire)
     }
@@ -311,7 +307,6 @@ impl Partition {
 
     /// Schedules the background work that an append requires: a sync, and the sealing of a rolled segment. Returns the
     /// append's result, `appended`.
-    #[inline]
     fn after_append(
         self: &Arc<Self>,
         log: &Log,
@@ -412,13 +407,11 @@ impl Partition {
 
     /// Returns whether calling `wake_waiters` after an append would do nothing, because nothing is waiting on this
     /// partition or on its written producer batches. Call this only after advancing the high watermark.
-    #[inline]
     pub(crate) fn has_nothing_to_notify(&self) -> bool {
         !self.flush_state.has_batches_to_notify() && self.has_no_waiters()
     }
 
     /// Returns whether no waiter or fetch is registered. Call it after advancing the high watermark.
-    #[inline]
     fn has_no_waiters(&self) -> bool {
         Waiters::are_both_empty([&self.waiters, &self.fetch_waiters])
     }

@@ -142,7 +142,6 @@ impl Partition {
     }
 
     /// Returns the end (exclusive) of the synced records, or 0 if the log could not be opened.
-    #[inline]
     pub(crate) fn durable_end_offset(&self) -> Offset {
         self.log.as_ref().map_or(0, Log::durable_offset)
     }

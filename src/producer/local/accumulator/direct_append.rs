@@ -59,19 +59,16 @@ const SYNCHRONOUS_SENDERS_MAX: Cap<u32> = Cap::new(8, 2);
 
 impl SynchronousSenders {
     /// Records that a thread has waited for a batch of one record.
-    #[inline]
     pub(in crate::producer) fn add(&self) {
         self.0.store((self.0.load(Ordering::Relaxed) + 1).min(SYNCHRONOUS_SENDERS_MAX.get()), Ordering::Relaxed);
     }
 
     /// Returns whether the next record should skip batching.
-    #[inline]
     pub(in crate::producer) fn has_any(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 
     /// Returns whether the next record should skip batching, and counts that record.
-    #[inline]
     pub(super) fn take(&self) -> bool {
         let left = self.0.load(Ordering::Relaxed).checked_sub(1);
         left.inspect(|left| self.0.store(*left, Ordering::Relaxed)).is_some()

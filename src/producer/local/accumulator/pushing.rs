@@ -137,7 +137,6 @@ impl PartitionQueue {
     }
 
     /// Closes the open batch if it `is_full`, and writes the batches that must not wait.
-    #[inline]
     fn write_if_due(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>, core: &ProducerCore, is_full: bool) {
         let is_due = is_full && !self.close_full_batch_and_defer_write(&mut state, core);
         if is_due || state.must_not_linger(core) {

@@ -37,13 +37,11 @@ pub(super) struct SequenceState {
 
 impl SequenceState {
     /// Writes the producer id, epoch and base sequence into the batch header.
-    #[inline]
     pub(super) fn write_to_batch_header(&self, builder: &mut BatchBuilder) {
         builder.set_producer(self.producer_id, self.epoch, self.sequence);
     }
 
     /// Advances the sequence number after `count` records were appended.
-    #[inline]
     pub(super) fn advance(&mut self, count: i32) {
         self.sequence = add_to_sequence(self.sequence, count);
     }
