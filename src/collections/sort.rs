@@ -20,8 +20,10 @@ pub(crate) trait SharedSort<T> {
 
 impl<T> SharedSort<T> for [T] {
     fn shared_sort_by(&mut self, mut compare: impl FnMut(&T, &T) -> Ordering) {
-        let order = sorted_indexes(self.len(), &mut |a, b| compare(&self[a], &self[b]));
-        permute(order, &mut |a, b| self.swap(a, b));
+        if 1 < self.len() {
+            let order = sorted_indexes(self.len(), &mut |a, b| compare(&self[a], &self[b]));
+            permute(order, &mut |a, b| self.swap(a, b));
+        }
     }
 }
 

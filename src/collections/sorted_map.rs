@@ -70,7 +70,8 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub(crate) fn first_key_value(&self) -> Option<(&K, &V)> {
-        self.iter().next()
+        let (key, value) = self.chunks.first()?.first()?;
+        Some((key, value))
     }
 
     pub(crate) fn last_key_value(&self) -> Option<(&K, &V)> {

@@ -36,7 +36,7 @@ impl<T: Ord> SortedSet<T> {
     }
 
     pub(crate) fn first(&self) -> Option<&T> {
-        self.iter().next()
+        Some(self.0.first_key_value()?.0)
     }
 
     pub(crate) fn insert(&mut self, item: T) -> bool {

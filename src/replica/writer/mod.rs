@@ -73,7 +73,10 @@ impl Writer {
     /// Asks for a flush, and returns the slot for its result. Dropping that withdraws the request.
     fn request(&self, takes_over: bool) -> Arc<OneShot<Result<()>>> {
         let result = self.shared.add_request(takes_over);
-        if let Runner::Caller(worker) = &self.runner {
+        // Without the first condition, every program with a local socket would link the worker.
+        if cfg!(feature = "simulation")
+            && let Runner::Caller(worker) = &self.runner
+        {
             worker.lock().attempt();
             result.complete(Err(self.shared.timeout_error(Duration::ZERO))); // nothing would try again
         }

@@ -191,6 +191,7 @@ impl InFlightRecords {
 }
 
 /// Returns the runs of acquired records that start within `range` and still belong to its delivery.
+#[inline]
 pub(super) fn delivery_runs_mut(
     acquired: &mut OffsetRunMap<AcquiredOffsetRun>,
     range: DeliveryRange,
