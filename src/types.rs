@@ -3,11 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+mod clock_reading;
 mod consumed_record;
 #[cfg(feature = "simulation")]
 mod seeded_random;
 mod zeros;
 
+pub(crate) use clock_reading::ClockReading;
 pub use consumed_record::{ConsumedRecord, RecordPart};
 #[cfg(feature = "simulation")]
 pub(crate) use seeded_random::SeededRandom;

@@ -8,7 +8,7 @@ use super::headers::Job;
 use super::id::JobId;
 #[cfg(feature = "cron")]
 use super::recurring::RecurringJob;
-use super::state::{QueueState, WallAndUptime};
+use super::state::QueueState;
 use super::status::JobStatus;
 use crate::clock::Clock;
 use crate::config::IsolationLevel;
@@ -19,7 +19,7 @@ use crate::schedule::{StoredEntry, none_if_unreadable, read_batch, read_record, 
 use crate::share::{JobLocation, UnfinishedOffsets};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
-use crate::types::{Offset, Timestamp};
+use crate::types::{ClockReading, Offset, Timestamp};
 
 /// The largest number of scheduled jobs that a running broker counts, because it holds the queue's lock meanwhile.
 pub(crate) const SCHEDULED_COUNT_MAX: usize = 100_000;
@@ -96,8 +96,8 @@ pub(super) fn is_gap(partition: &Partition, offset: Offset) -> bool {
 }
 
 /// Reads the clocks. `boot` is the result of [`boot_of`].
-pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> WallAndUptime {
-    WallAndUptime { wall: clock.now(), uptime: clock.uptime().as_millis() as i64, boot }
+pub(super) fn read_clocks(clock: &dyn Clock, boot: i64) -> ClockReading {
+    ClockReading { boot, ..ClockReading::new(clock.now(), clock.uptime()) }
 }
 
 /// Returns a number that is equal for processes whose uptimes can be compared.

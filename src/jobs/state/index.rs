@@ -305,10 +305,11 @@ mod tests {
     use super::*;
     use crate::jobs::headers::KeyHash;
     use crate::jobs::id::QueueTag;
-    use crate::jobs::state::{Answer, WallAndUptime};
+    use crate::jobs::state::Answer;
     use crate::jobs::status::JobStatus;
     use crate::schedule::ScheduledId;
     use crate::share::{Priority, RecordProgress};
+    use crate::types::ClockReading;
 
     #[test]
     fn scheduled_job_is_not_replaced_while_a_partition_that_may_have_run_it_is_unread() {
@@ -331,7 +332,7 @@ mod tests {
         for (wall, is_due) in [(49, false), (50, true)] {
             let queue = QueueTag::of(uuid::Uuid::nil());
             let (mut state, partition) = (QueueState::new(queue), Some(Error::storage("unreadable")));
-            state.set_time(WallAndUptime { wall, uptime: wall, boot: 0 });
+            state.set_time(ClockReading { wall, uptime_ms: wall, boot: 0 });
             let key = JobKey {
                 hash: KeyHash::new(uuid::Uuid::nil(), b"k"),
                 mode: KeyMode::Unique { window_ms: 0 },
@@ -368,7 +369,7 @@ mod tests {
             let queue = QueueTag::of(uuid::Uuid::nil());
             let mut state = QueueState::new(queue);
             state.apply(state.declare_index(), 0);
-            state.set_time(WallAndUptime { wall: 100, uptime: 100, boot: 0 });
+            state.set_time(ClockReading { wall: 100, uptime_ms: 100, boot: 0 });
             let job = Job { id: JobId::scheduled(queue, ScheduledId::new(50, 0, 0)), key: None };
             let location = JobLocation { priority: Priority::Normal, partition: 0, offset: 0 };
             state.forget_records(location, std::slice::from_ref(&(0..is_skipped.into())));

@@ -58,7 +58,7 @@ mod status;
 mod turns;
 mod versions;
 
-pub(super) use self::clock::{SteadyClock, WallAndUptime};
+pub(super) use self::clock::SteadyClock;
 pub(super) use self::expiry::Copies;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
 pub(super) use self::keys::{Claim, Replacement};
@@ -72,7 +72,7 @@ use super::id::{JobId, QueueTag};
 use super::store::record::{Change, QueueRecord, StoredKey, StoredValue};
 use crate::collections::{SortedMap, SortedSet};
 use crate::share::JobLocation;
-use crate::types::Offset;
+use crate::types::{ClockReading, Offset};
 
 /// Everything that is known about the jobs of a queue, beyond the delivery state of their records.
 #[derive(Debug, Default)]
@@ -130,7 +130,7 @@ impl QueueState {
         QueueState { outcomes: OutcomeTable::new(queue), durable_end: Offset::MAX, ..QueueState::default() }
     }
 
-    pub(super) fn set_time(&mut self, now: WallAndUptime) {
+    pub(super) fn set_time(&mut self, now: ClockReading) {
         if self.record.clock.advance(now) && self.expiry.is_started {
             self.change_record();
         }
@@ -167,7 +167,7 @@ impl QueueState {
         let has_value = change.1.is_some();
         self.apply(change, offset);
         // Release 58814e4d stores no clock. A wall clock that is behind at the first open must not become the queue's.
-        if let (true, WallAndUptime { uptime: 0, boot: 0, wall }) = (has_value, &mut self.record.clock.last) {
+        if let (true, ClockReading { uptime_ms: 0, boot: 0, wall }) = (has_value, &mut self.record.clock.last) {
             *wall = stored_at;
         }
     }

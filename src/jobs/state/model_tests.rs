@@ -6,12 +6,13 @@ use std::hash::BuildHasher;
 
 use uuid::Uuid;
 
-use super::{Answer, Claim, Effect, FoundRecord, IndexScan, QueueState, WallAndUptime};
+use super::{Answer, Claim, Effect, FoundRecord, IndexScan, QueueState};
 use crate::jobs::headers::{Job, JobKey, KeyHash, KeyMode};
 use crate::jobs::id::{JobId, QueueTag};
 use crate::jobs::store::record::{Change, StoredValue};
 use crate::search_size::search_size;
 use crate::share::{Admission, JobLocation, Priority, QueueEvent, RecordEnd, RecordProgress};
+use crate::types::ClockReading;
 
 const WINDOW_MS: i64 = 10_000;
 const RUNNING: RecordProgress = RecordProgress::Acquired { delivery_id: 1, attempt: 1, since: 0 };
@@ -57,7 +58,7 @@ fn location(index: usize) -> JobLocation {
 impl Model {
     fn set_time(&mut self) {
         let wall = 1_000_000_000 + self.uptime + self.clock_error;
-        self.state.set_time(WallAndUptime { wall, uptime: self.uptime, boot: 1 });
+        self.state.set_time(ClockReading { wall, uptime_ms: self.uptime, boot: 1 });
     }
 
     fn commit(&mut self, changes: impl IntoIterator<Item = Change<'static>>) {

@@ -22,10 +22,10 @@ use uuid::Uuid;
 
 use crate::jobs::headers::KeyHash;
 use crate::jobs::id::{JobId, QueueTag, Source};
-use crate::jobs::state::{PositionSet, SteadyClock, WallAndUptime};
+use crate::jobs::state::{PositionSet, SteadyClock};
 use crate::jobs::status::JobStatus;
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
-use crate::types::{Offset, Timestamp};
+use crate::types::{ClockReading, Offset, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::jobs) enum StoredKey<'a> {
@@ -107,7 +107,7 @@ impl QueueRecord {
         writer.i64(times.into_iter().fold(0, i64::max));
         writer.optional_i64(mark.map(|mark| mark.noted_at));
         writer.i64(mark.map_or(0, |mark| mark.due_before));
-        times.into_iter().chain([last.wall, last.uptime, last.boot, skew]).for_each(|number| writer.i64(number));
+        times.into_iter().chain([last.wall, last.uptime_ms, last.boot, skew]).for_each(|number| writer.i64(number));
         for set in [&self.forgotten, mark.map_or(&PositionSet::default(), |mark| &mark.finished)] {
             let _ = writer.array_count(set.iter().len()); // at most some ten thousand
             for (source, range) in set.iter() {
@@ -125,7 +125,7 @@ impl QueueRecord {
         if 0 < reader.remaining() {
             (record.lost_before, record.scheduled_since) = (reader.i64()?, reader.i64()?);
             (record.skipped_before, record.marked_before) = (reader.i64()?, reader.i64()?);
-            let last = WallAndUptime { wall: reader.i64()?, uptime: reader.i64()?, boot: reader.i64()? };
+            let last = ClockReading { wall: reader.i64()?, uptime_ms: reader.i64()?, boot: reader.i64()? };
             record.clock = SteadyClock::from_stored(last, reader.i64()?);
             for set in [&mut record.forgotten, &mut finished] {
                 let ranges = (0..reader.array_count()?)
@@ -330,7 +330,7 @@ mod tests {
         let queue = Uuid::from_u128(0xaa);
         let id = JobId::from_parts(QueueTag::of(queue), 1, 2, 3).unwrap();
         let mark = Some(ExpiryMark { noted_at: 5, due_before: 4, finished: PositionSet::default() });
-        let clock = SteadyClock::from_stored(WallAndUptime { wall: 6, uptime: 7, boot: 8 }, 9);
+        let clock = SteadyClock::from_stored(ClockReading { wall: 6, uptime_ms: 7, boot: 8 }, 9);
         let released = QueueRecord { is_paused: true, lost_before: 2, mark, ..QueueRecord::default() };
         let forgotten = [(1, 2..3)].into_iter().collect();
         let record = QueueRecord { lost_before: 1, marked_before: 2, clock, forgotten, ..released.clone() };

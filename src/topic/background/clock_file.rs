@@ -21,12 +21,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::clock_jump::{ClockHistory, ClockJump, ClockReading};
+use super::clock_jump::{ClockHistory, ClockJump};
 use crate::entries::{ChecksummedText, WALL_CLOCK_FILE, WALL_CLOCK_TEMP};
 use crate::log::DamagedFile;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint, describe_unparsable_file};
 use crate::topic::directory::small_file::read_text;
+use crate::types::ClockReading;
 
 /// Reads and writes the `wall-clock` file of a data directory.
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl ClockHistoryFile {
         let body = ChecksummedText::Properties.decode(text).ok()?;
         let value = |key: &str| ChecksummedText::Properties.value(body, key);
         let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
-        let last = ClockReading { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
+        let last = ClockReading::new(value("wall-ms")?.parse().ok()?, uptime("uptime-ms")?);
         let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
         let mut jumps = lines.map(parse_clock_jump).collect::<Option<Vec<_>>>()?;
         if jumps.is_empty() {
@@ -98,8 +99,7 @@ impl ClockHistoryFile {
         should_sync: bool,
     ) -> bool {
         let boot = self.boot.as_deref().unwrap_or_default();
-        let mut text =
-            format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
+        let mut text = format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime_ms);
         if let Some(ClockJump { at, trusted_at, .. }) = jumps.last() {
             text += &format!("jumped-ms={at}\nbelieved-ms={}\n", trusted_at.as_millis());
         }

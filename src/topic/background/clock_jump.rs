@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
 use crate::sys::Disk;
-use crate::types::Timestamp;
+use crate::types::{ClockReading, Timestamp};
 
 /// Detects jumps of the wall clock by comparing it with the uptime, which cannot be set.
 #[derive(Debug)]
@@ -58,13 +58,6 @@ pub(in crate::topic) struct ClockCheckResult {
     pub(in crate::topic) offset_retention_restart: Option<Timestamp>,
 }
 
-/// A simultaneous reading of the wall clock and the uptime.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::topic) struct ClockReading {
-    pub(in crate::topic) wall: Timestamp,
-    pub(in crate::topic) uptime: Duration,
-}
-
 /// A detected jump of the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::topic) struct ClockJump {
@@ -80,16 +73,14 @@ pub(in crate::topic) struct ClockJump {
     pub(in crate::topic) restarts_offset_retention: bool,
 }
 
-impl ClockReading {
-    fn read(clock: &dyn Clock) -> Self {
-        ClockReading { wall: clock.now(), uptime: clock.uptime() }
-    }
+fn read_clocks(clock: &dyn Clock) -> ClockReading {
+    ClockReading::new(clock.now(), clock.uptime())
 }
 
 impl ClockHistory {
     /// Returns a history in which the clock has just jumped from an unknown time.
     pub(super) fn after_unknown_jump(now: ClockReading) -> Self {
-        let trusted_at = now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED;
+        let trusted_at = now.uptime() + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED;
         let jump = ClockJump { before: 0, at: now.wall, trusted_at, restarts_offset_retention: true };
         ClockHistory { jumps: vec![jump], ..ClockHistory::new(now) }
     }
@@ -103,15 +94,14 @@ impl ClockHistory {
     fn update(&mut self, now: ClockReading) -> bool {
         let last = std::mem::replace(&mut self.last, now);
         let in_probation = self.jumps.len();
-        self.jumps.retain(|jump| now.uptime < jump.trusted_at);
+        self.jumps.retain(|jump| now.uptime() < jump.trusted_at);
         if self.jumps.len() < in_probation {
             tracing::info!(
                 "a day has passed since the wall clock jumped: time-based retention and expiry now trust the new time"
             );
         }
-        let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
-        let before = last.wall.saturating_add(passed);
-        let distance = now.wall.saturating_sub(before);
+        let distance = now.jump_since(&last);
+        let before = now.wall.saturating_sub(distance);
         if distance.unsigned_abs() <= MAX_ROUTINE_CLOCK_CORRECTION_MS {
             return false;
         }
@@ -128,7 +118,7 @@ impl ClockHistory {
         let mut jump = ClockJump {
             before,
             at: now.wall,
-            trusted_at: now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
+            trusted_at: now.uptime() + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
             restarts_offset_retention,
         };
         if MAX_TRACKED_CLOCK_JUMPS <= self.jumps.len()
@@ -160,7 +150,7 @@ impl ClockHistory {
             let at = jump.at.min(now.wall); // a probation that starts in the future would never end
             Some(ClockJump {
                 at,
-                trusted_at: now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED.checked_sub(elapsed)?,
+                trusted_at: now.uptime() + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED.checked_sub(elapsed)?,
                 ..jump
             })
         };
@@ -172,7 +162,7 @@ impl ClockJumpDetector {
     /// Creates the detector from the `wall-clock` file in the data directory `dir`, if there is one. Also returns a
     /// report if that file is corrupt.
     pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
-        let (now, file) = (ClockReading::read(clock), ClockHistoryFile::new(dir, disk, clock.boot_id()));
+        let (now, file) = (read_clocks(clock), ClockHistoryFile::new(dir, disk, clock.boot_id()));
         let (mut history, damaged) = match file.load(now) {
             Some(Ok(known)) => (known, None),
             found => (ClockHistory::new(now), found.and_then(Result::err)),
@@ -180,7 +170,7 @@ impl ClockJumpDetector {
         history.update(now);
         history.maintained_at = history.maintained_at.min(now.wall); // the clock may have been set back
         let is_stored = file.store(&history, history.last_forward.is_some() || !history.jumps.is_empty()); // sync if it replaces a file that may record a jump
-        let retry_at = Mutex::new((!is_stored && !history.jumps.is_empty()).then_some(now.uptime));
+        let retry_at = Mutex::new((!is_stored && !history.jumps.is_empty()).then_some(now.uptime()));
         (ClockJumpDetector { history: Mutex::new(history), file, retry_at }, damaged)
     }
 
@@ -189,10 +179,10 @@ impl ClockJumpDetector {
     /// because a reboot would otherwise end the probation.
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockCheckResult {
         let mut history = self.history.lock();
-        let (now, mut retry_at) = (ClockReading::read(clock), self.retry_at.lock());
-        if history.update(now) || retry_at.is_some_and(|at| at <= now.uptime) {
+        let (now, mut retry_at) = (read_clocks(clock), self.retry_at.lock());
+        if history.update(now) || retry_at.is_some_and(|at| at <= now.uptime()) {
             let is_stored = self.file.store(&history, true); // durable before any decision uses the new time, so the next process agrees
-            *retry_at = (!is_stored).then(|| now.uptime + STORE_RETRY_DELAY);
+            *retry_at = (!is_stored).then(|| now.uptime() + STORE_RETRY_DELAY);
         }
         history.check_result()
     }
@@ -206,7 +196,7 @@ impl ClockJumpDetector {
     /// Stores that the last maintenance was `time` ago. After a failure, the next process repeats it.
     pub(in crate::topic) fn record_maintenance(&self, clock: &dyn Clock, time: Duration) {
         let mut history = self.history.lock();
-        history.update(ClockReading::read(clock));
+        history.update(read_clocks(clock));
         history.maintained_at = history.last.wall.saturating_sub(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         self.file.store(&history, true); // the clean shutdown that may follow declares the file intact
     }
@@ -319,10 +309,10 @@ mod tests {
     #[test]
     fn regular_machine_suspension_delays_retention_at_most_two_days() {
         for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
-            let mut now = ClockReading { wall: 0, uptime: Duration::ZERO };
+            let mut now = ClockReading::new(0, Duration::ZERO);
             let (mut tracked, mut history) = (ClockHistory::new(now), vec![now]);
             for _ in 0..300 {
-                now = ClockReading { wall: now.wall + awake as i64, uptime: now.uptime + Duration::from_millis(awake) };
+                now = ClockReading::new(now.wall + awake as i64, now.uptime() + Duration::from_millis(awake));
                 history.push(now);
                 now.wall += asleep as i64;
                 assert!(tracked.update(now));
@@ -330,16 +320,16 @@ mod tests {
                 let first_in_probation = history
                     .iter()
                     .skip(1)
-                    .find(|then| now.uptime < then.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED)
+                    .find(|then| now.uptime() < then.uptime() + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED)
                     .unwrap();
                 let two_days_ago =
-                    history.iter().rfind(|then| then.uptime + 2 * UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED <= now.uptime);
+                    history.iter().rfind(|then| then.uptime() + 2 * UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED <= now.uptime());
                 assert!(
                     two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_in_probation.wall
                 );
                 assert_eq!(
                     offset_retention_restart.is_some(),
-                    now.uptime < history[1].uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
+                    now.uptime() < history[1].uptime() + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
                     "only the first jump should restart offset retention"
                 );
                 assert!(tracked.jumps.len() <= MAX_TRACKED_CLOCK_JUMPS);
