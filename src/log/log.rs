@@ -9,7 +9,6 @@ use super::flush::group_commit::GroupCommit;
 use super::flush::seal::{Checkpointer, RecoveryPointPosition};
 use super::follow::ReadOnlyLogState;
 use super::leader_epochs::LeaderEpochs;
-use super::lock_order::{LockRank, RankedMutex};
 use super::producer::aborted_txns::TransactionTracker;
 use super::producer::manager::ProducerStateManager;
 use super::producer::ongoing_txns::OpenTransactions;
@@ -22,7 +21,7 @@ use super::writer::LogWriter;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{Segment, SegmentContext, SegmentEnd};
-use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
+use crate::sync::{Arc, ArcSwap, LockRank, Mutex, OnceLock, RankedMutex};
 use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
@@ -33,14 +32,14 @@ const MIN_INDEX_INTERVAL_UNDER_SIZE_LIMIT: u64 = 4096;
 /// The log of one partition. One thread at a time appends to it, and any number read it without the writer lock.
 ///
 /// Each component owns its part of the state. An operation that involves several of them, such as a roll, is
-/// implemented by the component that starts it. Locks are taken in the order of [`lock_order`](super::lock_order).
+/// implemented by the component that starts it. Locks are taken in the order of [`LockRank`].
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(super) context: LogContext,
     /// The topic's current settings. They are replaced under the writer lock. A stale value is harmless to a reader,
     /// which then behaves as if it had run just before the settings changed.
     pub(super) config: ArcSwap<TopicConfig>,
-    pub(super) writer: RankedMutex<LogWriter>,
+    pub(super) writer: RankedMutex<LogWriter, { LockRank::Writing as u8 }>,
     pub(super) view: ReaderView,
     pub(super) group_commit: GroupCommit,
     pub(super) checkpointer: Checkpointer,
@@ -148,7 +147,7 @@ impl Log {
             recovered.damaged_ranges.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
         Log {
             config: ArcSwap::from_pointee(context.config.clone()),
-            writer: RankedMutex::new(LockRank::Writing, LogWriter::new(Arc::clone(&active), recovered.producers)),
+            writer: RankedMutex::new(Mutex::new(LogWriter::new(Arc::clone(&active), recovered.producers))),
             view: ReaderView::new(
                 SegmentList::new(sealed, active),
                 recovered.log_start,

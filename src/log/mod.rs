@@ -51,7 +51,6 @@ mod follow;
 mod image;
 mod journal;
 mod leader_epochs;
-mod lock_order;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod log;
 mod producer;

@@ -74,7 +74,9 @@ pub(crate) enum LockRank {
 #[derive(Debug, Default)]
 pub(crate) struct Ranked<L, const RANK: u8>(L);
 
-pub(crate) type LeafMutex<T> = Ranked<Mutex<T>, { LockRank::Leaf as u8 }>;
+pub(crate) type RankedMutex<T, const RANK: u8> = Ranked<Mutex<T>, RANK>;
+
+pub(crate) type LeafMutex<T> = RankedMutex<T, { LockRank::Leaf as u8 }>;
 
 impl<L, const RANK: u8> Ranked<L, RANK> {
     pub(crate) fn new(lock: L) -> Self {
@@ -98,6 +100,10 @@ impl<T, const RANK: u8> Ranked<Mutex<T>, RANK> {
     pub(crate) fn lock(&self) -> RankedGuard<'_, T> {
         WithRank { _held: HeldRank::check_and_record(RANK), guard: self.0.lock() }
     }
+
+    pub(crate) fn try_lock(&self) -> Option<RankedGuard<'_, T>> {
+        self.try_lock_with(Mutex::try_lock)
+    }
 }
 
 impl<T, const RANK: u8> Ranked<RwLock<T>, RANK> {
@@ -113,29 +119,6 @@ impl<T, const RANK: u8> Ranked<RwLock<T>, RANK> {
 
     pub(crate) fn write(&self) -> impl DerefMut<Target = T> {
         self.lock_with(RwLock::write)
-    }
-}
-
-/// Like a [`Ranked`] mutex, but it gets its rank when it is created.
-#[derive(Debug)]
-pub(crate) struct RankedMutex<T> {
-    rank: LockRank,
-    lock: Mutex<T>,
-}
-
-impl<T> RankedMutex<T> {
-    pub(crate) fn new(rank: LockRank, content: T) -> Self {
-        RankedMutex { rank, lock: Mutex::new(content) }
-    }
-
-    #[inline]
-    pub(crate) fn lock(&self) -> RankedGuard<'_, T> {
-        WithRank { _held: HeldRank::check_and_record(self.rank as u8), guard: self.lock.lock() }
-    }
-
-    /// Takes the lock if it is free. This never blocks, so it may be called in any order.
-    pub(crate) fn try_lock(&self) -> Option<RankedGuard<'_, T>> {
-        Some(WithRank { guard: self.lock.try_lock()?, _held: HeldRank::record(self.rank as u8) })
     }
 }
 
@@ -231,7 +214,10 @@ mod tests {
 
     #[test]
     fn out_of_order_lock_acquisition_panics() {
-        let (first, second) = (RankedMutex::new(LockRank::Sealing, 1), RankedMutex::new(LockRank::Writing, 2));
+        let (first, second) = (
+            RankedMutex::<_, { LockRank::Sealing as u8 }>::new(Mutex::new(1)),
+            RankedMutex::<_, { LockRank::Writing as u8 }>::new(Mutex::new(2)),
+        );
         for _ in 0..2 {
             let (sealing, writing) = (first.lock(), second.lock());
             assert_eq!(*sealing + *writing, 3);
@@ -265,7 +251,8 @@ mod tests {
 
     #[test]
     fn compaction_may_pause_for_tasks_that_take_earlier_ranks() {
-        let (cleaning, leaf) = (RankedMutex::new(LockRank::Cleaning, ()), LeafMutex::<()>::default());
+        let (cleaning, leaf) =
+            (RankedMutex::<_, { LockRank::Cleaning as u8 }>::new(Mutex::new(())), LeafMutex::<()>::default());
         drop((cleaning.lock(), leaf.lock()));
         drop((leaf.lock(), cleaning.lock()));
     }

@@ -7,11 +7,10 @@ use super::cleanable::{CleanableRange, durable_segments_below_lso};
 use super::progress::{CompactionProgress, UnfinishedRun};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::fetch::read::SegmentReadError;
-use crate::log::lock_order::RankedGuard;
 use crate::log::log::Log;
 use crate::record::{Batch, Malformed};
 use crate::segment::{Damage, ExpectedOffsets, ReadFailure, Segment, scan_until};
-use crate::sync::Arc;
+use crate::sync::{Arc, RankedGuard};
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 

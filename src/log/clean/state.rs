@@ -4,8 +4,7 @@ use std::thread::{self, ThreadId};
 
 use super::finished_jobs::RewriteEstimateCache;
 use super::progress::CompactionProgress;
-use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
-use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
+use crate::sync::{AtomicBool, AtomicI64, LockRank, Mutex, MutexGuard, Ordering, RankedGuard, RankedMutex};
 use crate::types::Offset;
 
 /// The compaction state of a log, which persists between runs.
@@ -23,7 +22,7 @@ pub(in crate::log) struct CleanerState {
     /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
-    busy: RankedMutex<()>,
+    busy: RankedMutex<(), { LockRank::Cleaning as u8 }>,
     /// The thread that holds the compaction lock `busy`, or held it last.
     cleaner_thread: Mutex<Option<ThreadId>>,
     /// Cached estimates of how much space removing the finished jobs from each segment would free. Locked only by the
@@ -39,7 +38,7 @@ impl CleanerState {
             progress: Mutex::default(),
             trimmed_below: AtomicI64::new(0),
             stopped: AtomicBool::new(false),
-            busy: RankedMutex::new(LockRank::Cleaning, ()),
+            busy: RankedMutex::new(Mutex::new(())),
             cleaner_thread: Mutex::default(),
             rewrite_estimates: Mutex::default(),
         }

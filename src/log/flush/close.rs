@@ -18,11 +18,10 @@ use std::io;
 use super::checkpoint::StagedCheckpoint;
 use super::seal::{RecoveryPointPosition, SegmentSealScope, build_checkpoint, on_checkpoint_error};
 use crate::error::{Error, Result};
-use crate::log::lock_order::RankedGuard;
 use crate::log::log::Log;
 use crate::log::producer::manager::write_snapshot;
 use crate::segment::Segment;
-use crate::sync::Arc;
+use crate::sync::{Arc, RankedGuard};
 use crate::sys::{DirectoryScope, Disk, DiskFile, ParallelParts, SyncPoint};
 
 impl Log {

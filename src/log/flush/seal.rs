@@ -2,12 +2,11 @@
 
 use super::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
-use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::write_snapshot;
 use crate::log::view::SegmentList;
 use crate::segment::{Segment, SegmentEnd};
-use crate::sync::{AtomicI64, Ordering};
+use crate::sync::{AtomicI64, LockRank, Mutex, Ordering, RankedGuard, RankedMutex};
 use crate::sys::{SyncPoint, is_disk_full_error};
 use crate::types::{FilePos, Offset};
 
@@ -57,7 +56,7 @@ impl Log {
 pub(in crate::log) struct Checkpointer {
     /// Held while segments are sealed and the checkpoint is written, so that checkpoints never go backwards. Contains
     /// the file position of the recovery point, if the checkpoint records one.
-    sealing: RankedMutex<Option<RecoveryPointPosition>>,
+    sealing: RankedMutex<Option<RecoveryPointPosition>, { LockRank::Sealing as u8 }>,
     /// The recovery point in the checkpoint file: all records below it are durable. Raised under `sealing`. A stale
     /// value only causes a redundant sealing pass.
     recovery_point: AtomicI64,
@@ -67,10 +66,7 @@ impl Checkpointer {
     /// Creates a checkpointer with the recovery point that was determined when the log was opened, and its file
     /// position if that is known.
     pub(in crate::log) fn new(recovery_point: Offset, position: Option<RecoveryPointPosition>) -> Self {
-        Checkpointer {
-            sealing: RankedMutex::new(LockRank::Sealing, position),
-            recovery_point: AtomicI64::new(recovery_point),
-        }
+        Checkpointer { sealing: RankedMutex::new(Mutex::new(position)), recovery_point: AtomicI64::new(recovery_point) }
     }
 
     /// Returns the offset below which the checkpoint on disk declares all records durable.

@@ -13,12 +13,11 @@
 //! data is durable.
 
 use crate::error::{Error, Result};
-use crate::log::lock_order::{LockRank, RankedMutex};
-use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering, count_rare_path};
+use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, Mutex, OnceLock, Ordering, RankedMutex, count_rare_path};
 
 /// The threads that wait for the fsyncs of one log, or of the journal.
 #[derive(Debug)]
-pub(in crate::log) struct SyncGroups(RankedMutex<FsyncWaiterGroups>);
+pub(in crate::log) struct SyncGroups(RankedMutex<FsyncWaiterGroups, { LockRank::Grouping as u8 }>);
 
 /// The result of [`SyncGroups::join`].
 pub(in crate::log) enum SyncTurn<'a> {
@@ -30,7 +29,7 @@ pub(in crate::log) enum SyncTurn<'a> {
 
 impl SyncGroups {
     pub(in crate::log) fn new() -> Self {
-        SyncGroups(RankedMutex::new(LockRank::Grouping, FsyncWaiterGroups::default()))
+        SyncGroups(RankedMutex::new(Mutex::new(FsyncWaiterGroups::default())))
     }
 
     /// Waits until an fsync that starts after this call has finished, or until the caller must perform it. If the fsync

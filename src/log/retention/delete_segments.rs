@@ -20,13 +20,12 @@ use super::segment_size::{age_to_roll_for_expiry, should_roll_for_deletion};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps, duration_to_millis};
 use crate::log::flush::seal::SegmentSealScope;
-use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::{remove_snapshots_below, sync_snapshot_before_deletion, write_snapshot};
 use crate::log::producer::txn_index::remove_txn_index;
 use crate::log::writer::LogWriter;
 use crate::segment::Segment;
-use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
+use crate::sync::{Arc, AtomicI64, AtomicU64, LockRank, Mutex, Ordering, RankedGuard, RankedMutex};
 use crate::sys::SyncPoint;
 use crate::types::{Offset, Timestamp};
 
@@ -60,7 +59,7 @@ impl std::ops::AddAssign for RetentionStats {
 pub(in crate::log) struct Retention {
     /// Held while segments are deleted or replaced. The `bool` is `true` once the log is closed. No file may be deleted
     /// after that, because another log may use the directory.
-    removing: RankedMutex<bool>,
+    removing: RankedMutex<bool, { LockRank::Removing as u8 }>,
     /// The offset below which all share groups have durably finished every record. It is raised as the share groups
     /// make progress, and lowered when a group starts or is reset.
     ///
@@ -111,7 +110,7 @@ impl Retention {
     pub(in crate::log) fn new(end_at_open: Offset) -> Self {
         Retention {
             end_at_open,
-            removing: RankedMutex::new(LockRank::Removing, false),
+            removing: RankedMutex::new(Mutex::new(false)),
             share_finished_below: AtomicI64::new(0),
             share_group_reset_count: AtomicU64::new(0),
         }

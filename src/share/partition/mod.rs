@@ -166,7 +166,7 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 impl SharePartition {
     /// Discards the buffered records if they keep the space of a removed segment, unless a member is reading them.
     pub(super) fn unpin_removed_segments(&self) {
-        if let Some(mut reader) = self.reader.try_lock_with(Mutex::try_lock) {
+        if let Some(mut reader) = self.reader.try_lock() {
             reader.unpin_removed_segments();
         }
     }
