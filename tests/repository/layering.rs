@@ -40,7 +40,7 @@ const BASE_LAYER: &[(&str, &[&str])] = &[
     ("client_types", &["collections", "error", "sync", "types"]),
     ("clock", &["scheduler", "types"]),
     ("collections", &["random"]),
-    ("config", &["client_types", "error", "sync", "types"]),
+    ("config", &["client_types", "collections", "error", "sync", "types"]),
     ("entries", &["error", "types"]),
     ("error", &["types"]),
     ("random", &["scheduler"]),
