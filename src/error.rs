@@ -23,7 +23,8 @@ pub(crate) use context::ErrorContext;
 pub(crate) use exhausted::ExhaustedResource;
 pub use kind::{ErrorKind, ReplicaFailure};
 pub use record_error::RecordError;
-use shorten::{shorten, shorten_strings, shorten_topic_name};
+pub(crate) use shorten::shorten;
+use shorten::{shorten_strings, shorten_topic_name};
 
 /// The result of every fallible call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;

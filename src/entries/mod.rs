@@ -8,7 +8,8 @@
 //! - The table describes every name that the engine creates in a data directory. In the project's tests, the simulated disk panics
 //!   at any other.
 //! - A backup deletes from its target only the kinds that are not [`Backup::Omitted`], and a restore writes only the files of
-//!   [an image](is_image_file). Their patterns must therefore match no file of a user, and no path.
+//!   [an image](is_image_file). Their patterns must therefore match no path, and should match no file of a user. That of a partition
+//!   can, so a backup also looks into such a directory.
 
 mod checksummed;
 mod names;

@@ -187,10 +187,14 @@ entry_kinds! {
         /// A partition of a deleted topic, about to be removed.
         DELETED_PARTITION = ["<topic>-<partition>.<uuid>-delete"]: topic, Directory, Retired, Omitted;
         /// A partition that Kafka or thalweg has set aside. It is ignored.
+        ///
+        /// If lost: Any records that only it has are lost.
         ["<topic>-<partition>.<uuid>-stray"]: topic, Directory, Retired, Omitted;
         /// A partition that Kafka was moving. It is ignored.
         ["<topic>-<partition>.<uuid>-future"]: other, Directory, Retired, Omitted;
         /// A journal that could not be replayed completely, kept for inspection. It is named like a deferred one.
+        ///
+        /// If lost: Any records that only it has are lost.
         QUARANTINED_JOURNAL = ["thalweg.journal<any>.corrupt"]: log, Directory, Quarantined, Omitted;
         /// A corrupt topic file that a repair has replaced, kept for inspection.
         ["<any>.corrupt<any>"]: check, Opaque, Quarantined, Omitted;
@@ -219,7 +223,7 @@ entry_kinds! {
         SNAPSHOT_FILE = ["<offset>.snapshot"]: log, Snapshot, Regular, FromCut;
         /// The first offset of each leader epoch, as in Kafka.
         ///
-        /// If lost: It is rewritten, starting from the last batch.
+        /// If lost: The last batch supplies the current epoch.
         LEADER_EPOCH_FILE = ["leader-epoch-checkpoint"]: log, Text, Regular, FromCut;
         /// Kafka's lines `version: 0` and `topic_id: <id>`. They never change during the life of a partition.
         ///
@@ -227,7 +231,7 @@ entry_kinds! {
         PARTITION_METADATA_FILE = ["partition.metadata"]: topic, Text, Regular, Rewritten;
         /// The log start, and how much of the log is durable.
         ///
-        /// If lost: The copy supplies the log start, and the whole log is read.
+        /// If lost: The copy supplies the log start, and the whole log is read. Without both, deleted records can reappear.
         CHECKPOINT_FILE = ["thalweg-checkpoint"]: log, Checksummed, Regular, FromCut;
         /// A second copy, used if the first is damaged or missing.
         ///
@@ -262,8 +266,12 @@ entry_kinds! {
         ["<offset>.<extension>.deleted"]: other, Opaque, Replacement, Omitted;
         /// A segment, or its part from that position on, that was removed from the log and kept for inspection. The last number
         /// makes the name unique.
+        ///
+        /// If lost: Any records that only it has are lost.
         ["<offset>.log[.<number>].corrupt[.<number>]"]: log, Batches, Quarantined, Omitted;
         /// A leftover of a segment replacement whose records no segment has, kept for inspection.
+        ///
+        /// If lost: Any records that only it has are lost.
         ["<any>.corrupt[.<number>]"]: log, Opaque, Quarantined, Omitted;
     }
 

@@ -13,7 +13,7 @@ const UNSHORTENED_STRING_LEN_MAX: usize = 600;
 const CHARS_KEPT_PER_END: usize = 150;
 
 /// Returns `text` unchanged if it is short. Otherwise replaces its middle with a note of its total length.
-pub(super) fn shorten(text: &str) -> Cow<'_, str> {
+pub(crate) fn shorten(text: &str) -> Cow<'_, str> {
     if text.len() <= UNSHORTENED_STRING_LEN_MAX {
         return Cow::Borrowed(text);
     }

@@ -69,8 +69,8 @@ impl LeaderEpochs {
         for line in lines {
             let entry =
                 line.split_once(' ').and_then(|(epoch, offset)| Some((epoch.parse().ok()?, offset.parse().ok()?)));
-            let (epoch, offset) =
-                entry.ok_or_else(|| format!("\"{}\" is not an epoch entry", line.escape_default()))?;
+            let (epoch, offset) = entry
+                .ok_or_else(|| format!("\"{}\" is not an epoch entry", crate::error::shorten(line).escape_default()))?;
             if epoch < 0 || offset < 0 || entries.last().is_some_and(|last| epoch <= last.0 || offset <= last.1) {
                 return Err(format!(
                     "the entry for leader epoch {epoch} at offset {offset} is invalid: both numbers must be \

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use super::data_directory::{ENTRIES_ALLOWED_IN_NEW_DIRECTORY, sync_parents};
 use super::image::has_data;
 use crate::entries::{
-    BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, LOCK, LOST_AND_FOUND, META_PROPERTIES,
-    SOCKET, is_backup_entry,
+    BACKUP_EXPORT_PREFIX, EntryKind, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, LOCK, LOST_AND_FOUND,
+    META_PROPERTIES, PARTITION, SOCKET, is_backup_entry, parse_partition_dir,
 };
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
@@ -74,7 +74,9 @@ impl<'a> BackupTarget<'a> {
             Ok(names) if names.is_empty() => TargetState::Empty,
             Ok(names)
                 if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER)
-                    && names.iter().all(|name| name == INCOMPLETE_BACKUP_MARKER || is_backup_entry(name)) =>
+                    && names
+                        .iter()
+                        .all(|name| name == INCOMPLETE_BACKUP_MARKER || is_of_backup(disk, &target.path, name)) =>
             {
                 TargetState::Incomplete
             }
@@ -265,6 +267,14 @@ pub(super) fn staging_name(prefix: &str) -> String {
     format!("{prefix}.{}{INCOMPLETE_BACKUP_SUFFIX}", random_uuid().simple())
 }
 
+/// Returns whether a backup can have written the entry `name` of `dir`. A name such as `photos-2026` also fits a partition, so the
+/// content decides there.
+fn is_of_backup(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
+    let are_all_known = |names: Vec<String>| names.iter().all(|name| EntryKind::find(PARTITION, name).is_some());
+    is_backup_entry(name)
+        && (parse_partition_dir(name).is_none() || disk.names(&dir.join(name)).is_ok_and(are_all_known))
+}
+
 /// Removes what a backup has written into `dir`, except for the marker.
 pub(super) fn remove_backup_entries(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.list(dir)?.iter().filter(|entry| is_backup_entry(&entry.name)).try_for_each(|entry| {
@@ -309,6 +319,22 @@ mod tests {
         target.fill_through_older_release(|path| broker.checkpoint(path)).unwrap();
         assert!(!disk.names(dir.path()).unwrap().iter().any(|name| name.contains("incomplete")));
         crate::Broker::open(dir.path()).unwrap().topic("t").unwrap();
+    }
+
+    #[test]
+    fn incomplete_target_keeps_foreign_files_whose_names_fit_a_partition() {
+        let data = tempfile::tempdir().unwrap();
+        let broker = crate::Broker::open(data.path()).unwrap();
+        for (name, is_foreign) in
+            [("photos-2026/a.jpg", true), ("report-2026", true), ("t-0/partition.metadata", false)]
+        {
+            let target = tempfile::tempdir().unwrap();
+            let file = target.path().join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(&file, "mine").unwrap();
+            std::fs::write(target.path().join(INCOMPLETE_BACKUP_MARKER), "").unwrap();
+            assert_eq!((broker.backup(target.path()).is_err(), file.exists()), (is_foreign, is_foreign), "{name}");
+        }
     }
 
     #[test]

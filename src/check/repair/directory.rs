@@ -9,7 +9,7 @@ use super::partition::PartitionRepair;
 use super::topic_file::{give_up_missing_topic, rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::clock::{Clock, SystemClock};
-use crate::collections::SharedSort;
+use crate::collections::{SharedSort, SortedSet};
 use crate::entries::{
     CLEAN_SHUTDOWN, RESTORES_FILE, RUNNING_MARKER_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
 };
@@ -230,6 +230,11 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
             rebuild_topic_file(&mut context, topic, &partitions)?;
             report_missing_partitions(&mut context, topic, &partitions, &deferred);
         }
+    }
+    let with_file: SortedSet<_> =
+        directory.entries.iter().filter_map(|it| topic_name_from_file_name(&it.name)).collect();
+    for topic in SortedSet::from_iter(partitions.iter().map(TopicPartition::topic)).difference(&with_file) {
+        report_missing_partitions(&mut context, topic, &partitions, &deferred);
     }
     for missing in ExpectedTopic::missing_from(&directory.entries) {
         give_up_missing_topic(&mut context, missing)?;

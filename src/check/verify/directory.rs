@@ -127,9 +127,9 @@ impl<'a> DirectoryCheck<'a> {
                 continue;
             };
             // A directory in the place of the clean-shutdown marker is the guard of a journal.
-            let must_be_file = !matches!(kind.format, Format::Directory | Format::Empty) && name != CLEAN_SHUTDOWN;
+            let must_be_file = kind.format != Format::Directory && name != CLEAN_SHUTDOWN;
             let (severity, what) = match kind.usage {
-                Use::Regular | Use::Temporary if *is_dir && must_be_file => {
+                Use::Regular | Use::Temporary | Use::Foreign if *is_dir && must_be_file => {
                     (Severity::Error, "expected a file, but found a directory")
                 }
                 Use::Regular | Use::Foreign => {

@@ -11,6 +11,7 @@ use super::report::RecoveryReport;
 use super::topic_file::{
     TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
 };
+use super::topic_file_copy::read_topic_file_copy;
 use crate::collections::{HashMap, SortedSet};
 use crate::config::TopicConfig;
 use crate::entries::{
@@ -421,6 +422,21 @@ impl<'a> TopicLoader<'a> {
         Ok(None)
     }
 
+    /// Records a loss if the topic had more partitions than `file` has inferred. The import overwrites the only evidence of them.
+    fn record_missing_last_partitions(&self, name: &str, file: &TopicFile) -> Result<()> {
+        let DirectoryLayout { disk, dir, disk_space_reserve: reserve, clock, .. } = self.layout;
+        let copy = read_topic_file_copy(&**disk, dir, name).filter(|copy| copy.id == file.id);
+        let Some(copy) = copy.filter(|copy| copy.state == TopicState::Live && file.partitions < copy.partitions) else {
+            return Ok(());
+        };
+        let what = format!(
+            "the topic had {} partitions, but was adopted with {}, because its file and the other directories were missing",
+            copy.partitions, file.partitions
+        );
+        let first_missing = self.layout.partition_dir(&TopicPartition::new(name, file.partitions));
+        LossRecorder { disk: &**disk, dir, reserve, now: clock.now() }.record(&first_missing, &what)
+    }
+
     fn import_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<Topic> {
         let topic = self.open_topic(name, file, existing, TopicOrigin::Imported);
         for number in existing {
@@ -431,6 +447,7 @@ impl<'a> TopicLoader<'a> {
                 topic.partition(*number)?.log()?;
             }
         }
+        self.record_missing_last_partitions(name, file)?;
         self.layout.write_topic_file(name, file)?;
         self.report.adopted.push(name.to_owned());
         Ok(topic)

@@ -582,6 +582,24 @@ fn partition_directories_without_topic_file_are_imported_on_open() {
 }
 
 #[test]
+fn last_partition_that_is_lost_with_the_topic_file_is_reported() {
+    for lost in [0, 1] {
+        let store = TestDir::new();
+        store.open_with_topic(2, TopicConfig::new()).close().unwrap();
+        fs::remove_file(store.dir.path().join("t.topic")).unwrap();
+        if lost == 1 {
+            fs::remove_dir_all(store.dir.path().join("t-1")).unwrap();
+        }
+        let report = thalweg::admin::repair(store.dir.path(), &thalweg::admin::RepairOptions::new()).unwrap();
+        assert_eq!(report.left.len(), lost, "{report}");
+        for _ in 0..2 {
+            let losses = store.open().recovery().possible_losses.clone();
+            assert!(losses.len() == lost && losses.iter().all(|loss| loss.file.ends_with("t-1")), "{losses:?}");
+        }
+    }
+}
+
+#[test]
 fn unknown_files_and_directories_are_left_alone() {
     let store = TestDir::new();
     store.open_with_topic(1, TopicConfig::new()).close().unwrap();
