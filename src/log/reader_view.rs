@@ -35,11 +35,13 @@ impl ReaderView {
 
     /// Returns the current segment list behind an `ArcSwap` guard. Hold the guard only briefly, because it slows down
     /// publishing a new list.
+    #[inline]
     pub(super) fn load(&self) -> Guard<Arc<SegmentList>> {
         self.segments.load()
     }
 
     /// Returns the current segment list as an `Arc`, which may be held for a long time.
+    #[inline]
     pub(super) fn load_full(&self) -> Arc<SegmentList> {
         self.segments.load_full()
     }
@@ -51,6 +53,7 @@ impl ReaderView {
     }
 
     /// Returns the first offset that clients may read.
+    #[inline]
     pub(super) fn log_start(&self) -> Offset {
         self.log_start.load(Ordering::Acquire)
     }
@@ -62,6 +65,7 @@ impl ReaderView {
 
     /// Returns the offset below which compaction may have left offset gaps. Call this after loading the segment list,
     /// so that the result covers the gaps in those segments.
+    #[inline]
     pub(super) fn offset_gaps_allowed_below(&self) -> Offset {
         self.offset_gaps_allowed_below.load(Ordering::Acquire)
     }
@@ -78,6 +82,7 @@ impl ReaderView {
     }
 
     /// Returns the unreadable offset ranges.
+    #[inline]
     pub(super) fn damaged_ranges(&self) -> &[DamagedRange] {
         &self.damaged_ranges
     }

@@ -71,12 +71,14 @@ impl SegmentList {
 
     /// Returns the segments from the one that contains `offset` to the end of the log. If `offset` is below the first
     /// segment, returns all segments.
+    #[inline]
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
         let index = self.segments.partition_point(|segment| segment.base() <= offset);
         self.segments.get(index.saturating_sub(1)..).unwrap_or_default()
     }
 
     /// Returns the log end offset, which the next record will get.
+    #[inline]
     pub(super) fn log_end(&self) -> Offset {
         self.active.written_end().offset
     }
@@ -85,6 +87,7 @@ impl SegmentList {
     ///
     /// That is the last segment with visible data, because a segment has visible data only if all earlier ones are
     /// fully visible.
+    #[inline]
     pub(super) fn high_watermark_segment_and_end(&self) -> (Offset, SegmentEnd) {
         let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible_end());
         self.segments

@@ -33,6 +33,7 @@ impl AtomicSegmentEnd {
 
     /// Like [`advance_to`](AtomicSegmentEnd::advance_to), but with a plain store. The caller must be the only writer, or know that the
     /// end is not already further.
+    #[inline]
     pub(super) fn set(&self, base: Offset, end: SegmentEnd) {
         self.0.store(pack(base, end), Ordering::Release);
     }

@@ -19,6 +19,7 @@ pub(super) struct AppendOnlyEntryList {
 }
 
 impl AppendOnlyEntryList {
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
@@ -30,6 +31,7 @@ impl AppendOnlyEntryList {
     }
 
     /// Returns the entry at `index`.
+    #[inline]
     pub(super) fn get(&self, index: usize) -> Option<u64> {
         if index < self.len() { self.slot(index) } else { None }
     }
@@ -69,6 +71,7 @@ impl AppendOnlyEntryList {
 
     /// Returns the number of leading entries that satisfy `before`, using an exponential search that starts at index
     /// `guess`.
+    #[inline]
     pub(super) fn partition_point_near(&self, guess: usize, before: impl Fn(u64) -> bool) -> usize {
         let (len, is_before) = (self.len(), |index| self.get(index).is_some_and(&before));
         // Invariant: `before` is true below `low`, and false from `high` onward.
@@ -83,6 +86,7 @@ impl AppendOnlyEntryList {
     }
 
     /// Returns the number of leading entries that satisfy `before`, using a binary search in `low..high`.
+    #[inline]
     pub(super) fn partition_point(&self, mut low: usize, mut high: usize, before: impl Fn(u64) -> bool) -> usize {
         while low < high {
             let middle = low + (high - low) / 2;
@@ -97,6 +101,7 @@ impl AppendOnlyEntryList {
 
 /// Returns the number of the chunk that holds entry `index`, and the entry's position within that chunk. Chunk `k`
 /// starts at entry `FIRST_CHUNK_LEN * (2^k - 1)`.
+#[inline]
 fn chunk_and_index_of(index: usize) -> (usize, usize) {
     let shifted = index + FIRST_CHUNK_LEN;
     let bit = (shifted | FIRST_CHUNK_LEN).ilog2();

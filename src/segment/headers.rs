@@ -84,6 +84,7 @@ pub(super) fn treat_corruption_as_none<T>(result: Result<Option<T>, ReadFailure>
 
 impl<'a> HeaderReader<'a> {
     /// Creates a reader of the headers in `bytes` before the batch boundary `end`.
+    #[inline]
     pub(super) fn new(bytes: &'a FileBytes, end: SegmentEnd) -> Self {
         let end = end.file_pos;
         let source = if bytes.is_mapped() {
@@ -97,6 +98,7 @@ impl<'a> HeaderReader<'a> {
     /// Checks an offset index entry against the batch header that it points to, because the index file may be wrong.
     /// Returns the base offset and file position of that batch if its last offset matches the entry, and `None`
     /// otherwise.
+    #[inline]
     pub(super) fn verify_index_entry(
         &mut self,
         base: Offset,
@@ -120,6 +122,7 @@ impl<'a> HeaderReader<'a> {
     }
 
     /// Returns the header of the batch at `file_pos`, or `None` at the end. Does not verify the CRC.
+    #[inline]
     pub(crate) fn header_at(&mut self, file_pos: FilePos) -> Result<Option<&BatchHeader>, ReadFailure> {
         if file_pos >= self.end {
             return Ok(None);

@@ -58,6 +58,7 @@ impl Default for IndexFiles {
 
 impl IndexFiles {
     /// Returns whether the files should be updated, given that the segment has `len` bytes.
+    #[inline]
     pub(super) fn is_write_due(&self, len: FilePos) -> bool {
         self.next_write_segment_len <= len
     }

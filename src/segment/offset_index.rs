@@ -16,6 +16,7 @@ pub(super) struct IndexEntry {
 }
 
 impl IndexEntry {
+    #[inline]
     fn unpack(entry: u64) -> Self {
         IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) }
     }

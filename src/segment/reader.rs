@@ -88,6 +88,7 @@ impl SegmentReader {
     }
 
     /// Returns the segment's base offset.
+    #[inline]
     pub(crate) fn base(&self) -> Offset {
         self.context.base
     }
@@ -99,6 +100,7 @@ impl SegmentReader {
 
     /// Returns whether the bytes are mapped, so that they can be [borrowed](SegmentReader::mapped) for the lifetime of
     /// this reader.
+    #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         self.bytes.is_mapped()
     }
@@ -117,6 +119,7 @@ impl SegmentReader {
     }
 
     /// See [`FileBytes::expect_access`].
+    #[inline]
     pub(crate) fn expect_access(&self, pattern: AccessPattern) {
         self.bytes.expect_access(pattern);
     }
@@ -134,6 +137,7 @@ impl SegmentReader {
     }
 
     /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully written.
+    #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         self.bytes.mapped(range)
     }
@@ -144,6 +148,7 @@ impl SegmentReader {
     }
 
     /// Returns a reader of the batch headers before `end`.
+    #[inline]
     pub(crate) fn headers(&self, end: SegmentEnd) -> HeaderReader<'_> {
         HeaderReader::new(&self.bytes, end)
     }
@@ -155,6 +160,7 @@ impl SegmentReader {
     }
 
     /// Like [`find_batch`](SegmentReader::find_batch), but also returns whether an index entry confirmed the batch's last offset.
+    #[inline]
     pub(crate) fn find_batch_with_index_check(
         &self,
         offset: Offset,
@@ -262,6 +268,7 @@ impl SegmentReader {
     /// Returns the batch that the index entry `above` points to, if that batch contains `offset`. This is a shortcut
     /// for batches that are larger than the index interval. It avoids reading the batch header at `below`, which would
     /// double the cost of a random read. The shortcut is not tried for small batches, where it would rarely succeed.
+    #[inline]
     fn find_batch_at_next_index_entry(
         &self,
         below: Option<IndexEntry>,
@@ -281,6 +288,7 @@ impl SegmentReader {
 
     /// Returns whether two consecutive index entries are so far apart that the batches are larger than the index
     /// interval. Every batch then has an entry.
+    #[inline]
     fn has_large_batches_between(&self, below: Option<IndexEntry>, above: IndexEntry) -> bool {
         self.context.index_interval <= (above.file_pos - below.map_or(0, |below| below.file_pos)) / 2
     }
@@ -365,6 +373,7 @@ impl SegmentReader {
     }
 
     /// Converts `offset` to the relative offset that the index uses.
+    #[inline]
     fn to_relative_offset(&self, offset: Offset) -> u32 {
         offset.saturating_sub(self.base()).clamp(0, Offset::from(i32::MAX)) as u32
     }
@@ -484,6 +493,7 @@ impl SegmentReader {
 
     /// Returns the indexes, which the first caller loads or rebuilds. After an I/O error nothing is cached, so the next
     /// call tries again.
+    #[inline]
     pub(super) fn indexes(&self) -> io::Result<&Arc<Indexes>> {
         match self.indexes.get() {
             Some(indexes) => Ok(indexes),

@@ -765,6 +765,7 @@ impl SegmentWriter {
     }
 
     /// Fails if the file was synced because its descriptor was evicted, and that sync has failed.
+    #[inline]
     pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
         self.active.file.check_eviction_sync()
     }
@@ -794,11 +795,13 @@ impl SegmentWriter {
     }
 
     /// See [`AppendFile::journaled_len`].
+    #[inline]
     pub(crate) fn journaled_len(&self) -> Option<FilePos> {
         self.active.file.journaled_len()
     }
 
     /// See [`AppendFile::is_synced_often`].
+    #[inline]
     pub(crate) fn is_synced_often(&self) -> bool {
         self.active.file.is_synced_often()
     }

@@ -222,6 +222,7 @@ impl Fetched {
         self
     }
 
+    #[inline]
     pub(in crate::log) fn segment_slices(&self) -> &InlineList<SegmentSlice> {
         &self.slices
     }
@@ -237,6 +238,7 @@ impl Fetched {
     }
 
     /// Returns the offset below which the log may have offset gaps.
+    #[inline]
     pub(in crate::log) fn offset_gaps_allowed_below(&self) -> Offset {
         self.offset_gaps_allowed_below
     }

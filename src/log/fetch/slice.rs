@@ -67,6 +67,7 @@ impl fmt::Debug for SliceSource {
 impl SegmentSlice {
     /// Creates a slice of `range`, which must consist of whole batches. Copies the bytes only if the segment is not
     /// mapped.
+    #[inline]
     pub(in crate::log) fn new(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
         let segment = match segment.is_mapped() {
             true => SliceSource::Mapped(segment),
@@ -98,6 +99,7 @@ impl SegmentSlice {
         Some(SegmentSlice { segment: SliceSource::InMemory(Arc::new(bytes)), range })
     }
 
+    #[inline]
     pub(in crate::log) fn bytes(&self) -> &[u8] {
         let range = self.range.clone();
         let bytes = match &self.segment {
@@ -111,6 +113,7 @@ impl SegmentSlice {
         bytes.unwrap_or_default() // a fetch uses only ranges of published bytes
     }
 
+    #[inline]
     pub(in crate::log) fn len(&self) -> usize {
         self.range.len()
     }
@@ -141,10 +144,12 @@ impl<T> InlineList<T> {
         InlineList { first: [None, None], more: None }
     }
 
+    #[inline]
     pub(in crate::log) const fn of(item: T) -> Self {
         InlineList { first: [Some(item), None], more: None }
     }
 
+    #[inline]
     pub(in crate::log) fn push(&mut self, item: T) {
         match self.first.iter_mut().find(|slot| slot.is_none()) {
             Some(slot) => *slot = Some(item),
@@ -152,6 +157,7 @@ impl<T> InlineList<T> {
         }
     }
 
+    #[inline]
     pub(in crate::log) fn is_empty(&self) -> bool {
         self.first[0].is_none()
     }
@@ -160,6 +166,7 @@ impl<T> InlineList<T> {
         self.more().last().or(self.first[1].as_ref()).or(self.first[0].as_ref())
     }
 
+    #[inline]
     pub(in crate::log) fn get(&self, index: usize) -> Option<&T> {
         match self.first.get(index) {
             Some(slot) => slot.as_ref(),
@@ -172,6 +179,7 @@ impl<T> InlineList<T> {
     }
 
     /// Returns a list with clones of the first `len` items.
+    #[inline]
     pub(in crate::log) fn clone_prefix(&self, len: usize) -> Self
     where
         T: Clone,
@@ -182,6 +190,7 @@ impl<T> InlineList<T> {
         }
     }
 
+    #[inline]
     fn more(&self) -> &[T] {
         self.more.as_deref().map_or(&[], Vec::as_slice)
     }

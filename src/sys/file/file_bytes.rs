@@ -38,6 +38,7 @@ pub(crate) enum AccessPattern {
 
 impl AccessPattern {
     /// Returns the pattern of a read of one range with `len` bytes. A few pages load faster singly than with all their neighbours.
+    #[inline]
     pub(crate) fn for_read_of(len: usize) -> Self {
         if len <= 32 << 10 { AccessPattern::Random } else { AccessPattern::Sequential }
     }
@@ -142,12 +143,14 @@ impl FileBytes {
     }
 
     /// Returns whether the file is mapped, so that its bytes can be borrowed without copying.
+    #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         matches!(self.0, ByteSource::Mapped(_))
     }
 
     /// Announces a read of the map. Long reads suffer far more from the wrong choice than short ones, so the highest pattern that was
     /// announced stays in force. A map therefore costs few system calls.
+    #[inline]
     pub(crate) fn expect_access(&self, pattern: AccessPattern) {
         if let ByteSource::Mapped(map) = &self.0 {
             map.expect_access(pattern);
@@ -162,6 +165,7 @@ impl FileBytes {
 
     /// Returns the bytes of `range` from the memory map, or `None` if the file is not mapped or `range` extends beyond
     /// `published_len`.
+    #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         match &self.0 {
             ByteSource::Mapped(map) => map.slice(range),

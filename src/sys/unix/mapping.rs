@@ -122,6 +122,7 @@ impl Mapping {
     }
 
     /// Returns the number of readable bytes.
+    #[inline]
     pub(crate) fn published(&self) -> FilePos {
         self.published.load(Ordering::Acquire)
     }
@@ -134,6 +135,7 @@ impl Mapping {
     }
 
     /// Returns the bytes of `range`, or `None` if `range` extends beyond the readable length, `published`.
+    #[inline]
     pub(crate) fn slice(&self, range: Range<FilePos>) -> Option<&[u8]> {
         if range.end > self.published() {
             return None;
@@ -142,6 +144,7 @@ impl Mapping {
     }
 
     /// See [`FileBytes::expect_access`](crate::sys::FileBytes::expect_access).
+    #[inline]
     pub(crate) fn expect_access(&self, pattern: AccessPattern) {
         if self.access_pattern.load(Ordering::Relaxed) < pattern as u32 {
             self.change_access_pattern(pattern);

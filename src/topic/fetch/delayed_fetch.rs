@@ -76,11 +76,13 @@ impl FetchAttempt {
     }
 
     /// Reads one partition, and subtracts the bytes read from the number of bytes that this fetch may still return.
+    #[inline]
     pub(crate) fn read(&mut self, partition: &Partition, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
         self.read_with_partition_limit(options.max_partition_bytes, partition, offset, options.isolation_level)
     }
 
     /// Like [`read`](FetchAttempt::read), but with `bytes_max` as the limit for this partition.
+    #[inline]
     pub(super) fn read_with_partition_limit(
         &mut self,
         bytes_max: usize,
@@ -113,6 +115,7 @@ impl FetchAttempt {
     }
 
     /// Returns the number of bytes to wait for, or `None` if the fetch should complete now.
+    #[inline]
     pub(crate) fn bytes_short_of_min(&self) -> Option<usize> {
         (0 < self.bytes_short_of_min && !self.must_complete_now).then_some(self.bytes_short_of_min)
     }

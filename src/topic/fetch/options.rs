@@ -84,6 +84,7 @@ impl FetchOptions {
     }
 
     /// Returns whether a fetch returns at most one batch, does not wait, and ignores transactions.
+    #[inline]
     pub(in crate::topic) fn is_point_read(&self) -> bool {
         self.max_bytes.min(self.max_partition_bytes) <= FetchBudget::SINGLE_BATCH_BYTES_MAX
             && self.max_wait.is_zero()

@@ -197,6 +197,7 @@ impl Partition {
     }
 
     /// Returns the log. Fails if it could not be opened, if the topic was deleted, or in a forked child process.
+    #[inline]
     pub(crate) fn log(&self) -> Result<&Log> {
         self.check_not_forked()?;
         self.check_exists()?;
