@@ -65,7 +65,7 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic does not exist, and the errors of
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist, and the errors of
     /// [`assign`](Consumer::assign) and [`end_offsets`](Consumer::end_offsets).
     pub fn assign_from_beginning(&mut self, topic: &str) -> Result<Vec<(TopicPartition, Offset)>> {
         let partitions = self.partitions_for(topic)?;
@@ -95,7 +95,7 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// The errors of [`poll`](Consumer::poll) and [`position`](Consumer::position). [`Timeout`](ErrorKind::Timeout) if no position
+    /// The errors of [`poll`](Consumer::poll) and [`position`](Consumer::position). [`Timeout`](crate::ErrorKind::Timeout) if no position
     /// advances for `default.api.timeout.ms`, for example because a partition is paused.
     pub fn poll_until(&mut self, ends: &[(TopicPartition, Offset)]) -> Result<Option<ConsumerRecords>> {
         while self.is_behind(ends)? {
