@@ -23,7 +23,8 @@ impl Moment {
     /// Returns the time since `earlier` in which neither the scheduler nor the disk has delayed anything. Bounds on delays use it, so
     /// that they hold in every run and allow no more than what was injected meanwhile.
     pub(crate) fn free_since(self, earlier: Moment) -> Duration {
-        self.free_time.saturating_sub(earlier.free_time)
+        // A stall during a sync counts twice, so a later moment can have less free time.
+        if self < earlier { Duration::ZERO } else { self.free_time.saturating_sub(earlier.free_time) }
     }
 }
 

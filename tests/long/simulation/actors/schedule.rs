@@ -5,6 +5,7 @@ use std::time::Duration;
 use thalweg::{Error, ErrorKind, FetchOptions, ProducerRecord};
 
 use super::Actors;
+use crate::known_faults::KnownFault;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::models::topics::{Place, SCHEDULE_TARGET, TOPICS, partition_name};
@@ -77,7 +78,14 @@ impl Actors<'_> {
             self.wait_until_none(|| {
                 let delivered = self.read_delivered().unwrap();
                 let missing = self.process.models().schedule.first_missing(&delivered, last_due)?;
-                Some(format!("D20: entry#{missing} is not delivered"))
+                let symptom = format!("D20: entry#{missing} is not delivered");
+                let full_until = self.process.models().schedule.index_may_be_full_until();
+                if let Some(until) = full_until.filter(|_| last_due + 60_000 < timestamp()) {
+                    // The fault only delays the entry, which must arrive once the others are due.
+                    KnownFault::WrongClockFillsScheduleIndex.report(&symptom);
+                    self.process.clock().jump(until - timestamp(), self.process.now());
+                }
+                Some(symptom)
             });
         }
     }

@@ -59,6 +59,11 @@ impl WallClock {
         self.any_jump(|jump| timestamp() - (NEAR_MS as i64) < jump.from && jump.to < jump.from)
     }
 
+    /// Returns whether the clock had reached `time` at one of its jumps before `moment`.
+    pub(crate) fn had_reached(&self, time: i64, moment: Moment) -> bool {
+        self.any_jump(|jump| jump.at < moment && time <= jump.from)
+    }
+
     pub(crate) fn may_have_paused_expiry(&self) -> bool {
         self.any_jump(|jump| jump.from + ROUTINE_CORRECTION_MS < jump.to)
     }

@@ -272,7 +272,13 @@ impl Jobs {
             let is_forgotten = |later: &Job| {
                 self.may_have_expired(later, now) || later.pushed < self.process_start && later.stored.is_none()
             };
-            let is_in_gap = self.jobs[number + 1..].iter().any(is_forgotten);
+            // The queue also forgets the position of each scheduled job that is run now.
+            let is_later_and_early = |(index, other): (usize, &Job)| {
+                let is_later = index != number && other.stored.is_none_or(|stored| job.pushed < stored);
+                is_later && other.options.due.is_some() && other.hurried.is_some()
+            };
+            let is_in_gap = self.jobs[number + 1..].iter().any(is_forgotten)
+                || job.options.due.is_some() && self.jobs.iter().enumerate().any(is_later_and_early);
             assert!(may_have_ended && !has_result && is_in_gap && self.environment.plan.may_lower_caps(), "{symptom}");
             KnownFault::ScatteredJobsAreForgottenEarly.report(symptom);
         }
@@ -313,7 +319,8 @@ impl Jobs {
                     job.runs.last().filter(|run| run.has_succeeded() && job.crashes == 0 && !self.is_disturbed(job));
                 let end = last_run.and_then(|run| run.end).or(job.ended.map(|(at, _)| (at, Ending::Failed)));
                 // Only a clock that was set back can give an earlier job a later time.
-                let is_earlier = job.recurs_at.is_some_and(|at| at < due + RECURRENCE_MS || job.pushed < decided.end);
+                let was_pushed = |at| job.pushed < decided.end || self.environment.clock.had_reached(at, decided.end);
+                let is_earlier = job.recurs_at.is_some_and(|at| at < due + RECURRENCE_MS || was_pushed(at));
                 is_earlier && end.is_none_or(|(end, _)| decided.start.time < end.time + SLACK / 5)
             };
             let may_overlap = self.find(may_be_unfinished).is_some() || unseen_letters().next().is_some();

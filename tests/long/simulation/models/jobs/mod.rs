@@ -20,6 +20,7 @@ use self::recurring::Recurring;
 use super::clock::timestamp;
 use super::faults::Need;
 use super::register::Register;
+use super::schedule::SCHEDULE_INDEX_MAX_IF_LOWERED;
 use super::{Environment, Restart, Span};
 use crate::history::Moment;
 use crate::plan::Feature;
@@ -38,9 +39,6 @@ const SLACK: Duration = Duration::from_millis(1500);
 
 /// The same in free time.
 const FREE_SLACK: Duration = Duration::from_millis(50);
-
-/// The number of late entries that fill the index of the schedule in a run that lowers it.
-const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobKey {

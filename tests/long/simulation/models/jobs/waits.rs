@@ -83,6 +83,9 @@ impl Jobs {
             None => !(is_held_by_pause && is_untouched && (is_for_job || job.options.due.is_none())),
             Some(WaitReason::Paused) => pauses().any(|is_paused| is_paused),
             Some(WaitReason::Scheduled { until }) => is_for_job && job.options.due == Some(*until),
+            Some(WaitReason::Storage { error }) => {
+                plan.may_lower_caps() && plan.has(Feature::ClockJumps) && error.contains("before it was set back")
+            }
             Some(_) if is_paused => false,
             Some(WaitReason::NoWorker | WaitReason::WorkersBusy) => !is_for_job || job.status_before(start).is_none(),
             Some(WaitReason::RateLimit { .. }) => plan.has(Feature::RateLimit),
@@ -97,7 +100,7 @@ impl Jobs {
             Some(WaitReason::Limit { setting }) => {
                 setting == "share.partition.max.record.locks" && plan.record_locks <= self.jobs.len()
             }
-            Some(_) => plan.may_lower_caps() && plan.has(Feature::ClockJumps), // the index of the schedule can be full
+            Some(_) => false,
         };
         assert!(has_cause, "job#{number} or its queue waits for {reason:?} without a cause");
     }
