@@ -27,7 +27,7 @@ pub(super) struct Backlog {
     pub(super) needs_rebuild: bool,
     /// The end of the store after the declaration of the index, unless an earlier process has made that.
     pub(super) declaration_end: Option<Offset>,
-    /// Keeps the records that the schedule may send again, until it has reached them.
+    /// Keeps the records that the schedule may send again, until it has reached them or they are marked as sent.
     pub(super) retained: SortedMap<JobId, Arc<RetainedRecords>>,
     /// For each topic id and partition, the offset below which the aborted jobs are forgotten.
     pub(super) checked_for_aborts: SortedMap<(uuid::Uuid, i32), Offset>,

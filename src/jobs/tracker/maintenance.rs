@@ -102,7 +102,7 @@ impl Tracker {
         result = result.and(self.ensure_index_if(false)).and(self.complete_replacements());
         result = result.and(self.lock().unlock_and_sync_records_of(&owed));
         result = result.and(self.lock().retry_withdrawals(None));
-        result = result.and(self.write_record());
+        result = result.and(self.write_record()).and(self.retry_marks());
         result = result.and(self.lock().delete_ended_windows());
         result.and(self.sweep()).and(self.context.store.free_deleted_records())?;
         let mut locked = self.lock();

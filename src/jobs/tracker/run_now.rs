@@ -1,9 +1,10 @@
 //! Starting retrying and scheduled jobs before their time.
 //!
-//! A scheduled job is first made durable in its queue, and then marked as sent in the schedule. After a crash between these steps, it is
-//! like any job whose send the schedule has not committed: its record is kept until the wheel has skipped it.
+//! A scheduled job is first made durable in its queue, and then marked as sent in the schedule. After a crash or an error between these
+//! steps, only its record keeps the wheel from sending it again. So the record is retained until the maintenance has written the mark.
 
 use super::Tracker;
+use super::maintenance::RETRY_DELAY;
 use super::relocation::location_in;
 use crate::cap::Cap;
 use crate::client_types::{OwnedRecord, ProducerRecord};
@@ -94,8 +95,30 @@ impl Tracker {
     }
 
     fn send_together(&self, jobs: &[EarlyJob]) -> Result<u64> {
-        let (schedule, mut retained) = (&self.context.schedule, Vec::new());
-        let marked = self.append_early(jobs, &mut retained).and_then(|()| {
+        let mut retained = Vec::new();
+        let appended = self.append_early(jobs, &mut retained);
+        self.mark_as_sent(retained, appended).inspect_err(|_| self.schedule_maintenance(RETRY_DELAY))
+    }
+
+    /// Writes the marks that a crash or an error has prevented. The queue could otherwise not free its log until those jobs are due.
+    pub(super) fn retry_marks(&self) -> Result<()> {
+        let mut locked = self.lock();
+        let now = locked.wall_time();
+        let early = locked.backlog().retained.iter().filter(|(id, _)| now < id.timestamp());
+        let mut retained = Vec::from_iter(early.filter_map(|(id, it)| Some((id.scheduled_id()?, Arc::clone(it)))));
+        retained.retain(|(id, _)| !self.context.schedule.may_have_started_sending(*id));
+        if retained.is_empty() || locked.check_index_is_complete().is_err() {
+            return Ok(());
+        }
+        drop(locked);
+        let synced = self.partitions()?.iter().try_for_each(|(_, log)| log.sync_to(log.log_end()?));
+        self.mark_as_sent(retained, synced).map(drop)
+    }
+
+    /// Durably marks jobs as sent if their records are `synced`, and returns their number. Those without a mark stay retained.
+    fn mark_as_sent(&self, retained: Vec<(ScheduledId, Arc<RetainedRecords>)>, synced: Result<()>) -> Result<u64> {
+        let schedule = &self.context.schedule;
+        let marked = synced.and_then(|()| {
             let marks = retained.iter().map(|(scheduled, _)| schedule.append_cancellation(*scheduled, true));
             let writes = marks.collect::<Result<Vec<_>>>()?;
             writes.iter().flatten().rev().try_for_each(PendingWrite::wait).map(|()| writes)
@@ -104,6 +127,7 @@ impl Tracker {
         for (index, (scheduled, records)) in retained.into_iter().enumerate() {
             let id = JobId::scheduled(self.tag(), scheduled);
             if marked.as_ref().is_ok_and(|writes| matches!(writes.get(index), Some(Some(_)))) {
+                locked.backlog().retained.remove(&id);
                 locked.on_marked_as_sent(id);
                 schedule.on_entry_obsolete(scheduled);
             } else if schedule.may_have_started_sending(scheduled) {

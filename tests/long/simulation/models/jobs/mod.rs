@@ -129,8 +129,6 @@ struct Job {
     wait: Duration,
     /// When the last call that may have ended its wait has returned.
     hurried: Option<Moment>,
-    /// Whether such a call has failed, perhaps after it had sent the job and before it had marked its entry.
-    may_be_unmarked: bool,
     /// The start and the end of the last such call that has succeeded.
     made_due: Option<Span>,
 }
@@ -265,11 +263,12 @@ impl Jobs {
         self.jobs[number].pushed
     }
 
-    /// Returns whether the queue may keep a job that was sent by a wrong clock or by a failed `run_now`, until the schedule reaches it again.
+    /// Returns whether the queue may keep a job that was sent by a wrong clock, until the schedule reaches it again.
     pub(crate) fn may_keep_finished_job(&self) -> bool {
         let (clock, now) = (&self.environment.clock, timestamp());
-        let may_be_sent = |job: &Job, due| job.may_be_unmarked || due <= clock.latest_since(job.pushed);
-        self.jobs.iter().any(|job| job.options.due.is_some_and(|due| now < due && may_be_sent(job, due)))
+        self.jobs
+            .iter()
+            .any(|job| job.options.due.is_some_and(|due| now < due && due <= clock.latest_since(job.pushed)))
     }
 
     /// Returns whether the jobs that a wrong clock has passed, and that are not due yet, may fill the index of the schedule.

@@ -32,7 +32,6 @@ impl Jobs {
         for (number, job) in self.jobs.iter_mut().enumerate() {
             let concerns = |only: &Option<usize>| only.is_none_or(|only| only == number);
             // A failed call can still take effect.
-            job.may_be_unmarked |= start.is_none() && concerns(&only);
             if let Some(start) = start.filter(|_| concerns(&only)) {
                 job.hurried = job.hurried.map(|at| if self.hurrying.iter().any(concerns) { at } else { now });
                 job.made_due = job.is_stored_before(start).then_some(Span { start, end: now }).or(job.made_due);
