@@ -193,7 +193,7 @@ fn partition_of(loss: &PossibleLoss) -> Option<(&str, i32)> {
     parse_partition_dir(loss.file.iter().next()?.to_str()?)
 }
 
-/// What is known about the past of a queue. Brokers and readers of the files both ask it whether a job exists.
+/// The losses and restores of a queue. Brokers and readers of the files both ask it whether a job exists.
 pub(super) struct QueueHistory<'a> {
     pub(super) queue: &'a str,
     pub(super) state: &'a QueueState,

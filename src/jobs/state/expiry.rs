@@ -18,7 +18,7 @@ use crate::types::{Offset, Timestamp};
 
 /// These limit the size of the queue's record. Beyond the first, jobs are remembered for longer, and beyond the second, forgotten early.
 const MARKED_RANGES_MAX: Cap<usize> = Cap::new(4096, 16);
-const FORGOTTEN_RANGES_MAX: Cap<usize> = Cap::new(16_384, 4);
+const FORGOTTEN_RANGES_MAX: Cap<usize> = Cap::new(16_384, 2);
 
 /// Nothing expires while the index is being built, so the maintenance looks again after this many milliseconds.
 const INDEX_CHECK_MS: u64 = 1000;
@@ -89,9 +89,12 @@ impl QueueState {
     /// Forgets the jobs in the schedule, of which some are about to be lost, and returns them. Their due times are too late for
     /// [`forget_before`](Self::forget_before).
     pub(in crate::jobs) fn forget_unsent_jobs(&mut self) -> Vec<JobId> {
-        let unsent: Vec<_> = self.moved_after(None).filter(|(_, at)| at.is_none()).map(|(id, _)| id).collect();
-        self.forget_scheduled(&unsent);
-        unsent
+        // Those that were sent are forgotten too. Until its record is synced, the schedule has the only durable copy of a job.
+        let mut ids: Vec<_> =
+            self.moved_after(None).map(|(id, _)| id).filter(|id| id.scheduled_id().is_some()).collect();
+        self.forget_scheduled(&ids);
+        ids.retain(|id| self.is_scheduled(*id));
+        ids
     }
 
     /// Makes these scheduled jobs count as done only with a stored outcome.

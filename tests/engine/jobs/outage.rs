@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use thalweg::ErrorKind;
 use thalweg::queue::{End, JobId, JobState, JobStatus, QueueConfig, ShareConsumerConfig, WaitReason};
-use thalweg::simulation::{Background, Fault, Survival};
+use thalweg::simulation::{Background, Fault, OperationKind, Survival};
+use thalweg::{ErrorKind, TopicConfig, TopicPartition};
 
 use super::world::{DAY, DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World, broker_config};
+
+const ENOSPC: i32 = 28;
 
 fn slow_retries() -> QueueConfig {
     QueueConfig::new().retry_backoff(HOUR)
@@ -259,6 +261,39 @@ fn power_cut_while_a_scheduled_job_is_run_now_neither_loses_nor_repeats_it() {
 }
 
 #[test]
+fn interrupted_run_now_keeps_no_finished_job_until_the_old_due_time() {
+    let check = |w: World, id, case: &str| {
+        w.q.run_now(id).unwrap();
+        assert_eq!(w.run_all().len(), 1, "{case}");
+        (0..3).for_each(|_| w.advance(DAY));
+        w.broker.enforce_retention().unwrap();
+        let log = w.broker.partition(&TopicPartition::new("q", 0)).unwrap();
+        assert_eq!(log.log_start().unwrap(), 1, "{case}");
+        let w = w.restart(Restart::PowerCut);
+        w.advance(7 * DAY);
+        assert_eq!(w.run_all().len(), 0, "{case}");
+    };
+    let config = || QueueConfig::new().topic(TopicConfig::new().retention(Some(Duration::ZERO)));
+    let w = World::with(config());
+    let (id, start) = (w.push_later("job", 7 * DAY), w.disk.operations());
+    w.q.run_now(id).unwrap();
+    for at in start..=w.disk.operations() {
+        check(w.after_cut(at, Survival::Nothing, Duration::ZERO), id, &format!("a power cut at {at}"));
+    }
+    for writes in 0.. {
+        let w = World::with(config());
+        let id = w.push_later("job", 7 * DAY);
+        w.disk.fail(Fault::of(OperationKind::Write).after(writes).errno(ENOSPC).for_ever());
+        if w.q.run_now(id).is_ok() {
+            return assert!(2 < writes);
+        }
+        w.advance(MINUTE);
+        w.disk.heal();
+        check(w, id, &format!("a full disk after {writes} writes"));
+    }
+}
+
+#[test]
 fn each_wait_has_its_reason() {
     let w = World::with(slow_retries().one_at_a_time_by_key());
     assert_eq!(w.why(), None);
@@ -352,6 +387,23 @@ fn large_purge_stores_no_outcomes_and_stays_purged() {
         assert_eq!((w.run_all(), w.status(kept)), (vec!["kept".to_owned()], DONE));
         assert!(ids.iter().all(|id| w.status(*id) == JobStatus::Unknown));
     }
+}
+
+#[test]
+fn large_purge_that_drops_the_only_durable_copy_of_a_job_does_not_make_it_done() {
+    let w = World::new();
+    let acks = Vec::from_iter((0..1001).map(|_| w.q.job("purged").delay(DAY).push()));
+    Background::of(&w.broker).flush();
+    acks.into_iter().for_each(|ack| _ = ack.wait().unwrap());
+    let id = w.push_later("sent", MINUTE);
+    (0..3).for_each(|_| w.advance(10 * SECOND));
+    w.disk.fail(Fault::of(OperationKind::Sync));
+    w.advance(30 * SECOND);
+    assert_eq!(w.status(id), JobStatus::Waiting);
+    assert!(w.q.purge().is_err(), "the sync of the job's record has failed");
+    let w = w.restart(Restart::PowerCut);
+    w.advance(2 * HOUR);
+    assert_eq!((w.run_all().len(), w.status(id)), (0, JobStatus::Unknown));
 }
 
 #[test]
