@@ -187,3 +187,32 @@ fn dead_letter_topic_creation_is_atomic_across_power_cuts() {
         assert!(reopened.topic("dlq.jobs").ok().is_none_or(|topic| *topic.config() == expected), "{at}, {survival:?}");
     }
 }
+
+/// A power cut can bring back the `.cleaned` name of the committed file itself, or that of an earlier replacement.
+///
+/// Defends D19.
+#[test]
+fn stale_cleaned_name_does_not_undo_committed_compaction() {
+    for (stale, source) in [(2, "2.log.swap"), (0, "0.log"), (1, "")] {
+        let store = TestDir::new();
+        let config = no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000);
+        let broker = SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, config).unwrap();
+        let producer = producer(&broker);
+        for key in ["a", "b", "c", "c", "d"] {
+            producer.send(ProducerRecord::new("t", &key.repeat(400)).key(key)).unwrap().wait().unwrap();
+        }
+        let file = |name: &str| store.file(&format!("{:019}{name}", 0));
+        let (first, old) = (fs::read(file("0.log")).unwrap(), fs::read(file("2.log")).unwrap());
+        assert_eq!(broker.compact_now().unwrap().records_removed, 1);
+        broker.close().unwrap();
+        fs::rename(file("2.log"), file("2.log.swap")).unwrap();
+        let batch_len = fs::read(file("2.log.swap")).unwrap().len();
+        fs::write(file("2.log"), &old[..2 * batch_len]).unwrap();
+        // Without a source, the file is a segment that has since been merged into the first one.
+        let content = fs::read(file(source)).unwrap_or_else(|_| first[batch_len..2 * batch_len].to_vec());
+        fs::write(file(&format!("{stale}.log.cleaned")), content).unwrap();
+        let keys: Vec<_> = all_values(&store.open()).iter().map(|value| value[0]).collect();
+        assert_eq!(keys, b"abcd", "{stale}.log.cleaned");
+    }
+}

@@ -5,7 +5,7 @@
 //!
 //! | file | meaning | action |
 //! |---|---|---|
-//! | `.swap` | a finished replacement | replaces the segments that it covers, if some of them are already deleted or no `.cleaned` precedes it; deleted if the segments are newer |
+//! | `.swap` | a finished replacement | replaces the segments that it covers, if some of them are already deleted or no uncommitted `.cleaned` precedes it; deleted if the segments are newer |
 //! | `.cleaned` | a replacement that was being written | deleted |
 //! | `.deleted` | a segment that Kafka removed from the log | deleted |
 //! | `thalweg-segment.tmp`, `thalweg-inherited.tmp` | a copy of a segment that was being written | deleted |

@@ -32,8 +32,8 @@ pub(crate) struct SwapRecoveryPlan {
     /// The files left by an interrupted segment replacement that must not be deleted, because they hold records that no
     /// segment has. Each file name is paired with the first such offset.
     pub(crate) files_with_unique_records: Vec<(String, Offset)>,
-    /// The smallest base offset of any `.cleaned` file. A `.swap` file at or above it may belong to a replacement that
-    /// was still being written, so its name does not prove that it replaces the old segments.
+    /// The smallest base offset of any `.cleaned` file that is not stale. A `.swap` file at or above it may belong to a
+    /// replacement that was still being written, so its name does not prove that it replaces the old segments.
     pub(super) first_uncommitted_swap_offset: Offset,
 }
 
@@ -55,10 +55,9 @@ impl SwapRecoveryPlan {
         let gaps_below = checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below);
         superseded.extend(find_superseded_segments(disk, dir, &bases, gaps_below)?);
         bases.retain(|base| !superseded.contains(base));
-        let cleaned = names.iter().filter_map(|name| parse_base_offset(name.strip_suffix(CLEANED_SUFFIX)?));
         let plan = SwapRecoveryPlan {
             superseded_base_offsets: superseded,
-            first_uncommitted_swap_offset: cleaned.min().unwrap_or(Offset::MAX),
+            first_uncommitted_swap_offset: Offset::MAX,
             ..Self::default()
         };
         let mut planner = SwapRecoveryPlanner {
@@ -69,6 +68,7 @@ impl SwapRecoveryPlan {
             scanned_segments: SortedMap::new(),
             plan,
         };
+        planner.find_first_uncommitted_swap_offset(names)?;
         planner.choose_swap_files_to_install(names)?;
         planner.find_files_with_unique_records(names)?;
         Ok(planner.plan)
@@ -108,6 +108,33 @@ impl SwapRecoveryPlanner<'_> {
 
     fn durable_end_offset(&self) -> Offset {
         self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point)
+    }
+
+    fn find_first_uncommitted_swap_offset(&mut self, names: &[String]) -> io::Result<()> {
+        let has_own_swap_file = self.checkpoint.is_some() && names.iter().any(|name| name.ends_with(SWAP_SUFFIX));
+        for stem in names.iter().filter_map(|name| name.strip_suffix(CLEANED_SUFFIX)) {
+            if let Some(base) = parse_base_offset(stem).filter(|base| *base < self.plan.first_uncommitted_swap_offset)
+                && !(has_own_swap_file && self.is_stale_cleaned_file(stem, names)?)
+            {
+                self.plan.first_uncommitted_swap_offset = base;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether `<stem>.cleaned` cannot be the first file of an uncommitted replacement: no segment starts at its base
+    /// offset, or its batches also exist under a later name. A power cut can bring back such a name after the commit.
+    fn is_stale_cleaned_file(&self, stem: &str, names: &[String]) -> io::Result<bool> {
+        let Some(base) = SegmentFile::Log.parse_base_offset(stem) else { return Ok(false) };
+        if !self.segment_base_offsets.contains(&base) {
+            return Ok(true);
+        }
+        let scan = |name: &str| {
+            let file = SegmentFileScan::read(self.disk, &self.dir.join(name), base, 0)?;
+            io::Result::Ok((file.valid_end, file.record_count))
+        };
+        let (cleaned, swap) = (scan(&format!("{stem}{CLEANED_SUFFIX}"))?, format!("{stem}{SWAP_SUFFIX}"));
+        Ok(names.contains(&swap) && scan(&swap)? == cleaned || scan(stem)? == cleaned)
     }
 
     fn choose_swap_files_to_install(&mut self, names: &[String]) -> io::Result<()> {
