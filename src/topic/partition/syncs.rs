@@ -186,14 +186,12 @@ impl Partition {
     /// `requested`.
     pub(crate) fn durability_reached(&self, offset: Offset, requested: Durability) -> Result<Durability> {
         let log = self.log()?;
-        if log.durable_offset() >= offset {
-            return Ok(Durability::Fsync);
-        }
-        // The records are not synced yet. If the topic's durability is now `Fsync`, it was raised after these records
-        // were appended, so it says nothing about them.
-        Ok(match log.config().get_durability() {
+        let if_unsynced = match log.config().get_durability() {
             Durability::Interval => Durability::Interval,
+            // Visible records are unsynced only if the durability was raised after their append, which requests a sync.
+            Durability::Fsync if offset <= log.high_watermark() => Durability::Interval,
             Durability::Os | Durability::Fsync => requested.min(Durability::Interval),
-        })
+        };
+        Ok(if offset <= log.durable_offset() { Durability::Fsync } else { if_unsynced })
     }
 }

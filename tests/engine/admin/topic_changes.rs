@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::{
     AutoOffsetReset, ConsumerConfig, Durability, Error, ErrorKind, OffsetAndMetadata, ProducerConfig, ProducerRecord,
     Result, TimestampType, TopicPartition,
@@ -10,7 +11,7 @@ use thalweg::{
 
 use crate::support::{
     TestDir, all_values, consumer, eventually, is_unknown_topic, no_fsync, poll_values, producer, send_each,
-    skip_without_mmap, tp,
+    skip_without_mmap, tp, with_schedules,
 };
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -368,4 +369,22 @@ fn compressed_batch_stays_readable_after_max_message_bytes_is_lowered() {
     broker.close().unwrap();
     let verification = thalweg::verify(store.dir.path()).unwrap();
     assert!(verification.findings.is_empty(), "{verification}");
+}
+
+/// Defends D5.
+#[test]
+fn ack_reports_at_least_the_old_durability_while_it_is_raised() {
+    with_schedules(20, || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().durability(Durability::Interval));
+        let producer = producer(&broker);
+        let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+        ack.wait_timeout(LONG).unwrap();
+        thread::scope(|scope| {
+            let change = scope.spawn(|| broker.alter_topic("t", no_fsync().durability(Durability::Fsync)).unwrap());
+            while !change.is_finished() {
+                assert_ne!(ack.try_wait().map(|result| result.unwrap().durability), Some(Durability::Os));
+            }
+        });
+    });
 }
