@@ -289,8 +289,8 @@ impl Log {
     }
 
     /// Returns whether no segment has been added, removed or replaced since `view` was loaded.
-    fn is_segment_list_current(&self, view: &Arc<SegmentList>) -> bool {
-        Arc::ptr_eq(&self.view.load(), view)
+    fn is_segment_list_current(&self, view: &SegmentList) -> bool {
+        std::ptr::eq(Arc::as_ptr(&self.view.load()), view)
     }
 
     fn fetch_from_segment_list(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
@@ -366,8 +366,9 @@ impl Log {
             };
             if let Err(failure) = whole {
                 // Return the batches that were read before the error. The next fetch starts at the unreadable batch,
-                // and reports the error.
-                if fetched.slices.is_empty() {
+                // and reports the error. If the segment may have been deleted or replaced instead, the caller retries.
+                let is_outdated = matches!(failure, SegmentReadError::Io(_)) && !self.is_segment_list_current(view);
+                if fetched.slices.is_empty() || is_outdated {
                     return Err(self.read_error(segment, fetched.fetch_offset, failure));
                 }
                 if let SegmentReadError::Corrupt(from, ..) = failure {

@@ -16,6 +16,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
+use crate::support::{TestDir, no_fsync, send_each, with_schedules};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -400,4 +401,23 @@ fn process_exits_cleanly_while_segments_are_being_unmapped() {
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(17), "{output:?}");
     }
+}
+
+#[test]
+fn fetch_does_not_stop_at_a_segment_that_is_deleted_meanwhile() {
+    with_schedules(30, || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
+        send_each(&broker, [[0; 600]; 12]);
+        let partition = broker.partition(&tp(0)).unwrap();
+        thalweg::scheduler::thread::scope(|scope| {
+            let deletion = scope.spawn(|| (1..12).for_each(|start| _ = partition.delete_records(start).unwrap()));
+            while !deletion.is_finished() {
+                match partition.fetch(partition.log_start().unwrap(), &FetchOptions::new()) {
+                    Ok(fetched) => assert_eq!(fetched.next_offset(), 12),
+                    Err(error) => assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }), "{error}"),
+                }
+            }
+        });
+    });
 }
