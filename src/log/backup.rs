@@ -133,7 +133,7 @@ pub(crate) fn write_backup_file(disk: &dyn Disk, path: &Path, content: &[u8]) ->
 }
 
 /// Copies a file into a backup and syncs it. Returns `false` if it does not exist. The caller must sync the directory.
-pub(crate) fn copy_backup_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
+fn copy_backup_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
     if !copy_file(disk, from, to)? {
         return Ok(false);
     }

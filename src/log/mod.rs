@@ -63,7 +63,7 @@ mod tests;
 mod view;
 mod writer;
 
-pub(crate) use backup::{copy_backup_file, write_backup_file};
+pub(crate) use backup::write_backup_file;
 pub(crate) use clean::{
     CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle,
     SpaceReclaimUrgency, UnfinishedJobOffsets,

@@ -10,9 +10,9 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::entries::{BACKUP_MARKER, META_PROPERTIES, RESTORES_FILE, copied_files, parse_partition_dir};
 use crate::error::{Error, Result};
-use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, copy_backup_file, write_backup_file};
+use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, write_backup_file};
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenFiles, SyncPoint, if_exists};
+use crate::sys::{Disk, OpenFiles, SyncPoint, if_exists, read_up_to};
 use crate::topic::{
     BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, JournalReplay,
     TRANSACTION_STATE_TOPIC, Topics,
@@ -37,9 +37,10 @@ pub(in crate::broker) fn write_backup(
     })?;
     for name in copied_files() {
         let (from, to) = (directory.path.join(name), target.join(name));
-        let exists = copy_backup_file(disk, &from, &to).map_err(|error| Error::io("copy", &to, error))?;
-        if !exists && name == META_PROPERTIES {
-            return Err(Error::io("copy", &from, io::ErrorKind::NotFound.into()));
+        match read_up_to(disk, &from, u64::MAX) {
+            Ok(content) => write_backup_file(disk, &to, &content).map_err(|error| Error::io("copy", &to, error))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && name != META_PROPERTIES => {}
+            Err(error) => return Err(Error::io("copy", &from, error)),
         }
     }
     verify_logs(disk, target, &directory.path)?;

@@ -72,14 +72,7 @@ impl<'a> BackupTarget<'a> {
         target.check_outside_data_directory()?;
         target.state = match target.entries(&target.path) {
             Ok(names) if names.is_empty() => TargetState::Empty,
-            Ok(names)
-                if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER)
-                    && names
-                        .iter()
-                        .all(|name| name == INCOMPLETE_BACKUP_MARKER || is_of_backup(disk, &target.path, name)) =>
-            {
-                TargetState::Incomplete
-            }
+            Ok(names) if is_incomplete_backup(disk, &target.path, &names)? => TargetState::Incomplete,
             Ok(_) => {
                 let reason = "directory not empty; use a new directory, or remove its files, including hidden ones";
                 return Err(target.io_error(io::Error::new(io::ErrorKind::DirectoryNotEmpty, reason)));
@@ -267,12 +260,23 @@ pub(super) fn staging_name(prefix: &str) -> String {
     format!("{prefix}.{}{INCOMPLETE_BACKUP_SUFFIX}", random_uuid().simple())
 }
 
-/// Returns whether a backup can have written the entry `name` of `dir`. A name such as `photos-2026` also fits a partition, so the
-/// content decides there.
-fn is_of_backup(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
-    let are_all_known = |names: Vec<String>| names.iter().all(|name| EntryKind::find(PARTITION, name).is_some());
-    is_backup_entry(name)
-        && (parse_partition_dir(name).is_none() || disk.names(&dir.join(name)).is_ok_and(are_all_known))
+/// Returns whether the entries `names` of `dir` are the marker and what a backup can have written. A name such as `photos-2026` also
+/// fits a partition, so the content decides there.
+fn is_incomplete_backup(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<bool> {
+    let is_marker = |name: &String| name == INCOMPLETE_BACKUP_MARKER;
+    if !names.iter().any(is_marker) || !names.iter().all(|name| is_marker(name) || is_backup_entry(name)) {
+        return Ok(false);
+    }
+    for path in names.iter().filter(|name| parse_partition_dir(name).is_some()).map(|name| dir.join(name)) {
+        match disk.names(&path) {
+            Ok(files) if files.iter().all(|name| EntryKind::find(PARTITION, name).is_some()) => {}
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::NotFound) => {
+                return Err(Error::io("list the directory", &path, error));
+            }
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 /// Removes what a backup has written into `dir`, except for the marker.

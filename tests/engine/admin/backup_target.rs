@@ -7,7 +7,7 @@ use thalweg::admin::verify_live;
 use thalweg::simulation::{Cut, Fault, OperationKind, Survival};
 use thalweg::{ErrorKind, RepairOptions, Severity, repair, verify};
 
-use crate::support::{SimulatedBroker, all_values, no_fsync, open, open_read_only, send_each};
+use crate::support::{SimulatedBroker, TestDir, all_values, no_fsync, open, open_read_only, send_each};
 
 fn with_records() -> SimulatedBroker {
     let world = SimulatedBroker::with_topic(1, no_fsync().internal_segment_bytes(256));
@@ -161,4 +161,24 @@ mod unix {
         broker.checkpoint(dir.path().join("new")).unwrap();
         assert_eq!(fs::metadata(dir.path().join("new")).unwrap().mode() & 0o777, 0o700);
     }
+}
+
+#[cfg(unix)]
+#[test]
+fn unreadable_partition_of_incomplete_backup_is_reported() {
+    let (world, target) = (with_records(), tempfile::tempdir().unwrap());
+    let partition = target.path().join("t-0");
+    fs::write(target.path().join("thalweg.incomplete"), "").unwrap();
+    std::os::unix::fs::symlink(&partition, &partition).unwrap();
+    assert_eq!(world.broker.checkpoint(target.path()).unwrap_err().file(), Some(&*partition));
+}
+
+#[test]
+fn backup_names_the_source_file_that_it_cannot_read() {
+    let (store, target) = (TestDir::new(), tempfile::tempdir().unwrap());
+    let (broker, source) = (store.open(), store.dir.path().join("meta.properties"));
+    fs::remove_file(&source).unwrap();
+    fs::create_dir(&source).unwrap();
+    let error = broker.checkpoint(target.path()).unwrap_err();
+    assert_eq!(error.file().and_then(|file| file.canonicalize().ok()), source.canonicalize().ok(), "{error}");
 }
