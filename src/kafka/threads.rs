@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::wait::{Deadlines, Timer};
+use crate::wait::{Deadlines, Timer, contain_panic};
 
 /// Timeout of each poll on a polling thread, and the longest backoff between retries.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,12 +22,12 @@ pub(super) struct WorkerThread(mpsc::Sender<QueuedTask>);
 impl WorkerThread {
     pub(super) fn start(name: &str) -> Result<Self> {
         let (queue, tasks) = mpsc::channel::<QueuedTask>();
-        spawn(name, move || tasks.into_iter().for_each(|task| task()))?;
+        spawn(name, move || tasks.into_iter().for_each(contain_panic))?;
         Ok(WorkerThread(queue))
     }
 
     pub(super) fn submit(&self, work: impl FnOnce() + Send + 'static) {
-        let _ = self.0.send(Box::new(work)); // fails only if an earlier task has panicked
+        let _ = self.0.send(Box::new(work)); // the thread outlives this handle, even if a task panics
     }
 }
 
