@@ -6,8 +6,7 @@ use std::time::Duration;
 use crate::cap::Cap;
 use crate::clock::{Clock, SystemClock};
 use crate::replica::format::PACK_BYTES_MAX;
-use crate::replica::threads::spawn;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, thread};
 use crate::wait::Waiter;
 
 /// The range of the size of packs, and the size with which each process starts. Readers accept the format's limit in any case.
@@ -128,7 +127,7 @@ pub(super) fn repeat_if_unanswered<T: Send + 'static>(
                 answers.0.lock().push(result);
                 answers.1.wake();
             };
-            match spawn("thalweg-request", run) {
+            match thread::spawn_named("thalweg-request", run) {
                 Ok(_) => (copies, patience) = (copies + 1, if copies == 0 { patience } else { 2 * patience }),
                 Err(error) if copies == 0 => break Err(error),
                 Err(_) => {}

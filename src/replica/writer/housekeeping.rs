@@ -17,9 +17,8 @@ use crate::collections::{SharedSort, SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::format::{Epoch, HEADER_LEN, INCREMENTS_MAX, Kind, ObjectId, ObjectRef};
 use crate::replica::knowledge::{Knowledge, Move, Note};
-use crate::replica::threads::spawn;
 use crate::sync::Arc;
-use crate::sync::thread::JoinHandle;
+use crate::sync::thread::{self, JoinHandle};
 use crate::sys::map_in_parallel;
 use crate::wait::{Completion, OneShot};
 
@@ -101,7 +100,7 @@ impl<T: Clone + Send + 'static> Job<T> {
             run();
             return Job { result, thread: None };
         }
-        let thread = spawn(name, run)
+        let thread = thread::spawn_named(name, run)
             .inspect_err(|error| result.complete(Err(Error::illegal_state(format!("cannot start {name}: {error}")))));
         Job { result, thread: thread.ok() }
     }

@@ -21,11 +21,10 @@ use std::time::Duration;
 use self::shared::Shared;
 use self::worker::Worker;
 use super::store::Objects;
-use super::threads::spawn;
 use super::{ReplicaFailure, failure_of, replica_error};
 use crate::broker::{BackgroundMode, Broker, Engine, ReplicaHook, ReplicaStats};
 use crate::error::{Error, ErrorKind, Result};
-use crate::sync::thread::JoinHandle;
+use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, OneShot};
 
@@ -57,7 +56,7 @@ pub(super) fn start_writer(engine: &Engine, objects: Objects, mode: BackgroundMo
     let runner = if shared.has_threads {
         let exit = Arc::<OneShot<()>>::default();
         let has_exited = Arc::clone(&exit);
-        let handle = spawn("thalweg-replica", move || {
+        let handle = thread::spawn_named("thalweg-replica", move || {
             worker.run();
             has_exited.complete(());
         })?;
