@@ -287,6 +287,11 @@ impl QueueState {
         self.on_sent(id, location);
     }
 
+    /// Returns whether a job is not due, and was forgotten for an early send. Any other would count as done if its record were lost.
+    pub(in crate::jobs) fn may_mark_as_sent(&self, id: JobId) -> bool {
+        self.wall_time() < id.timestamp() && self.record.forgotten.contains(id.position())
+    }
+
     /// Reports that the schedule is not going to send a job that was sent early.
     pub(in crate::jobs) fn on_marked_as_sent(&mut self, id: JobId) {
         self.index.as_mut().map(|index| index.repeated.remove(&id));

@@ -103,9 +103,9 @@ impl Tracker {
     /// Writes the marks that a crash or an error has prevented. The queue could otherwise not free its log until those jobs are due.
     pub(super) fn retry_marks(&self) -> Result<()> {
         let mut locked = self.lock();
-        let now = locked.wall_time();
-        let early = locked.backlog().retained.iter().filter(|(id, _)| now < id.timestamp());
-        let mut retained = Vec::from_iter(early.filter_map(|(id, it)| Some((id.scheduled_id()?, Arc::clone(it)))));
+        let retained = Vec::from_iter(locked.backlog().retained.iter().map(|(id, it)| (*id, Arc::clone(it))));
+        let early = retained.into_iter().filter(|(id, _)| locked.may_mark_as_sent(*id));
+        let mut retained = Vec::from_iter(early.filter_map(|(id, records)| Some((id.scheduled_id()?, records))));
         retained.retain(|(id, _)| !self.context.schedule.may_have_started_sending(*id));
         if retained.is_empty() || locked.check_index_is_complete().is_err() {
             return Ok(());
@@ -118,15 +118,15 @@ impl Tracker {
     /// Durably marks jobs as sent if their records are `synced`, and returns their number. Those without a mark stay retained.
     fn mark_as_sent(&self, retained: Vec<(ScheduledId, Arc<RetainedRecords>)>, synced: Result<()>) -> Result<u64> {
         let schedule = &self.context.schedule;
-        let marked = synced.and_then(|()| {
-            let marks = retained.iter().map(|(scheduled, _)| schedule.append_cancellation(*scheduled, true));
-            let writes = marks.collect::<Result<Vec<_>>>()?;
-            writes.iter().flatten().rev().try_for_each(PendingWrite::wait).map(|()| writes)
-        });
+        // Each job has its own result, or a failed slot would make every retry repeat the marks in the other slots.
+        let append = |id| synced.clone().and_then(|()| schedule.append_cancellation(id, true));
+        let writes = Vec::from_iter(retained.iter().map(|(id, _)| append(*id)));
+        let wait = |write: Result<Option<PendingWrite>>| write?.map_or(Ok(false), |it| it.wait().map(|()| true));
+        let marked = Vec::from_iter(writes.into_iter().rev().map(wait));
         let (count, mut locked) = (retained.len() as u64, self.lock());
-        for (index, (scheduled, records)) in retained.into_iter().enumerate() {
+        for ((scheduled, records), is_marked) in retained.into_iter().rev().zip(&marked) {
             let id = JobId::scheduled(self.tag(), scheduled);
-            if marked.as_ref().is_ok_and(|writes| matches!(writes.get(index), Some(Some(_)))) {
+            if matches!(is_marked, Ok(true)) {
                 locked.backlog().retained.remove(&id);
                 locked.on_marked_as_sent(id);
                 schedule.on_entry_obsolete(scheduled);
@@ -136,7 +136,7 @@ impl Tracker {
                 locked.backlog().retained.insert(id, records);
             }
         }
-        marked.map(|_| count)
+        marked.into_iter().find_map(Result::err).map_or(synced, Err).map(|()| count)
     }
 
     /// Durably appends those `jobs` that the wheel has not started to send, and adds them to `retained`.
