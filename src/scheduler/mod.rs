@@ -105,6 +105,11 @@ pub fn random() -> u64 {
     with_state(state::State::random)
 }
 
+/// Returns whether any thread of this simulation has [reached](reach) a rare path.
+pub fn has_reached(path: &str) -> bool {
+    with_state(|state| state.has_reached(path))
+}
+
 /// Counts that the calling thread has reached a rare path, if it is simulated.
 pub fn reach(path: &'static str) {
     if is_active() {

@@ -177,6 +177,10 @@ impl State {
         *self.reached.entry(path).or_default() += 1;
     }
 
+    pub(super) fn has_reached(&self, path: &str) -> bool {
+        self.reached.contains_key(path)
+    }
+
     pub(super) fn random(&mut self) -> u64 {
         self.random.next()
     }

@@ -47,6 +47,7 @@ const RARE_PATHS: &[&str] = &[
     "a job is cancelled during a redrive",
     "a running job is cancelled",
     "a job starts early on request",
+    "forgotten ranges are merged",
     "a handler overruns",
     "an async handler is dropped",
     "a push is a duplicate",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thalweg::queue::{DeadLetter, JobId, JobStatus};
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{has_reached, reach};
 
 use super::recurring::RECURRENCE_MS;
 use super::{Ending, FREE_SLACK, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
@@ -279,7 +279,10 @@ impl Jobs {
             };
             let is_in_gap = self.jobs[number + 1..].iter().any(is_forgotten)
                 || job.options.due.is_some() && self.jobs.iter().enumerate().any(is_later_and_early);
-            assert!(may_have_ended && !has_result && is_in_gap && self.environment.plan.may_lower_caps(), "{symptom}");
+            assert!(
+                may_have_ended && !has_result && is_in_gap && has_reached("forgotten ranges are merged"),
+                "{symptom}"
+            );
             KnownFault::ScatteredJobsAreForgottenEarly.report(symptom);
         }
     }
