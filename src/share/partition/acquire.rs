@@ -235,6 +235,7 @@ impl SharePartition {
             }
             if needs_permit {
                 self.group.release_poison_delivery_permit();
+                self.wake_members_soon(&mut self.state.lock()); // other groups may have seen their pause
             }
         }
     }
