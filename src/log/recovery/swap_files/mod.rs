@@ -152,11 +152,13 @@ pub(in crate::log) fn roll_back_segment_replacement(context: &LogContext) -> io:
     let swapped = names.iter().filter_map(|name| Some((name, name.strip_suffix(SWAP_SUFFIX)?)));
     if let Some((name, stem)) = swapped.min() {
         disk.rename(&dir.join(name), &dir.join(format!("{stem}{CLEANED_SUFFIX}")))?;
+    }
+    disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
+    let others = Vec::from_iter(names.iter().filter(|name| name.ends_with(SWAP_SUFFIX)).skip(1));
+    for name in others.into_iter().rev() {
+        disk.remove_file(&dir.join(name))?; // from the end, as in `plan_cleanup_steps`
         disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
     }
-    let others = names.iter().filter(|name| name.ends_with(SWAP_SUFFIX)).skip(1);
-    others.clone().try_for_each(|name| disk.remove_file(&dir.join(name)))?;
-    disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
     let written = disk.names(dir)?.into_iter().filter(|name| name.ends_with(CLEANED_SUFFIX));
     written.rev().try_for_each(|name| disk.remove_file(&dir.join(name)))
 }
@@ -211,9 +213,11 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
         if has_log { plan.installs_swap_file_at(*base) } else { *base < plan.first_uncommitted_swap_offset }
     };
     let (installed, mut rejected): (Vec<_>, Vec<_>) = ending_in(SWAP_SUFFIX).partition(is_installed);
-    rejected.shared_sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
-    steps.extend(rejected.into_iter().map(remove));
+    rejected.shared_sort_by_key(|(base, name)| (name.ends_with(".log.swap"), -base)); // so that no index is left without its `.log.swap`
+    // A `.cleaned` file that equals its segment blocks no `.swap` file. So remove those from the end: a later one must not be
+    // installed without the earlier ones, because it can lack the tombstones for their old values.
     steps.push(SwapCleanupStep::Sync);
+    steps.extend(rejected.into_iter().flat_map(|file| [remove(file), SwapCleanupStep::Sync]));
     // Delete the `.cleaned` file with the smallest base offset last. As long as it exists, recovery knows that the
     // `.swap` files after it belong to an unfinished replacement.
     steps.extend(ending_in(CLEANED_SUFFIX).rev().map(remove));
