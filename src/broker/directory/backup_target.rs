@@ -268,21 +268,27 @@ fn is_incomplete_backup(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result
         return Ok(false);
     }
     for path in names.iter().filter(|name| parse_partition_dir(name).is_some()).map(|name| dir.join(name)) {
-        match disk.names(&path) {
-            Ok(files) if files.iter().all(|name| EntryKind::find(PARTITION, name).is_some()) => {}
-            Err(error) if !matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::NotFound) => {
-                return Err(Error::io("list the directory", &path, error));
-            }
-            _ => return Ok(false),
+        if !has_only_partition_files(disk, &path).map_err(|error| Error::io("list the directory", &path, error))? {
+            return Ok(false);
         }
     }
     Ok(true)
+}
+
+fn has_only_partition_files(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+    match disk.names(path) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::NotFound) => Ok(false),
+        files => Ok(files?.iter().all(|name| EntryKind::find(PARTITION, name).is_some())),
+    }
 }
 
 /// Removes what a backup has written into `dir`, except for the marker.
 pub(super) fn remove_backup_entries(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.list(dir)?.iter().filter(|entry| is_backup_entry(&entry.name)).try_for_each(|entry| {
         let path = dir.join(&entry.name);
+        if parse_partition_dir(&entry.name).is_some() && !has_only_partition_files(disk, &path)? {
+            return Ok(()); // somebody has put it there since the target was checked
+        }
         if entry.is_dir && !path.is_symlink() { disk.remove_dir(&path) } else { disk.remove_file(&path) }
     })
 }
@@ -338,6 +344,8 @@ mod tests {
             std::fs::write(&file, "mine").unwrap();
             std::fs::write(target.path().join(INCOMPLETE_BACKUP_MARKER), "").unwrap();
             assert_eq!((broker.backup(target.path()).is_err(), file.exists()), (is_foreign, is_foreign), "{name}");
+            remove_backup_entries(&FaultyDisk::default(), target.path()).unwrap();
+            assert_eq!(file.exists(), is_foreign, "{name} after the cleanup of a failed backup");
         }
     }
 
