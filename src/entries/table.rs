@@ -137,11 +137,11 @@ entry_kinds! {
         ///
         /// If lost: The directory can claim only an empty replica, until a takeover.
         REPLICA_WRITER_FILE = ["thalweg.replica"]: replica, Checksummed, Regular, Incidental;
-        /// What that writer knows of the replica.
+        /// That writer's cached state of the replica.
         ///
         /// If lost: A start reads the store instead.
         REPLICA_STATE_FILE = ["thalweg.replica.state"]: replica, Opaque, Regular, Incidental;
-        /// What an interrupted sweep of the replica has read.
+        /// The progress of an interrupted sweep of the replica.
         ///
         /// If lost: The sweep repeats its requests.
         REPLICA_SWEEP_FILE = ["thalweg.replica.sweep"]: replica, Opaque, Regular, Omitted;

@@ -23,7 +23,7 @@ impl Backup {
         let (copied, loss) = common.change(|broker| {
             let has_lost_more = possible_losses(&common.dir).is_ok_and(|losses| known_losses < losses.len());
             let loss = has_lost_more.then(|| broker.recovery_report()).transpose()?.map(|recovery| {
-                format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
+                format!("the backup is incomplete, because recovery found a possible loss when it opened the directory: {recovery}")
             });
             let copied = broker.checkpoint(&self.target).map_err(|error| match error.clone().into() {
                 CommandError::BrokenPipe => CommandError::Failed(error.to_string()), // which would exit with 0

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::partition::PartitionRepair;
 use super::topic_file::{give_up_missing_topic, rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
+use crate::check::verify::directory::MISSING_TOPIC_FILE_MESSAGE;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::{SharedSort, SortedSet};
 use crate::entries::{
@@ -18,7 +19,7 @@ use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RealDisk, SyncPoint};
-use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid};
+use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid, read_topic_file_copy};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -234,6 +235,10 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
     let with_file: SortedSet<_> =
         directory.entries.iter().filter_map(|it| topic_name_from_file_name(&it.name)).collect();
     for topic in SortedSet::from_iter(partitions.iter().map(TopicPartition::topic)).difference(&with_file) {
+        if read_topic_file_copy(&*directory.disk, &directory.path, topic).is_some() {
+            // The copy can be outdated, and an old retention could delete records, so the operator decides.
+            context.record_unrepaired(None, &directory.path.join(topic_file_name(topic)), MISSING_TOPIC_FILE_MESSAGE);
+        }
         report_missing_partitions(&mut context, topic, &partitions, &deferred);
     }
     for missing in ExpectedTopic::missing_from(&directory.entries) {

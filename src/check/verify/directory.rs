@@ -23,6 +23,9 @@ use crate::topic::{
 };
 use crate::types::TopicPartition;
 
+pub(in crate::check) const MISSING_TOPIC_FILE_MESSAGE: &str = "the topic file with the topic's settings is missing; restore it from the \
+    file thalweg-topic.copy in the topic's first partition directory";
+
 /// Checks all files of a closed data directory. It verifies the checksum and records of every batch and the order of
 /// offsets, and compares indexes, checkpoints and metadata files with the log.
 ///
@@ -281,14 +284,12 @@ impl<'a> DirectoryCheck<'a> {
             return;
         }
         if let Some(copy) = read_topic_file_copy(&**self.disk, self.path, topic) {
-            let what = "the topic file with the topic's settings is missing; restore it from the file thalweg-topic.copy \
-                 in the topic's first partition directory";
-            self.report(Severity::Error, &topic_file_name(topic), what);
+            self.report(Severity::Error, &topic_file_name(topic), MISSING_TOPIC_FILE_MESSAGE);
             self.check_partition_numbers(topic, &copy, &mut existing);
             return self.check_topic(topic, None, &existing);
         }
         // An internal topic creates its partitions on first use.
-        let severity = if is_internal(topic) || is_unused { Severity::Warning } else { Severity::Error };
+        let severity = if is_internal(topic) { Severity::Warning } else { Severity::Error };
         for number in (0..existing.last().copied().unwrap_or(0)).take(existing.len() + 100) {
             if existing.binary_search(&number).is_err() {
                 let what = "the partition directory is missing, but higher-numbered partitions of the topic exist; \

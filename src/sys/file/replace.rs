@@ -16,8 +16,14 @@ use crate::types::resize_with_zeros;
 /// After a power cut, an earlier temporary name can reappear as a second hard link to the file that it was renamed to.
 /// Truncating through that name would destroy the renamed file, so the name is unlinked first.
 pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-    if if_exists(disk.entry(path))?.is_some_and(|entry| !entry.is_dir && entry.names > 1) {
-        disk.remove_file(path)?;
+    match if_exists(disk.entry(path))? {
+        Some(entry) if entry.is_dir => {
+            // The caller's error names only the file that it replaces.
+            let reason = format!("the temporary file {} is a directory: remove it", path.display());
+            return Err(io::Error::new(io::ErrorKind::IsADirectory, reason));
+        }
+        Some(entry) if entry.names > 1 => disk.remove_file(path)?,
+        _ => {}
     }
     disk.open(path, OpenMode::Create)
 }

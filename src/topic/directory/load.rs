@@ -11,7 +11,7 @@ use super::report::RecoveryReport;
 use super::topic_file::{
     TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
 };
-use super::topic_file_copy::read_topic_file_copy;
+use super::topic_file_copy::{read_newer_topic_file_copy, read_topic_file_copy};
 use crate::collections::{HashMap, SortedSet};
 use crate::config::TopicConfig;
 use crate::entries::{
@@ -92,7 +92,7 @@ impl<'a> TopicLoader<'a> {
             let Some(name) = topic_name_from_file_name(&entry.name) else { continue };
             let existing = directories.remove(name).unwrap_or_default();
             let opened = loader
-                .read_and_repair_topic_file(name)
+                .read_and_repair_topic_file(name, &existing)
                 .and_then(|file| loader.open_from_topic_file(name, file, &existing));
             loader.record_result(name, opened);
         }
@@ -198,9 +198,9 @@ impl<'a> TopicLoader<'a> {
         Ok(())
     }
 
-    /// Reads a topic file. If the file is corrupt, it is restored from its redundant copy. Otherwise the copy is
+    /// Reads a topic file. If the file is corrupt or outdated, it is restored from its redundant copy. Otherwise the copy is
     /// brought up to date, since a power cut can lose it and older releases do not update it.
-    fn read_and_repair_topic_file(&mut self, name: &str) -> Result<TopicFile> {
+    fn read_and_repair_topic_file(&mut self, name: &str, existing: &[i32]) -> Result<TopicFile> {
         let (mut file, mut damaged) = self.layout.read_topic_file(name)?;
         if damaged.is_none()
             && let Some(own) = self.layout.topic_file_copy_with_conflicting_id(name, &file)
@@ -208,6 +208,12 @@ impl<'a> TopicLoader<'a> {
             let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
             file = own;
+        } else if let Some(newer) =
+            read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing)
+        {
+            let what = "the topic file lacked partitions that have records, so it was restored from its redundant copy";
+            damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
+            file = newer;
         }
         if let Some(damaged) = damaged {
             self.report.damaged_files.push(damaged);
@@ -422,19 +428,18 @@ impl<'a> TopicLoader<'a> {
         Ok(None)
     }
 
-    /// Records a loss if the topic had more partitions than `file` has inferred. The import overwrites the only evidence of them.
-    fn record_missing_last_partitions(&self, name: &str, file: &TopicFile) -> Result<()> {
+    /// Records a loss for each former partition that the inferred `file` lacks. The import overwrites the only evidence of them.
+    fn record_missing_partitions(&self, name: &str, file: &TopicFile) -> Result<()> {
         let DirectoryLayout { disk, dir, disk_space_reserve: reserve, clock, .. } = self.layout;
         let copy = read_topic_file_copy(&**disk, dir, name).filter(|copy| copy.id == file.id);
-        let Some(copy) = copy.filter(|copy| copy.state == TopicState::Live && file.partitions < copy.partitions) else {
-            return Ok(());
-        };
-        let what = format!(
-            "the topic had {} partitions, but was adopted with {}, because its file and the other directories were missing",
-            copy.partitions, file.partitions
-        );
-        let first_missing = self.layout.partition_dir(&TopicPartition::new(name, file.partitions));
-        LossRecorder { disk: &**disk, dir, reserve, now: clock.now() }.record(&first_missing, &what)
+        let Some(copy) = copy.filter(|copy| copy.state == TopicState::Live) else { return Ok(()) };
+        let is_missing = |number: &i32| copy.has_partition_directory(*number) && !file.has_partition_directory(*number);
+        (0..copy.partitions).filter(is_missing).try_for_each(|number| {
+            let what =
+                "the topic was adopted without this partition, because its directory and the topic file were missing";
+            let missing = self.layout.partition_dir(&TopicPartition::new(name, number));
+            LossRecorder { disk: &**disk, dir, reserve, now: clock.now() }.record(&missing, what)
+        })
     }
 
     fn import_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<Topic> {
@@ -447,7 +452,7 @@ impl<'a> TopicLoader<'a> {
                 topic.partition(*number)?.log()?;
             }
         }
-        self.record_missing_last_partitions(name, file)?;
+        self.record_missing_partitions(name, file)?;
         self.layout.write_topic_file(name, file)?;
         self.report.adopted.push(name.to_owned());
         Ok(topic)

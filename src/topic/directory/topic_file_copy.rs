@@ -42,6 +42,24 @@ pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &st
     Some(file)
 }
 
+/// Returns the copy if `file` is outdated, because only the copy lists one of the `existing` partitions that is in use.
+pub(super) fn read_newer_topic_file_copy(
+    disk: &dyn Disk,
+    directory: &Path,
+    topic: &str,
+    file: &TopicFile,
+    existing: &[i32],
+) -> Option<TopicFile> {
+    let is_in_use = |number: &&i32| {
+        let dir = directory.join(TopicPartition::new(topic, **number).to_string());
+        matches!(is_partially_created_partition_dir(disk, &dir, None), Ok(false))
+            && topic_id_in(disk, &dir) == Some(file.id)
+    };
+    let unlisted = existing.iter().filter(|number| file.partitions <= **number).filter(is_in_use).min()?;
+    let copy = TopicFile::read(disk, &copy_path_in_partition(directory, topic, 0))?;
+    (copy.id == file.id && copy.state == file.state && copy.has_partition_directory(*unlisted)).then_some(copy)
+}
+
 /// Infers the partition count of a topic that has no topic file. `existing` holds the numbers of its partition
 /// directories. Also returns the partitions that have a directory, or `None` if all are expected to.
 ///

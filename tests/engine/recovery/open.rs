@@ -591,12 +591,61 @@ fn last_partition_that_is_lost_with_the_topic_file_is_reported() {
             fs::remove_dir_all(store.dir.path().join("t-1")).unwrap();
         }
         let report = thalweg::admin::repair(store.dir.path(), &thalweg::admin::RepairOptions::new()).unwrap();
-        assert_eq!(report.left.len(), lost, "{report}");
+        assert_eq!(report.left.len(), 1 + lost, "{report}");
         for _ in 0..2 {
             let losses = store.open().recovery().possible_losses.clone();
             assert!(losses.len() == lost && losses.iter().all(|loss| loss.file.ends_with("t-1")), "{losses:?}");
         }
     }
+}
+
+#[test]
+fn first_partition_that_is_lost_with_the_topic_file_fails_verification() {
+    let store = TestDir::new();
+    store.open_with_topic(2, TopicConfig::new()).close().unwrap();
+    fs::remove_file(store.dir.path().join("t.topic")).unwrap();
+    fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
+    assert_eq!(thalweg::admin::verify(store.dir.path()).unwrap().worst(), Some(thalweg::admin::Severity::Error));
+}
+
+#[test]
+fn slot_of_the_schedule_that_is_lost_with_the_topic_file_is_reported() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, TopicConfig::new());
+    for slot in [3, 7] {
+        let due_at = (256 * 4000 + slot) * 3_600_000;
+        producer(&broker).schedule(ProducerRecord::new("t", "later"), due_at).unwrap().wait().unwrap();
+    }
+    broker.close().unwrap();
+    fs::remove_file(store.dir.path().join("__schedule.topic")).unwrap();
+    fs::remove_dir_all(store.dir.path().join("__schedule-7")).unwrap();
+    let losses = store.open().recovery().possible_losses.clone();
+    assert!(losses.len() == 1 && losses[0].file.ends_with("__schedule-7"), "{losses:?}");
+}
+
+#[test]
+fn outdated_topic_file_hides_no_partition_that_has_records() {
+    let store = TestDir::new();
+    let (broker, path) = (store.open_with_topic(1, TopicConfig::new()), store.dir.path().join("t.topic"));
+    let outdated = fs::read(&path).unwrap();
+    broker.create_partitions("t", 2).unwrap();
+    producer(&broker).send(ProducerRecord::new("t", "v").partition(1)).unwrap().wait().unwrap();
+    broker.close().unwrap();
+    fs::write(&path, outdated).unwrap();
+    for reported in [1, 0] {
+        let broker = store.open();
+        assert_eq!(broker.partition(&tp(1)).unwrap().log_end().unwrap(), 1);
+        assert_eq!(broker.recovery().damaged_files.len(), reported);
+    }
+}
+
+#[test]
+fn directory_in_the_place_of_the_temporary_file_is_named() {
+    let store = TestDir::new();
+    let broker = store.open();
+    fs::create_dir(store.dir.path().join("thalweg.tmp")).unwrap();
+    let error = broker.create_topic("t", 1, TopicConfig::new()).unwrap_err().to_string();
+    assert!(error.contains("thalweg.tmp is a directory"), "{error}");
 }
 
 #[test]

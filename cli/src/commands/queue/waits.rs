@@ -53,6 +53,7 @@ pub(super) fn wait_text(Wait { reason, runnable_since, .. }: &Wait) -> String {
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("jobs").required(true).multiple(true)))]
+#[command(override_usage = "thalweg queue run-now [OPTIONS] <QUEUE> <ID...|--retrying|--scheduled>")]
 pub(super) struct RunNow {
     /// The name of the queue
     queue: String,
