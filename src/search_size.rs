@@ -6,7 +6,17 @@
 
 /// Returns whether searches run at their full size. `THALWEG_LONG` implies that.
 pub(crate) fn is_full_search() -> bool {
-    ["THALWEG_FULL", "THALWEG_LONG"].iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))
+    is_set("THALWEG_FULL") || is_long_search()
+}
+
+/// Returns whether the searches and soak tests run for as long as before a release.
+pub(crate) fn is_long_search() -> bool {
+    is_set("THALWEG_LONG")
+}
+
+/// The gate turns a variable off for one step by making it empty.
+fn is_set(name: &str) -> bool {
+    std::env::var_os(name).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns `full` in a full search, and `sample` otherwise.

@@ -201,7 +201,7 @@ fn cut_everywhere(stride: usize) -> std::result::Result<(), String> {
         assert_eq!(atomic_commits(&world).unwrap().contains(&number), is_commit);
     }
     world.broker.engine().transactions.close();
-    let random_cuts = if std::env::var_os("THALWEG_LONG").is_some() { 8 } else { 2 };
+    let random_cuts = if crate::search_size::is_long_search() { 8 } else { 2 };
     for at in (from..=world.disk.operations()).rev().step_by(stride) {
         let some = (0..random_cuts).map(|seed| (Survival::Some, (100 * at + seed) as u64));
         for (survival, seed) in some.chain([(Survival::Nothing, 0), (Survival::Everything, 0)]) {

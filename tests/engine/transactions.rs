@@ -422,7 +422,7 @@ fn cut_everywhere(omitted_sync: Option<SyncPoint>) -> Result<(), String> {
     if let Some(point) = omitted_sync {
         disk.switch_off(point);
     }
-    let is_long = std::env::var_os("THALWEG_LONG").is_some_and(|long| !long.is_empty());
+    let is_long = crate::search_size::is_long_search();
     if !is_long {
         send_offset(&broker, &producer, 0); // skips the slow cuts during creation of the internal topics
         from = disk.operations();

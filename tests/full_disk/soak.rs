@@ -189,7 +189,7 @@ fn every_job_finishes_and_disk_space_is_reclaimed() {
         Err(reason) => return println!("skipped: ext4 cannot be mounted here: {reason}"),
     };
     disk.fill_except(12 << 20);
-    let default = if env::var_os("THALWEG_LONG").is_some() { 600 } else { 0 };
+    let default = if crate::search_size::is_long_search() { 600 } else { 0 };
     let seconds = env::var("THALWEG_SOAK_SECONDS").map_or(default, |seconds| seconds.parse().unwrap());
     let (end, mut history, mut kills) = (now() + Duration::from_secs(seconds), History::default(), 0);
     while kills < 2 || now() < end {

@@ -81,7 +81,7 @@ fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival], stride:
 
 #[test]
 fn power_cut_during_repair_loses_no_intact_batch() {
-    let is_long = std::env::var_os("THALWEG_LONG").is_some();
+    let is_long = crate::search_size::is_long_search();
     let survivals = if is_long { Survival::ALL } else { &[Survival::Entries, Survival::Some] };
     assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals, search_size(7, 1)), None);
 }

@@ -202,7 +202,7 @@ fn corrupt_redrive_state_is_reported_by_every_call() {
 /// can skip.
 #[test]
 fn discard_finds_matching_dead_letters_after_skipping_100_000_others() {
-    if std::env::var_os("THALWEG_LONG").is_none() {
+    if !crate::search_size::is_long_search() {
         return;
     }
     let world = SimulatedDir::new();

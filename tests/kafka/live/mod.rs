@@ -256,7 +256,7 @@ fn kafka_reads_thalweg_transactions() {
     for part in states.chain([r#""transactionalId":"a""#, r#""topic":"t","partitionIds":[0,1]"#].map(String::from)) {
         assert!(dumped.contains(&part), "{part}: {dumped:.3000}");
     }
-    if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
+    if !crate::search_size::is_long_search() {
         return println!("set THALWEG_LONG to also load these logs into a Kafka broker");
     }
     let (kafka, logs) = (KafkaBroker::new(), dir.path().to_str().unwrap());

@@ -117,11 +117,8 @@ fn check_every_item(ending: Ending) {
     assert_eq!(expected.jobs, fixture::JOBS_TO_RUN);
     let (items, only) = (Item::all_in(fixture.path()), std::env::var("THALWEG_ITEM").ok());
     let rows = items.iter().flat_map(|item| Damage::ALL.iter().map(move |damage| (item, *damage)));
-    let stride = if only.is_some() || std::env::var_os("THALWEG_LONG").is_some() {
-        1
-    } else {
-        crate::search_size::search_size(97, 5)
-    };
+    let stride =
+        if only.is_some() || crate::search_size::is_long_search() { 1 } else { crate::search_size::search_size(97, 5) };
     let mut failures = Vec::new();
     for (item, damage) in rows.filter(|(item, damage)| !item.is_empty || *damage != Damage::Empty).step_by(stride) {
         let row = format!("{} {damage:?}", item.path.display());
