@@ -486,8 +486,20 @@ impl SharePartition {
         self.stop_dead_letter_writes();
         // The release leaves out a delivery that another thread is ending, and that thread's write would come too late.
         let released = self.release_all(None, false).and(self.write_pending_changes(&mut DeferredWakeups::default()));
+        if let Err(error) = self.complete_snapshot() {
+            tracing::warn!("cannot complete a share group's snapshot, so Kafka would repeat finished records: {error}");
+        }
         self.terminate(Error::new(ErrorKind::Closed));
         released
+    }
+
+    /// Leaves no incomplete snapshot at the end of the log, because Kafka takes its first parts for the whole state.
+    fn complete_snapshot(&self) -> Result<()> {
+        let mut writer = self.writer.lock();
+        while writer.progress.has_incomplete_snapshot && self.lock_state_if_open().is_ok() {
+            self.advance_snapshot(&mut writer)?;
+        }
+        Ok(())
     }
 
     /// Discards the in-flight state and restarts at `start`. The caller must hold the `writer` lock.

@@ -187,9 +187,18 @@ fn kafka_decodes_thalweg_share_group_state() {
 
 #[test]
 fn kafka_decodes_share_state_that_spans_several_records() {
+    check_share_state_in_several_records(false);
+}
+
+#[test]
+fn kafka_decodes_share_state_whose_snapshot_a_crash_has_interrupted() {
+    check_share_state_in_several_records(true);
+}
+
+fn check_share_state_in_several_records(is_killed: bool) {
     const COUNT: Offset = 25_000;
-    let dir = tempfile::tempdir().unwrap();
-    let broker = SimulatedDisk::new().open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let mut broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
     fill(&broker, COUNT);
     let config = config("mail").max_poll_records(1000).share_partition_max_record_locks(COUNT as usize);
     let config = config.share_acknowledgement_mode(AcknowledgementMode::Explicit);
@@ -204,16 +213,23 @@ fn kafka_decodes_share_state_that_spans_several_records() {
         consumer.commit_sync().unwrap();
         consumers.push(consumer); // keeps the other half acquired
     }
+    if is_killed {
+        drop(consumers); // the releases start a snapshot
+        disk.kill_broker(broker);
+        broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    }
+    broker.close().unwrap();
     let Some(read) = java("ShareState.java", &[dir.path().to_str().unwrap()]) else { return };
-    // A snapshot is followed by updates with the ranges that did not fit into it.
-    let part = read.lines().filter(|line| line.contains(r#""startOffset":-1,"stateBatches":[{"#)).count();
-    assert!(0 < part);
+    // The first record of a large snapshot has no ranges. They follow in updates.
+    let snapshot = read.lines().rfind(|line| line.contains("stateEpoch")).unwrap();
+    assert!(snapshot.contains(r#""stateBatches":[]"#) && !snapshot.contains(r#""snapshotEpoch":0,"#), "{snapshot}");
     let state = read.lines().last().unwrap();
     let (head, ranges) = state.rsplit_once('\t').unwrap();
     assert_eq!(head, format!("state\tmail\t0\t{}", COUNT / 2));
     let (mut next, mut done) = (0, 0);
     for range in ranges.split(' ') {
         let [offsets, state, _] = range.split(':').collect::<Vec<_>>()[..] else { panic!("{range}") };
+        next += i64::from(!is_killed); // a close does not count the deliveries that it releases, so they need no range
         assert_eq!(offsets, format!("{next}-{next}"));
         assert_eq!(state, if next % 2 == 1 { "2" } else { "0" }, "{range}");
         done += i64::from(state == "2");

@@ -105,12 +105,14 @@ pub(in crate::share) struct SnapshotEpochsAndSizes {
     snapshot_len: usize,
     /// The total size in bytes of the updates after the latest snapshot.
     update_bytes: usize,
+    /// Whether the log has the start of a newer snapshot without all its parts.
+    pub(in crate::share) has_incomplete_snapshot: bool,
 }
 
 impl SnapshotEpochsAndSizes {
     /// Returns the progress after the first record of a snapshot, whose value has `snapshot_len` bytes.
     fn after(&Snapshot { snapshot_epoch, state_epoch, created_at, .. }: &Snapshot, snapshot_len: usize) -> Self {
-        SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created: created_at, snapshot_len, update_bytes: 0 }
+        SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created: created_at, snapshot_len, ..Self::default() }
     }
 
     /// Returns the size of the live state: the latest snapshot plus the updates after it.
@@ -590,6 +592,7 @@ impl StateWriter {
             delivery_complete_count,
             continuation_update_count: i32::try_from(continuation_count).unwrap_or(i32::MAX),
         };
+        self.progress.has_incomplete_snapshot |= 0 < continuation_count;
         self.encode_record(SNAPSHOT_RECORD_TYPE, now, |value| snapshot.encode(value))?;
         Ok((SnapshotEpochsAndSizes::after(&snapshot, self.buffers.1.len()), self.append(now)?))
     }
@@ -743,7 +746,11 @@ fn apply(states: &mut SortedMap<StateKey, StoredState>, record: StateRecord, len
             stored.changed_at = (snapshot.created_at != written_at || states.contains_key(&key)).then_some(written_at);
             stored.progress = SnapshotEpochsAndSizes::after(&snapshot, len);
             match snapshot.continuation_update_count {
-                parts @ 1.. => states.entry(key).or_default().incomplete_snapshot = Some((Box::new(stored), parts)),
+                parts @ 1.. => {
+                    let state = states.entry(key).or_default();
+                    state.incomplete_snapshot = Some((Box::new(stored), parts));
+                    state.progress.has_incomplete_snapshot = true;
+                }
                 _ => _ = states.insert(key, stored),
             }
         }
