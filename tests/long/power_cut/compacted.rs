@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::scenario::{CrashedDirectory, Scenario, read};
+use super::scenario::{CrashedDirectory, Scenario, contents, read};
 
 /// The latest value of each key. Every value starts with its key.
 type LatestValues = BTreeMap<String, String>;
@@ -47,6 +47,20 @@ pub(crate) fn check_latest_values(crashed: &CrashedDirectory, expected: &LatestV
     check(&broker)
 }
 
+/// Like [`check_latest_values`], and requires files that Kafka can recover too. Our recovery copes with more, and would hide a missing sync.
+fn check_ordered_replacement(crashed: &CrashedDirectory, expected: &LatestValues) -> Result<(), String> {
+    let has = |part: &str| contents(&crashed.data.join("t-0")).iter().any(|(name, _)| name.contains(part));
+    if has(".log.swap") && has(".log.cleaned") {
+        return Err("Kafka would delete a committed .swap file, because a .cleaned file is beside it".to_owned());
+    }
+    check_latest_values(crashed, expected)?;
+    if has(".corrupt") {
+        Err("an old segment has outlived the .swap suffix of its replacement".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
 /// Merges three segments into one. All records of the second are superseded, and none of them may reappear.
 pub(crate) fn merge_segments(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     let scenario = Scenario::begin(skipped_sync);
@@ -58,7 +72,7 @@ pub(crate) fn merge_segments(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     let (sent, expected) = (scenario.now(), latest(&broker)?);
     assert!(broker.compact_now().unwrap().records_removed > 0);
     scenario.disk.kill_broker(broker);
-    scenario.check_every_cut(sent, |crashed| check_latest_values(crashed, &expected))
+    scenario.check_every_cut(sent, |crashed| check_ordered_replacement(crashed, &expected))
 }
 
 /// Runs two compactions that each change only one segment, so that no checkpoint syncs the directory between them.
@@ -80,7 +94,7 @@ pub(crate) fn expire_tombstones_in_turn(skipped_sync: Option<SyncPoint>) -> Resu
     let began = scenario.now();
     assert_eq!(compact_later(), 1, "the second tombstone should expire");
     scenario.disk.kill_broker(broker);
-    scenario.check_every_cut(began, |crashed| check_latest_values(crashed, &expected))
+    scenario.check_every_cut(began, |crashed| check_ordered_replacement(crashed, &expected))
 }
 
 /// Fails a compaction partway through, which must be rolled back.
