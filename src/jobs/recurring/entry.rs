@@ -18,7 +18,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::share::{Priority, RetainedRecords};
-use crate::sync::Arc;
+use crate::sync::{Arc, count_rare_path};
 use crate::topic::{PendingWrite, Topic};
 use crate::types::Timestamp;
 
@@ -145,6 +145,7 @@ impl Entry {
         let record = &mut self.record;
         let is_needed = !record.recurrence.allows_overlap && record.earlier_jobs.len() < EARLIER_JOBS_MAX.get();
         if is_needed && record.earlier_jobs.len() + 1 == EARLIER_JOBS_MAX.get() {
+            count_rare_path("a recurring job has too many runs", || true);
             let count = EARLIER_JOBS_MAX.get();
             tracing::warn!(
                 "a recurring job has {count} unfinished runs, so a later occurrence may overlap those from job {id} on"

@@ -101,7 +101,8 @@ impl Recurrence {
         self
     }
 
-    /// Pushes a job even while an earlier one is unfinished. By default, such an occurrence is skipped.
+    /// Pushes a job even while an earlier one is unfinished. By default, such an occurrence is skipped. An entry keeps track of up to
+    /// 10,000 unfinished jobs for that, and warns beyond them.
     pub fn allow_overlap(mut self) -> Self {
         self.allows_overlap = true;
         self

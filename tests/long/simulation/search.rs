@@ -48,6 +48,7 @@ const RARE_PATHS: &[&str] = &[
     "a running job is cancelled",
     "a job starts early on request",
     "forgotten ranges are merged",
+    "a recurring job has too many runs",
     "a handler overruns",
     "an async handler is dropped",
     "a push is a duplicate",

@@ -261,7 +261,7 @@ impl Actors<'_> {
             process.models().jobs.check_duplicate_push(number, pushed.id, process.now());
         } else {
             process.models().jobs.check_stored_push(number, pushed.id, process.now());
-            process.models().replica.on_change(Span { start, end: process.now() });
+            process.models().replica.on_change(QUEUE, Span { start, end: process.now() });
         }
         Some(())
     }

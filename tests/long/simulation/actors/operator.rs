@@ -165,6 +165,7 @@ impl Actors<'_> {
         let (process, start) = (self.process, self.process.now());
         let may_be_missing = process.models().logs.topics.may_lack(CHANGING, start);
         process.models().logs.begin_topic_deletion(start);
+        process.models().replica.on_deletion(TOPICS[CHANGING]);
         let is_expected = |error: &Error| may_be_missing && is_missing_topic(error.kind());
         let delete = || self.broker.delete_topic(TOPICS[CHANGING]);
         match process.try_call(Need::Topic(CHANGING), "* delete the second topic", is_expected, delete)? {

@@ -16,6 +16,10 @@ const TARGET: Place = (SCHEDULE_TARGET, 0);
 
 const DELAY_MAX_MS: i64 = 5000;
 
+/// The most entries of one actor. With a lowered index, the wheel rereads its slot for every third entry, so a larger backlog would
+/// look like a busy loop.
+const ENTRIES_MAX_IF_LOWERED: usize = 200;
+
 impl Actors<'_> {
     pub(super) fn schedule(&self, _: usize) {
         let (process, producer, mut ids) = (self.process, self.producer.as_ref().unwrap(), Vec::new());
@@ -31,6 +35,7 @@ impl Actors<'_> {
                         process.models().schedule.end_cancel(number, is_cancelled, process.now());
                     }
                 }
+                _ if process.plan.may_lower_caps() && ENTRIES_MAX_IF_LOWERED <= ids.len() => return None,
                 _ => {
                     if process.plan.sometimes(Feature::Suspends, 2) {
                         process.note("* an hour passes");

@@ -95,8 +95,8 @@ impl Models {
     /// Records that `call` has appended a record, and has waited until it was visible.
     pub(crate) fn confirm_append(&mut self, number: usize, offset: Offset, call: Span) {
         let sent = self.logs.sent(number);
-        self.replica.on_change(call);
         if !self.logs.topics.may_lack(sent.place.0, call.start) {
+            self.replica.on_change(topics::TOPICS[sent.place.0], call);
             self.fetches.see_end(sent.place, false, offset + 1, call.end);
             if !self.logs.has_transactions() {
                 self.fetches.see_end(sent.place, true, offset + 1, call.end);

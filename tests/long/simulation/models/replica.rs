@@ -20,6 +20,7 @@ pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A change that no point has yet.
 struct Change {
+    topic: &'static str,
     began: Moment,
     acknowledged: Moment,
     /// The free time for which it has waited in earlier processes.
@@ -79,11 +80,16 @@ impl Replica {
         self.opened = Moment::NEVER;
     }
 
-    pub(crate) fn on_change(&mut self, call: Span) {
+    pub(crate) fn on_change(&mut self, topic: &'static str, call: Span) {
         if self.newest_point.max(self.opened) < call.start {
             let (in_earlier_processes, spent) = Default::default();
-            self.changes.push(Change { began: call.start, acknowledged: call.end, in_earlier_processes, spent });
+            self.changes.push(Change { topic, began: call.start, acknowledged: call.end, in_earlier_processes, spent });
         }
+    }
+
+    /// Drops the changes of a topic that is being deleted. If no point has the topic, the replica is then complete without a new one.
+    pub(crate) fn on_deletion(&mut self, topic: &str) {
+        self.changes.retain(|change| change.topic != topic);
     }
 
     pub(crate) fn spend(&mut self, time: Duration, now: Moment) {

@@ -269,16 +269,18 @@ impl Jobs {
                     || may_have_wrong_time);
         if job.is_stored_before(start) && !(may_have_ended && may_be_forgotten) {
             let symptom = format!("D21: job#{number} is unknown");
-            let is_forgotten = |later: &Job| {
-                self.may_have_expired(later, now) || later.pushed < self.process_start && later.stored.is_none()
-            };
             // The queue also forgets the position of each scheduled job that is run now.
-            let is_later_and_early = |(index, other): (usize, &Job)| {
-                let is_later = index != number && other.stored.is_none_or(|stored| job.pushed < stored);
-                is_later && other.options.due.is_some() && other.hurried.is_some()
+            let is_forgotten = |other: &Job| {
+                self.may_have_expired(other, now)
+                    || other.pushed < self.process_start && other.stored.is_none()
+                    || other.hurried.is_some() && other.options.due.is_some() && job.options.due.is_some()
             };
-            let is_in_gap = self.jobs[number + 1..].iter().any(is_forgotten)
-                || job.options.due.is_some() && self.jobs.iter().enumerate().any(is_later_and_early);
+            let may_follow = |other: &Job| {
+                other.stored.is_none_or(|stored| job.pushed < stored)
+                    || other.options.due.is_some()
+                    || other.redriven.is_some()
+            };
+            let is_in_gap = self.find(|other| other.id != job.id && may_follow(other) && is_forgotten(other)).is_some();
             assert!(
                 may_have_ended && !has_result && is_in_gap && has_reached("forgotten ranges are merged"),
                 "{symptom}"

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use thalweg::queue::{JobId, MissedRuns, Priority};
-use thalweg::scheduler::{reach, wall_clock};
+use thalweg::scheduler::{has_reached, reach, wall_clock};
 
 use super::recurring::RECURRENCE_MS;
 use super::{
@@ -57,6 +57,7 @@ impl Jobs {
         let is_catching_up = matches!(self.environment.plan.missed_runs, MissedRuns::UpTo(_));
         self.environment.plan.allows_overlap
             || is_catching_up
+            || has_reached("a recurring job has too many runs")
             || self.environment.clock.has_jumped_since(earlier.pushed)
     }
 
