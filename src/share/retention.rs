@@ -56,10 +56,8 @@ pub(super) struct ShareRetention {
 }
 
 /// Keeps finished records from being freed until it is dropped.
-#[cfg(any(test, feature = "cron"))]
 pub(crate) struct RetainRecordsGuard<'a>(&'a ShareRetention);
 
-#[cfg(any(test, feature = "cron"))]
 impl Drop for RetainRecordsGuard<'_> {
     fn drop(&mut self) {
         let mut last_reclaim = self.0.bytes_appended_at_last_reclaim.lock();
@@ -134,7 +132,6 @@ impl QueueSpace for ShareGroups {
 
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped.
-    #[cfg(any(test, feature = "cron"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let freeing = &self.retention.bytes_appended_at_last_reclaim;
         let pacer = self.context.topics.pacer();

@@ -105,6 +105,7 @@ fn alter(
     let (engine, group) = (client.engine(), request.group_id.as_str());
     client.authorize(Operation::Read, Resource::Group(group))?;
     let _permit = client.admit_group(group)?;
+    let _retained = engine.share_groups.retain_finished_records(); // so that the offsets stay in range
     let mut offsets: Vec<(TopicPartition, _)> = Vec::new();
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Read, requested.topic_name.as_str());

@@ -434,3 +434,24 @@ fn redrive_that_names_the_queue_keeps_the_priority() {
     w.broker.redrive("q", |_| true, Some("q")).unwrap();
     assert_eq!(w.take().priority(), Priority::High);
 }
+
+#[test]
+fn reset_revives_no_job_that_a_running_deletion_then_removes() {
+    crate::support::with_schedules(20, || {
+        let store = crate::support::TestDir::new();
+        let broker = store.open();
+        let topic = thalweg::TopicConfig::new().retention(Some(Duration::ZERO));
+        let queue = broker.queue_with("q", QueueConfig::new().topic(topic)).unwrap();
+        queue.push("job").unwrap().wait().unwrap();
+        queue.take(SECOND).unwrap().unwrap().accept().wait().unwrap();
+        queue.close(SECOND).unwrap();
+        drop(queue);
+        thalweg::scheduler::thread::sleep(SECOND / 100);
+        let partitions = [TopicPartition::new("q", 0)];
+        let reset = thalweg::scheduler::thread::scope(|scope| {
+            scope.spawn(|| broker.enforce_retention().unwrap());
+            broker.reset_share_group_offsets("q", &partitions, OffsetReset::Earliest).unwrap()
+        });
+        assert_eq!(broker.partition(&partitions[0]).unwrap().log_start().unwrap(), reset[0].1);
+    });
+}
