@@ -363,6 +363,7 @@ impl Topics {
         total: &mut CleanerStats,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<()> {
+        let _ = partition.log().and_then(|log| log.seal_rolled_segments()); // the first pass reports an error
         let Some(CleanableRange { first_uncleanable_offset: end, .. }) = self.cleanable_range(partition)? else {
             return Ok(());
         };

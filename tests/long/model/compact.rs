@@ -75,3 +75,11 @@ fn every_injected_compaction_model_bug_is_detected() {
         );
     }
 }
+
+#[test]
+fn compaction_after_an_interrupted_one_includes_the_segments_that_are_not_sealed_yet() {
+    for back in (0..40).step_by(search_size(4, 1)) {
+        let cut = Op::Cut { back, survival: Survival::Everything, seed: 0 };
+        run(&setup(), &[send(&[1, 2, 3, 1, 4, 5], Some(150)), Op::Compact, cut, send(&[2, 2, 2], Some(150))]);
+    }
+}
