@@ -14,7 +14,6 @@ use crate::collections::SortedMap;
 use crate::jobs::id::{JobId, location_at, position_of};
 use crate::jobs::store::record::{ExpiryMark, OutcomeKind, StoredKey};
 use crate::share::JobLocation;
-use crate::sync::count_rare_path;
 use crate::types::{Offset, Timestamp};
 
 /// These limit the size of the queue's record. Beyond the first, jobs are remembered for longer, and beyond the second, forgotten early.
@@ -130,7 +129,6 @@ impl QueueState {
         let mut forgotten: PositionSet = self.record.forgotten.iter().chain(positions.iter()).collect();
         let count = forgotten.iter().count();
         forgotten.widen_to(FORGOTTEN_RANGES_MAX.get());
-        count_rare_path("forgotten ranges are merged", || forgotten.iter().count() < count);
         if forgotten.iter().count() < count && !std::mem::replace(&mut self.expiry.has_forgotten_early, true) {
             self.effects.push(Effect::WarnOfEarlyExpiry);
         }

@@ -13,7 +13,7 @@ use crate::jobs::store::AppendFailure;
 use crate::jobs::store::record::{Change, StoredKey, StoredValue};
 use crate::jobs::view::read_clocks;
 use crate::share::{DeferredWakeups, JobLocation, RecordProgress, RetainedRecords};
-use crate::sync::{Arc, RankedGuard};
+use crate::sync::{Arc, RankedGuard, count_rare_path};
 use crate::topic::Partition;
 use crate::types::Offset;
 use crate::wait::Waiter;
@@ -208,6 +208,7 @@ impl Locked<'_> {
                 id.scheduled_id().into_iter().for_each(|id| tracker.context.schedule.on_entry_obsolete(id))
             }
             Effect::WarnOfEarlyExpiry => crate::wait::contain_panic(|| {
+                count_rare_path("forgotten ranges are merged", || true);
                 tracing::warn!(
                     queue = &**tracker.name(),
                     "some jobs become unknown as soon as they end, because too many expired or purged jobs lie between them"

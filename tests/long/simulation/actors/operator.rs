@@ -9,7 +9,6 @@ use thalweg::{CleanupPolicy, Compression, Durability, Error, ErrorKind};
 
 use super::Actors;
 use super::consumers::GROUP;
-use crate::history::Moment;
 use crate::models::Span;
 use crate::models::faults::Need;
 use crate::models::topics::{CHANGING, Place, SCHEDULE_TARGET, STABLE, Settings, TOPICS, partition_name};
@@ -192,10 +191,10 @@ impl Actors<'_> {
         let (process, start, count) = (self.process, self.process.now(), self.partitions_of(STABLE) + 1);
         process.plan.possible_places().find(|place| *place == (STABLE, count - 1))?;
         process.models().logs.topics.added_partitions().begin_write(count - process.plan.partitions, start);
-        process.models().group.on_change(Moment::NEVER); // until the call returns
+        process.models().group.set_adding_partition(true, start);
         let added = process
             .open(Need::Topic(STABLE), "* add a partition", || self.broker.create_partitions(TOPICS[STABLE], count));
-        process.models().group.on_change(process.now());
+        process.models().group.set_adding_partition(false, process.now());
         added?;
         process.models().logs.topics.added_partitions().confirm_write(start, process.now());
         *lock(&self.stable_partitions) = count;

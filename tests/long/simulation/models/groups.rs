@@ -25,6 +25,7 @@ pub(crate) struct Group {
     members: BTreeMap<usize, Member>,
     /// When a member last joined, left or gave up a partition, or the topic grew.
     last_change: Moment,
+    is_adding_partition: bool,
     consumed: BTreeSet<usize>,
     /// Whether a member may have ended without leaving the group.
     may_have_stale_members: bool,
@@ -51,6 +52,7 @@ impl Group {
             owners,
             members,
             last_change: Moment::default(),
+            is_adding_partition: false,
             consumed,
             may_have_stale_members: false,
         }
@@ -70,8 +72,8 @@ impl Group {
         );
     }
 
-    pub(crate) fn on_change(&mut self, now: Moment) {
-        self.last_change = now;
+    pub(crate) fn set_adding_partition(&mut self, is_adding: bool, now: Moment) {
+        (self.is_adding_partition, self.last_change) = (is_adding, now);
     }
 
     pub(crate) fn begin_poll(&mut self, member: usize, now: Moment) {
@@ -144,7 +146,8 @@ impl Group {
             ErrorKind::CommitFailed { .. } => self.may_be_expelled(member, now),
             ErrorKind::RebalanceInProgress { .. } | ErrorKind::RetriableCommitFailed => {
                 // A cooperative rebalance assigns a revoked partition in a second round.
-                let has_free_partition = self.owners.values().any(|(_, is_owner)| !is_owner);
+                let has_free_partition =
+                    self.is_adding_partition || self.owners.values().any(|(_, is_owner)| !is_owner);
                 has_free_partition || member.assigned < Some(self.last_change) || self.members.values().any(is_changing)
             }
             _ => false,

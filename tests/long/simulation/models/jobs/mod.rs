@@ -448,6 +448,8 @@ impl Jobs {
         let (may_lose_unsynced, is_synced) =
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
         let (may_lose_jobs, may_lack_space) = (may_lose_unsynced && !is_synced, faults.has_lacked_space());
+        // A disk error can keep a process from leaving the files that tell its end from a power cut.
+        let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
         let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);
         for job in &mut self.jobs {
             for run in &mut job.runs {
@@ -469,7 +471,7 @@ impl Jobs {
             job.made_due = job.made_due.filter(|call| restart.keep(Some(call.end)).is_some());
             job.crashes += if job.ended.is_none() { crashes(job.pushed) } else { 0 };
             job.was_disturbed |= faults.disturbs(Need::Queue, job.pushed);
-            job.power_cuts += usize::from(restart.is_power_cut || plan.has(Feature::Repairs));
+            job.power_cuts += usize::from(restart.is_power_cut || looks_like_loss || plan.has(Feature::Repairs));
             job.wait = Duration::ZERO;
             if restart.undoes_changes_after < job.pushed && job.recurs_at.is_none() {
                 job.absence = Some("it was pushed after the backup (D17)");
@@ -479,8 +481,6 @@ impl Jobs {
             self.occurrences.clear();
             self.rivals.clear();
         }
-        // A disk error can keep a process from leaving the files that tell its end from a power cut.
-        let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
         if restart.is_restore() || may_lose_jobs || looks_like_loss {
             self.first_loss = self.first_loss.min(restart.at);
         }
