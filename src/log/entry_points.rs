@@ -129,6 +129,12 @@ impl Log {
         self.retention.on_share_group_start(start);
     }
 
+    /// Waits for a running deletion. With `retention.share.hold`, none follows until the groups' progress is recorded again.
+    pub(crate) fn hold_all_records(&self) {
+        let _removing = self.retention.lock_for_deletion(self);
+        self.retention.on_share_group_start(0);
+    }
+
     /// Returns the number of times that a share group has started or been reset on this log.
     pub(crate) fn share_group_reset_count(&self) -> u64 {
         self.retention.share_group_reset_count()

@@ -56,8 +56,10 @@ pub(super) struct ShareRetention {
 }
 
 /// Keeps finished records from being freed until it is dropped.
+#[cfg(any(test, feature = "cron"))]
 pub(crate) struct RetainRecordsGuard<'a>(&'a ShareRetention);
 
+#[cfg(any(test, feature = "cron"))]
 impl Drop for RetainRecordsGuard<'_> {
     fn drop(&mut self) {
         let mut last_reclaim = self.0.bytes_appended_at_last_reclaim.lock();
@@ -132,12 +134,23 @@ impl QueueSpace for ShareGroups {
 
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped.
+    #[cfg(any(test, feature = "cron"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let freeing = &self.retention.bytes_appended_at_last_reclaim;
         let pacer = self.context.topics.pacer();
         let _freeing = freeing.lock_with(|lock| pacer.lock_hurrying(|| lock.try_lock(), || lock.lock()));
         self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
         RetainRecordsGuard(&self.retention)
+    }
+
+    /// Retains all records of a queue's partition, and waits for a deletion that has already chosen its records. That would otherwise
+    /// remove those that a reset revives.
+    pub(crate) fn retain_for_reset(&self, partition: &Arc<Partition>) -> Option<Arc<RetainedRecords>> {
+        let log = partition.log().ok().filter(|log| log.config().get_retention_share_hold())?;
+        let (retained, _hurry) = (self.retain_records(partition, 0..Offset::MAX), self.context.topics.pacer().hurry());
+        drop(self.retention.bytes_appended_at_last_reclaim.lock());
+        log.hold_all_records();
+        Some(retained)
     }
 
     /// Retains some records, without keeping a full disk from being freed. They must not be freed before this returns.

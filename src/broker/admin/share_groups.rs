@@ -99,8 +99,8 @@ impl Broker {
         partitions: &[TopicPartition],
         to: OffsetReset,
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        // A deletion that has already chosen its records would otherwise remove those that the reset revives.
-        let _retained = self.engine().share_groups.retain_finished_records();
+        let logs = partitions.iter().filter_map(|name| self.partition(name).ok()); // the plan reports the errors
+        let _retained = Vec::from_iter(logs.map(|log| self.engine().share_groups.retain_for_reset(&log)));
         let plan = self.plan_share_group_offsets(group, partitions, to)?;
         self.engine().share_groups.reset_start_offsets(group, &plan)?;
         Ok(plan)

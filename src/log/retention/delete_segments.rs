@@ -219,7 +219,9 @@ impl Retention {
         log.check_not_failed()?;
         let _hurry = log.context.open_files.pacer.hurry(); // an append may be waiting for the space
         let _removing = self.lock_for_deletion(log)?;
-        let is_first = log.view.load().segments().first().is_some_and(|first| first.base() == oldest.base);
+        let is_deletable = deletable_below_predicate(self.deletable_end_offset(log)); // a reset can have changed that
+        let is_first =
+            log.view.load().segments().first().filter(is_deletable).is_some_and(|first| first.base() == oldest.base);
         if is_first { remove_first_segments(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
     }
 

@@ -105,7 +105,7 @@ fn alter(
     let (engine, group) = (client.engine(), request.group_id.as_str());
     client.authorize(Operation::Read, Resource::Group(group))?;
     let _permit = client.admit_group(group)?;
-    let _retained = engine.share_groups.retain_finished_records(); // so that the offsets stay in range
+    let mut retained = Vec::new();
     let mut offsets: Vec<(TopicPartition, _)> = Vec::new();
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Read, requested.topic_name.as_str());
@@ -113,6 +113,7 @@ fn alter(
             let partition_index = requested.partition_index;
             let ApiError { error_code, error_message } = ApiError::from_result(topic.clone().and_then(|topic| {
                 let partition = topic.partition(partition_index)?;
+                retained.push(engine.share_groups.retain_for_reset(partition));
                 let offset = requested.start_offset.max(partition.log_start()?).min(partition.high_watermark()?);
                 offsets.push((partition.name().clone(), offset));
                 Ok(())
