@@ -287,7 +287,8 @@ pub(super) fn remove_backup_entries(disk: &dyn Disk, dir: &Path) -> io::Result<(
     disk.list(dir)?.iter().filter(|entry| is_backup_entry(&entry.name)).try_for_each(|entry| {
         let path = dir.join(&entry.name);
         if parse_partition_dir(&entry.name).is_some() && !has_only_partition_files(disk, &path)? {
-            return Ok(()); // somebody has put it there since the target was checked
+            let reason = format!("{} has files that no backup has written; move them away", path.display());
+            return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, reason));
         }
         if entry.is_dir && !path.is_symlink() { disk.remove_dir(&path) } else { disk.remove_file(&path) }
     })
@@ -344,8 +345,12 @@ mod tests {
             std::fs::write(&file, "mine").unwrap();
             std::fs::write(target.path().join(INCOMPLETE_BACKUP_MARKER), "").unwrap();
             assert_eq!((broker.backup(target.path()).is_err(), file.exists()), (is_foreign, is_foreign), "{name}");
-            remove_backup_entries(&FaultyDisk::default(), target.path()).unwrap();
-            assert_eq!(file.exists(), is_foreign, "{name} after the cleanup of a failed backup");
+            let removed = remove_backup_entries(&FaultyDisk::default(), target.path());
+            assert_eq!(
+                (removed.is_err(), file.exists()),
+                (is_foreign, is_foreign),
+                "{name} after the cleanup of a failed backup"
+            );
         }
     }
 

@@ -499,6 +499,7 @@ impl SharePartition {
         while writer.progress.has_incomplete_snapshot && self.lock_state_if_open().is_ok() {
             self.advance_snapshot(&mut writer)?;
         }
+        self.state.lock().terminal_error.get_or_insert(Error::new(ErrorKind::Closed)); // before another one can start
         Ok(())
     }
 

@@ -363,9 +363,12 @@ impl Topics {
         total: &mut CleanerStats,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<()> {
-        let _ = partition.log().and_then(|log| log.seal_rolled_segments()); // the first pass reports an error
+        // The range ends before the unsealed segments. After an error, a pass tries again unless the log has failed.
+        let unsealed =
+            partition.log().ok().filter(|log| log.has_unsealed_rolled_segments() && log.check_not_failed().is_ok());
+        let sealed = unsealed.map_or(Ok(()), |log| log.seal_rolled_segments());
         let Some(CleanableRange { first_uncleanable_offset: end, .. }) = self.cleanable_range(partition)? else {
-            return Ok(());
+            return sealed.or_else(|error| if partition.check_exists().is_ok() { Err(error) } else { Ok(()) });
         };
         loop {
             if !should_continue() {

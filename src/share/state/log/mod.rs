@@ -688,6 +688,7 @@ pub(in crate::share) fn replay(partition: &Partition) -> Result<(SortedMap<State
         // There is no previous state to fall back on.
         if let Some((incomplete, _)) = state.incomplete_snapshot.take() {
             *state = *incomplete;
+            state.progress.has_incomplete_snapshot = true;
         }
     }
     if let Err(error) = partition.log()?.check_log_end_intact() {
