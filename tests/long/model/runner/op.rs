@@ -34,7 +34,9 @@ pub struct Setup {
 impl Setup {
     /// Opens a broker on `dir` with the script's read mode.
     pub fn open(&self, dir: &Path) -> Broker {
-        Broker::open_with(dir, BrokerConfig::new().read_mode(self.read_mode)).unwrap()
+        // Only the script applies retention. In a slow run, the broker would otherwise do so by itself.
+        let config = BrokerConfig::new().read_mode(self.read_mode).log_retention_check_interval(Duration::MAX);
+        Broker::open_with(dir, config).unwrap()
     }
 
     /// Returns the topic's settings.
