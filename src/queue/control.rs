@@ -266,6 +266,7 @@ impl Queue {
     /// that is pushed during the call may stay.
     ///
     /// Settings, a pause, recurring entries, dead letters, results and the windows of keys stay. Other groups can still read the records.
+    /// A dead job whose letter cannot be written, for lack of space or because its topic has failed, is removed with a warning.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{AckAction, BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::cap::Cap;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
@@ -205,11 +205,29 @@ impl SharePartition {
         wakeups.wake_members(&self.group);
     }
 
-    /// Stops deliveries until the guard is dropped, and writes the dead letters of the records below `end` if that is possible.
+    /// Stops deliveries until the guard is dropped, and writes the dead letters of the records below `end` if that is possible. Fails
+    /// if a later call may be able to write them.
     pub(crate) fn begin_purge(&self, end: Offset) -> Result<PurgeGuard<'_>> {
-        self.state.lock().purges += 1;
+        let mut state = self.state.lock();
+        state.purges += 1;
+        state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
+        drop(state);
         let guard = PurgeGuard(self);
-        self.lock_state_after_dead_letters(end).map(drop).map(|()| guard)
+        let state = self.lock_state_after_dead_letters(end)?;
+        let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
+        let failure = state.dead_letter_failure.clone().filter(|_| is_pending);
+        drop(state);
+        match failure {
+            Some((error, _)) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
+                return Err(error);
+            }
+            // A purge must be able to free a full disk.
+            Some((error, _)) => {
+                tracing::warn!("a purge also removes dead jobs whose letters cannot be written: {error}")
+            }
+            None => {}
+        }
+        Ok(guard)
     }
 
     /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig, StopCause};
 use thalweg::scheduler::thread;
-use thalweg::simulation::{SimulatedDisk, Survival};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Durability, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
@@ -250,6 +250,20 @@ fn purge_leaves_a_job_that_waits_for_its_dead_letter() {
     w.push("waiting");
     assert_eq!(w.q.purge().unwrap(), 1);
     let w = w.restart(Restart::PowerCut);
+    assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn purge_keeps_a_dead_job_whose_letter_has_met_a_transient_error() {
+    const EMFILE: i32 = 24;
+    let w = World::new();
+    let dead = w.push("dead");
+    w.take().reject("no").wait().unwrap();
+    w.disk.fail(Fault::of(OperationKind::CreateDir).errno(EMFILE).for_ever());
+    w.advance(Duration::from_millis(10));
+    assert!(w.q.purge().unwrap_err().is_retriable());
+    w.disk.heal();
+    assert_eq!(w.q.purge().unwrap(), 0);
     assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
 }
 
