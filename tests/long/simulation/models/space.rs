@@ -176,7 +176,13 @@ impl Space {
         // A record that has waited for the disk can share its segment with much newer ones.
         let may_be_late = self.environment.faults.disturbs(Need::Everything, logs.sent(seen.number).at)
             && logs.written(seen.number).is_some_and(|at| now.time.saturating_sub(at.time) < age);
-        is_clock_steady && !may_be_late && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
+        // A segment expires by its largest timestamp, which an earlier batch can have got from a clock that was ahead.
+        let may_follow_newer =
+            clock.had_reached(timestamp().saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX)), now);
+        is_clock_steady
+            && !may_be_late
+            && !may_follow_newer
+            && age < Duration::from_millis((timestamp() - seen.timestamp).max(0) as u64)
     }
 
     /// Notes whether there is `waste`, and returns whether its `oldest` piece has stayed for more than `bound` of free time in this
