@@ -40,7 +40,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("share/group.rs", 1, "an unreadable queue delivers nothing"),
     ("share/groups.rs", 1, "the state of other topics is preserved"),
     ("share/queue/controls.rs", 2, "an unreadable queue delivers nothing"),
-    ("share/retention.rs", 4, "an error keeps all records"),
+    ("share/retention.rs", 5, "an error keeps all records"),
     ("transaction/acknowledged.rs", 2, "the commit fails, and the next open checks again"),
     ("transaction/record_ends.rs", 2, "the partition stays listed until it has its marker"),
     ("transaction/recovery.rs", 2, "the open that loads the partition recovers it"),
