@@ -148,7 +148,6 @@ impl ShareGroups {
     pub(crate) fn retain_for_reset(&self, partition: &Arc<Partition>) -> Option<Arc<RetainedRecords>> {
         let log = partition.log().ok().filter(|log| log.config().get_retention_share_hold())?;
         let (retained, _hurry) = (self.retain_records(partition, 0..Offset::MAX), self.context.topics.pacer().hurry());
-        drop(self.retention.bytes_appended_at_last_reclaim.lock());
         log.hold_all_records();
         Some(retained)
     }
