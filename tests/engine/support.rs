@@ -442,7 +442,7 @@ pub(crate) fn enter_own_process(name: &str) -> bool {
     }
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     let output = command.args(["--exact", name]).env(CHILD, "1").output().unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}\n{stdout}", output.status);
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}{stderr}{stdout}", output.status);
     false
 }

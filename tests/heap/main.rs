@@ -1,15 +1,17 @@
-//! What jobs and queues leave on the heap. This is a separate binary with one test, because it counts all allocations of the process.
+//! What jobs, queues and fetches leave on the heap. This is a separate binary with one test, because it counts all allocations of the process.
 
 #![cfg(all(unix, not(thalweg_portable)))]
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod allocator;
 
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use thalweg::queue::{End, Queue, QueueConfig};
 use thalweg::simulation::{Background, SimulatedDisk};
-use thalweg::{Broker, BrokerConfig};
+use thalweg::{Broker, BrokerConfig, FetchOptions, Fetcher, TopicPartition};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -30,6 +32,28 @@ fn heap_after(count: usize, hours: u32, step: fn(&Broker, &Queue, usize)) -> usi
         Background::of(&broker).run().unwrap();
     }
     allocator::bytes_in_use() - before
+}
+
+/// Returns by how much the heap grows during 20,000 fetches that are dropped while they wait.
+fn heap_of_dropped_fetch_futures() -> usize {
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let broker = SimulatedDisk::new().clock().open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 2, thalweg::TopicConfig::new()).unwrap();
+    let partition = |number| broker.partition(&TopicPartition::new("t", number)).unwrap();
+    let options = || FetchOptions::new().max_wait(HOUR);
+    let (mut fetcher, mut context) = (Fetcher::new(options()), Context::from_waker(Waker::noop()));
+    (0..2).for_each(|number| fetcher.add(partition(number), 0).unwrap());
+    // Cancelled deadlines are removed in bulk, so only the peaks can be compared.
+    let mut peak = |rounds| {
+        let round = |_| {
+            assert!(pin!(partition(0).fetch_async(0, &options())).poll(&mut context).is_pending());
+            assert!(pin!(fetcher.fetch_async()).poll(&mut context).is_pending());
+            allocator::bytes_in_use()
+        };
+        (0..rounds).map(round).max().unwrap()
+    };
+    let before = peak(1000);
+    peak(10_000).saturating_sub(before)
 }
 
 #[test]
@@ -63,4 +87,5 @@ fn heap_follows_the_unfinished_jobs() {
         broker.delete_queue(queue.name()).unwrap();
     });
     assert!(too_large.is_empty(), "{too_large:?}");
+    assert_eq!(heap_of_dropped_fetch_futures(), 0);
 }

@@ -53,7 +53,11 @@ fn concurrent_clients_share_one_decompression_budget() {
     child.args(["--exact", "decompression::concurrent_clients_share_one_decompression_budget"]);
     let output = child.env(BATCH_FILE, file.path()).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
+    assert!(
+        output.status.success() && stdout.contains("1 passed"),
+        "{}{stdout}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 fn measure_server(batch: &Bytes) {

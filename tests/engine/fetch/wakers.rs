@@ -294,39 +294,6 @@ fn broker_closes_after_a_fetch_future_is_leaked() {
     broker.close().unwrap();
 }
 
-fn rss_kib() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches("kB").trim().parse().unwrap()
-}
-
-#[test]
-fn dropped_fetch_futures_leak_no_memory() {
-    if !crate::support::enter_own_process("fetch::wakers::dropped_fetch_futures_leak_no_memory") {
-        return;
-    }
-    let (_dir, broker, partitions) = open(2);
-    let mut fetcher = Fetcher::new(wait(HOUR));
-    for partition in &partitions {
-        fetcher.add(Arc::clone(partition), 0).unwrap();
-    }
-    let mut before = 0;
-    for round in 0..search_size(60_000, 300_000) {
-        let mut future = partitions[0].fetch_async(0, &wait(HOUR));
-        assert!(poll(&mut future, Waker::noop()).is_pending());
-        drop(future);
-        let mut future = fetcher.fetch_async();
-        assert!(poll(&mut future, Waker::noop()).is_pending());
-        drop(future);
-        if round == search_size(10_000, 20_000) {
-            before = rss_kib();
-        }
-    }
-    let after = rss_kib();
-    assert!(after < before + 2048, "{before} KiB, then {after} KiB");
-    broker.close().unwrap();
-}
-
 /// Closes each of the brokers in turn, including the one whose timer holds the fetch's deadline.
 #[test]
 fn fetcher_spanning_two_brokers_wakes_when_either_closes() {
