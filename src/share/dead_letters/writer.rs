@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::topic::{append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, get_or_create};
 use crate::cap::Cap;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
 use crate::record::{BatchBuilder, Record};
 use crate::share::partition::reader::BufferedRecordReader;
@@ -116,20 +116,23 @@ impl SharePartition {
         }
     }
 
-    /// Locks the state once no record below `end` waits for its dead letter, or once that letter cannot be written.
+    /// Locks the state once no record below `end` waits for its dead letter, or once that letter cannot be written. In that case it
+    /// also returns the cause, so that a purge can free a full disk. It fails instead if the cause is a transient I/O error.
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
         end: Offset,
-    ) -> Result<RankedGuard<'_, SharePartitionState>> {
+    ) -> Result<(RankedGuard<'_, SharePartitionState>, Option<Error>)> {
         loop {
             let can_write = self.write_dead_letters().is_ok() && self.group.rules().is_some();
             let mut state = self.lock_state_if_open()?;
             let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
+            if let Some((error, _)) = state.dead_letter_failure.clone().filter(|_| is_pending) {
+                let is_transient = error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. });
+                return if is_transient { Err(error) } else { Ok((state, Some(error))) };
+            }
             match state.dead_letter_thread {
-                _ if !is_pending || !can_write || state.is_closing || state.dead_letter_failure.is_some() => {
-                    return Ok(state);
-                }
-                Some(writer) if writer == thread::current().id() => return Ok(state),
+                _ if !is_pending || !can_write || state.is_closing => return Ok((state, None)),
+                Some(writer) if writer == thread::current().id() => return Ok((state, None)),
                 Some(_) => self.dead_letter_writer_idle.wait(&mut state.guard),
                 None => {}
             }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{AckAction, BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::cap::Cap;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
@@ -213,31 +213,20 @@ impl SharePartition {
         state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
         drop(state);
         let guard = PurgeGuard(self);
-        let state = self.lock_state_after_dead_letters(end)?;
-        let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
-        let failure = state.dead_letter_failure.clone().filter(|_| is_pending);
-        drop(state);
-        match failure {
-            Some((error, _)) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
-                return Err(error);
-            }
-            // A purge must be able to free a full disk.
-            Some((error, _)) => {
-                tracing::warn!("a purge also removes dead jobs whose letters cannot be written: {error}")
-            }
-            None => {}
-        }
-        Ok(guard)
+        self.lock_state_after_dead_letters(end).map(drop).map(|()| guard)
     }
 
     /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).
     pub(in crate::share) fn skip_to(&self, end: Offset) -> Result<u64> {
-        let mut state = self.lock_state_after_dead_letters(end)?;
+        let (mut state, unwritten) = self.lock_state_after_dead_letters(end)?;
         let (log_end, round) = (state.in_flight.end().max(end), Arc::clone(&state.next_write));
         let backlog = state.in_flight.backlog(log_end);
         self.advance_start(&mut state, end);
         let count = backlog.abs_diff(state.in_flight.backlog(log_end));
         drop(state);
+        if let Some(error) = unwritten {
+            tracing::warn!("a purge also removes dead jobs whose letters cannot be written: {error}");
+        }
         self.group.delivery_watchers().wake_all();
         self.write_state_changes(&round).and_then(|_| self.sync_state()).map(|()| count)
     }
