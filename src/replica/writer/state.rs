@@ -39,6 +39,8 @@ impl State {
             tracing::warn!("cannot use {}, so the writer reads the replica instead: {cause}", path.display());
             Default::default()
         });
+        // A restore stores no time for the lag. The first one must survive a power cut, so it rewrites the file.
+        let file = file.filter(|_| knowledge.marks().complete_at.is_some());
         State { knowledge, file, snapshot_len, failed_at: None }
     }
 

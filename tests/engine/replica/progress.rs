@@ -262,6 +262,18 @@ fn lag_continues_after_a_restart_only_if_something_is_missing() {
 }
 
 #[test]
+fn lag_of_a_restored_directory_continues_after_a_power_cut() {
+    let (rig, next) = (Rig::new(), Rig::new());
+    publish(&rig.open("lost"), "a");
+    let broker = rig.disk.open_or_restore(rig.path("data"), rig.config(), &RestoreOptions::new()).unwrap();
+    send_each(&broker, ["b"]);
+    let mut survived = rig.disk.cut(&Cut { at: rig.disk.operations(), survival: Survival::Nothing, seed: 0 });
+    survived.write(rig.path("data"), next.path("data")).unwrap();
+    next.disk.clock().advance(10 * MINUTE + Duration::from_millis(500)); // the first rig has used some milliseconds
+    assert_eq!(next.open("data").stats().replica.unwrap().lag.as_secs(), 600);
+}
+
+#[test]
 fn any_damage_to_the_state_file_costs_only_requests() {
     let rig = Rig::new();
     let broker = rig.open("data");
