@@ -209,7 +209,9 @@ impl<'a> TopicLoader<'a> {
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
             file = own;
         } else if let Some(newer) =
-            read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing)
+            read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing).map_err(
+                |error| Error::io("compare the topic file with its copy", &self.layout.topic_file_path(name), error),
+            )?
         {
             let what = "the topic file lacked partitions that have records, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));

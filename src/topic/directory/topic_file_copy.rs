@@ -1,12 +1,14 @@
 //! The redundant copy of a topic file, which is stored in the topic's lowest-numbered partition directory.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::layout::is_partially_created_partition_dir;
-use super::topic_file::{TopicFile, topic_id_in};
+use super::small_file::read_text;
+use super::topic_file::{TopicFile, id_in_partition_metadata, topic_id_in};
 use crate::collections::SortedSet;
-use crate::entries::{TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
-use crate::sys::Disk;
+use crate::entries::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
+use crate::sys::{Disk, if_exists};
 use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal};
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
@@ -42,22 +44,28 @@ pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &st
     Some(file)
 }
 
-/// Returns the copy if `file` is outdated, because only the copy lists one of the `existing` partitions that is in use.
+/// Returns the copy if `file` is outdated, because only the copy lists one of the `existing` partitions that is in use. A read error
+/// must fail the open, which would otherwise overwrite the copy.
 pub(super) fn read_newer_topic_file_copy(
     disk: &dyn Disk,
     directory: &Path,
     topic: &str,
     file: &TopicFile,
     existing: &[i32],
-) -> Option<TopicFile> {
-    let is_in_use = |number: &&i32| {
-        let dir = directory.join(TopicPartition::new(topic, **number).to_string());
-        matches!(is_partially_created_partition_dir(disk, &dir, None), Ok(false))
-            && topic_id_in(disk, &dir) == Some(file.id)
-    };
-    let unlisted = existing.iter().filter(|number| file.partitions <= **number).filter(is_in_use).min()?;
-    let copy = TopicFile::read(disk, &copy_path_in_partition(directory, topic, 0))?;
-    (copy.id == file.id && copy.state == file.state && copy.has_partition_directory(*unlisted)).then_some(copy)
+) -> io::Result<Option<TopicFile>> {
+    for &number in existing.iter().filter(|number| file.partitions <= **number) {
+        let dir = directory.join(TopicPartition::new(topic, number).to_string());
+        if !is_partially_created_partition_dir(disk, &dir, None).unwrap_or(false)
+            && let Some(text) = if_exists(read_text(disk, &copy_path_in_partition(directory, topic, 0)))?
+            && let Ok(copy) = TopicFile::from_text(&text)
+            && (copy.id == file.id && copy.state == file.state && copy.has_partition_directory(number))
+            && let Some(metadata) = if_exists(read_text(disk, &dir.join(PARTITION_METADATA_FILE)))?
+            && id_in_partition_metadata(&metadata) == Some(file.id)
+        {
+            return Ok(Some(copy));
+        }
+    }
+    Ok(None)
 }
 
 /// Infers the partition count of a topic that has no topic file. `existing` holds the numbers of its partition

@@ -4,7 +4,8 @@ use std::fs;
 use std::sync::Arc;
 use std::thread;
 
-use thalweg::{Broker, Error, ErrorKind, ProducerRecord, TopicConfig, TopicPartition};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+use thalweg::{Broker, BrokerConfig, Error, ErrorKind, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::search_size::search_size;
 use crate::support::{TestDir, all_values, no_fsync, open, overwrite, producer, send_each, tp};
@@ -631,6 +632,14 @@ fn outdated_topic_file_hides_no_partition_that_has_records() {
     broker.create_partitions("t", 2).unwrap();
     producer(&broker).send(ProducerRecord::new("t", "v").partition(1)).unwrap().wait().unwrap();
     broker.close().unwrap();
+    // No failed read may make an open take the outdated file for the current one.
+    for count in 0..40 {
+        fs::write(&path, &outdated).unwrap();
+        let disk = SimulatedDisk::new();
+        disk.fail(Fault::of(OperationKind::Read).after(count));
+        drop(disk.open_broker(store.dir.path(), BrokerConfig::new()));
+        assert_eq!(store.open().topic("t").unwrap().partitions(), 2, "read {count}");
+    }
     fs::write(&path, outdated).unwrap();
     for reported in [1, 0] {
         let broker = store.open();
