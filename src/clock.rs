@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "_scheduler")]
 use crate::scheduler;
-use crate::types::Timestamp;
+use crate::types::{Timestamp, whole_millis};
 
 /// The engine's source of time, which tests can replace. Layers below the broker receive the time as an argument.
 pub(crate) trait Clock: fmt::Debug + Send + Sync {
@@ -56,7 +56,7 @@ pub(crate) struct SystemClock;
 #[expect(clippy::disallowed_methods, reason = "this is the one implementation that may read the system clock")]
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        Timestamp::try_from(self.since_epoch().as_millis()).unwrap_or(Timestamp::MAX)
+        whole_millis(self.since_epoch())
     }
 
     fn since_epoch(&self) -> Duration {

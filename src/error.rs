@@ -85,6 +85,12 @@ impl Error {
         Error::new(ErrorKind::Timeout { what: what.into() })
     }
 
+    #[cold]
+    pub(crate) fn unknown_partition(name: &TopicPartition) -> Self {
+        let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
+        Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition })
+    }
+
     pub(crate) fn unknown_topic(topic: &str) -> Self {
         Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 mod clock_reading;
 mod consumed_record;
@@ -38,9 +39,18 @@ impl IntoTimestamp for Timestamp {
 
 impl IntoTimestamp for std::time::SystemTime {
     fn into_timestamp(self) -> Timestamp {
-        let millis = |time: std::time::Duration| Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX);
-        self.duration_since(std::time::UNIX_EPOCH).map_or_else(|before| -millis(before.duration()).max(1), millis)
+        self.duration_since(UNIX_EPOCH).map_or_else(|before| -whole_millis(before.duration()).max(1), whole_millis)
     }
+}
+
+/// Returns `time` in milliseconds, rounded down. It saturates at `i64::MAX`.
+pub(crate) fn whole_millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Like [`whole_millis`], for the 32-bit fields of Kafka's protocol and client.
+pub(crate) fn int_millis(time: Duration) -> i32 {
+    i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
 /// The timestamp of a record that has none.

@@ -40,7 +40,6 @@ pub use consumer::isolation_level::IsolationLevel;
 pub use consumer::settings::ConsumerConfig;
 pub use keys::client::UnknownKey;
 pub(crate) use keys::edit_distance::typo_distance;
-#[cfg(feature = "server")]
 pub(crate) use keys::invalid_config_error;
 pub use producer::acks::Acks;
 pub use producer::settings::ProducerConfig;

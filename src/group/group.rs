@@ -16,7 +16,7 @@ use crate::client_types::OffsetAndMetadata;
 use crate::collections::{HashMap, HashSet, SharedSort};
 use crate::group::GroupState;
 use crate::sync::Arc;
-use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition, whole_millis};
 
 /// The state of one group. The state machine drops a group that has neither offsets nor membership state.
 #[derive(Debug, Default)]
@@ -254,7 +254,7 @@ pub(super) fn count_offsets_at_or_after(offsets: &Range<Offset>, from: Offset) -
 
 /// Returns whether at least `time` has passed between `start` and `now`.
 fn has_elapsed(start: Timestamp, time: Duration, now: Timestamp) -> bool {
-    start.saturating_add(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)) <= now
+    start.saturating_add(whole_millis(time)) <= now
 }
 
 /// Builds an offset commit record, or its tombstone if `committed` is `None`.

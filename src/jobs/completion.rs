@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::id::JobId;
 use super::status::JobStatus;
 use super::tracker::Tracker;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::wait::{Completion, CompletionFuture, Offload, Offloaded, Reply, Waiter};
 
@@ -89,16 +89,14 @@ impl JobCompletion {
     ///
     /// # Errors
     ///
-    /// The errors of [`wait`](JobCompletion::wait), and [`Timeout`](ErrorKind::Timeout) if `timeout` expires.
+    /// The errors of [`wait`](JobCompletion::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<JobStatus> {
         let job = self.job.completion();
         let ended = match &job.source {
             StatusSource::Local(_) => job.wait_timeout(timeout),
             StatusSource::Reply(reply) => reply.wait_timeout(timeout),
         };
-        ended.unwrap_or_else(|| {
-            Err(Error::new(ErrorKind::Timeout { what: format!("job {} has not ended within {timeout:?}", job.id) }))
-        })
+        ended.unwrap_or_else(|| Err(Error::timeout(format!("job {} has not ended within {timeout:?}", job.id))))
     }
 
     /// Returns the result, or `None` if the job has not ended yet.

@@ -14,7 +14,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
 
 use super::headers::headers_at;
-use crate::types::{ConsumedRecord, Offset, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, TopicPartition, int_millis};
 
 /// An error of librdkafka with its explanation.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl NativeShareConsumer {
         let mut batch = ptr::null_mut();
         // SAFETY: the consumer is alive. The batch functions accept null, and each message lives until its batch is destroyed.
         unsafe {
-            let error = ffi::rd_kafka_share_poll(self.0.as_ptr(), millis(timeout), &raw mut batch);
+            let error = ffi::rd_kafka_share_poll(self.0.as_ptr(), int_millis(timeout), &raw mut batch);
             let messages = (0..ffi::rd_kafka_messages_count(batch)).map(|at| ffi::rd_kafka_messages_get(batch, at));
             let records = messages.map(|message| copy_message(&*message)).collect();
             ffi::rd_kafka_messages_destroy(batch);
@@ -80,7 +80,7 @@ impl NativeShareConsumer {
         let mut list = ptr::null_mut();
         // SAFETY: the consumer is alive. The list is null, or belongs to the caller and has `cnt` elements.
         unsafe {
-            take_error(ffi::rd_kafka_share_commit_sync(self.0.as_ptr(), millis(timeout), &raw mut list))?;
+            take_error(ffi::rd_kafka_share_commit_sync(self.0.as_ptr(), int_millis(timeout), &raw mut list))?;
             let Some(results) = list.as_ref() else { return Ok(()) };
             let mut results = (0..usize::try_from(results.cnt).unwrap_or(0)).map(|at| &*results.elems.add(at));
             let result = results.try_for_each(|result| check_code(result.err));
@@ -130,7 +130,7 @@ impl PendingCommit {
     pub(super) fn wait(&self, timeout: Duration) -> Option<Result<(), NativeError>> {
         // SAFETY: the queue is alive. The event owns its list, which is null or has `cnt` elements, and is destroyed once.
         unsafe {
-            let event = NonNull::new(ffi::rd_kafka_queue_poll(self.0.as_ptr(), millis(timeout)))?.as_ptr();
+            let event = NonNull::new(ffi::rd_kafka_queue_poll(self.0.as_ptr(), int_millis(timeout)))?.as_ptr();
             let result = check_code(ffi::rd_kafka_event_error(event)).and_then(|()| {
                 let Some(list) = ffi::rd_kafka_event_topic_partition_list(event).as_ref() else { return Ok(()) };
                 (0..usize::try_from(list.cnt).unwrap_or(0)).try_for_each(|at| check_code((*list.elems.add(at)).err))
@@ -170,8 +170,8 @@ pub(super) fn create_topic<C: ClientContext>(
         }
         let options =
             ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
-        ffi::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
-        ffi::rd_kafka_AdminOptions_set_operation_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
+        ffi::rd_kafka_AdminOptions_set_request_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
+        ffi::rd_kafka_AdminOptions_set_operation_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
         ffi::rd_kafka_CreateTopics(client.native_ptr(), &raw mut topic, 1, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
@@ -200,7 +200,7 @@ pub(super) fn describe_topic<C: ClientContext>(
         let topics = ffi::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1);
         let options =
             ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
-        ffi::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
+        ffi::rd_kafka_AdminOptions_set_request_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
         ffi::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
@@ -226,7 +226,7 @@ pub(super) fn list_offsets<C: ClientContext>(
     timeout: Duration,
 ) -> Result<TopicPartitionList, KafkaError> {
     // SAFETY: both handles are alive, and nothing else uses the list that librdkafka fills in.
-    let code = unsafe { ffi::rd_kafka_offsets_for_times(client.native_ptr(), times.ptr(), millis(timeout)) };
+    let code = unsafe { ffi::rd_kafka_offsets_for_times(client.native_ptr(), times.ptr(), int_millis(timeout)) };
     check_code(code).map(|()| times).map_err(|error| KafkaError::MetadataFetch(error.code))
 }
 
@@ -358,8 +358,4 @@ unsafe extern "C" fn on_log(_: *const ffi::rd_kafka_t, level: c_int, _: *const c
 /// Converts a validated name or a setting, which contains no NUL.
 fn c_string(text: &str) -> CString {
     CString::new(text).unwrap_or_default()
-}
-
-fn millis(time: Duration) -> c_int {
-    c_int::try_from(time.as_millis()).unwrap_or(c_int::MAX)
 }

@@ -474,20 +474,15 @@ fn check_partition_metadata_unchanged(context: &LogContext, identity: &[u8]) -> 
     if read_partition_metadata(context)? == identity {
         return Ok(());
     }
-    Err(unknown_partition(context))
+    Err(Error::unknown_partition(&context.partition))
 }
 
 /// Converts an error about the directory. A missing directory means that the partition was deleted.
 fn directory_error(context: &LogContext, error: io::Error) -> Error {
     match error.kind() {
-        io::ErrorKind::NotFound => unknown_partition(context),
+        io::ErrorKind::NotFound => Error::unknown_partition(&context.partition),
         _ => context.io_error("read the directory of the partition", &context.dir, error),
     }
-}
-
-fn unknown_partition(context: &LogContext) -> Error {
-    let (topic, partition) = (context.partition.topic().to_owned(), context.partition.partition());
-    Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: Some(partition) })
 }
 
 fn list_segment_files(context: &LogContext) -> Result<Vec<ListedSegment>> {

@@ -1,13 +1,11 @@
 //! The checks that a producer applies to each record before it adds the record to a batch.
 
-use std::time::Duration;
-
 use crate::client_types::ProducerRecord;
 use crate::config::{ProducerConfig, TopicCompression, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchBuilder;
 use crate::sync::Arc;
-use crate::types::{Compression, Timestamp, TimestampType};
+use crate::types::{Compression, Timestamp, TimestampType, whole_millis};
 
 /// A size limit in bytes, and the name of the setting that imposes it.
 pub(super) type SizeLimit = (usize, &'static str);
@@ -33,9 +31,11 @@ impl RecordLimits {
         producer: &ProducerConfig,
         other_limits: impl IntoIterator<Item = SizeLimit>,
     ) -> Self {
-        let millis = |limit: Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let timestamps = (topic.get_message_timestamp_type() == TimestampType::CreateTime).then(|| {
-            (millis(topic.get_message_timestamp_before_max()), millis(topic.get_message_timestamp_after_max()))
+            (
+                whole_millis(topic.get_message_timestamp_before_max()),
+                whole_millis(topic.get_message_timestamp_after_max()),
+            )
         });
         // With compression, an oversized record may still fit, so the log checks the size instead.
         let is_compressed = stored_compression(producer, topic).0 != Compression::None;

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::jobs::{KeyMode, NewJob, PushAck};
 use crate::share::{ATTEMPTS_HEADER, Priority};
 use crate::sync::{Arc, Ordering};
-use crate::types::{IntoTimestamp, Timestamp};
+use crate::types::{IntoTimestamp, Timestamp, whole_millis};
 
 /// The name of the header with a W3C trace context.
 pub(super) const TRACEPARENT_HEADER: &str = "traceparent";
@@ -128,7 +128,7 @@ impl<'a> JobBuilder<'a> {
     /// Makes the job [unique](JobBuilder::unique), and lets it hold its key for `window` after it is done. A job that is
     /// dead or cancelled frees its key at once.
     pub fn unique_for(mut self, key: impl AsRef<[u8]>, window: Duration) -> Self {
-        let window_ms = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
+        let window_ms = whole_millis(window);
         self.job_key = Some((key.as_ref().to_vec(), KeyMode::Unique { window_ms }));
         self
     }

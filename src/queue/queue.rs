@@ -21,7 +21,7 @@ use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
 use crate::share::{Priority, ShareGroupDescription, ShareMember};
 use crate::sync::{Arc, AtomicUsize, Ordering, thread};
 use crate::topic::check_topic_name;
-use crate::types::{Durability, Timestamp};
+use crate::types::{Durability, Timestamp, whole_millis};
 
 /// A durable job queue. [`Broker::queue`] opens a queue, and clones refer to the same queue.
 ///
@@ -509,7 +509,7 @@ impl Queue {
     }
 
     pub(crate) fn timestamp_after_delay(&self, delay: Duration) -> Timestamp {
-        self.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
+        self.now().saturating_add(whole_millis(delay))
     }
 
     /// Adds a job that workers receive at `time`, in milliseconds since the Unix epoch. Otherwise it works like `push_after`.

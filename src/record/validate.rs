@@ -12,7 +12,7 @@ use super::header::{
 use super::malformed::Malformed;
 use super::record::{Header, Record, RecordIter};
 use crate::config::{TopicCompression, TopicConfig};
-use crate::types::{JOB_HEADER_PREFIX, NO_TIMESTAMP, Timestamp, TimestampType};
+use crate::types::{JOB_HEADER_PREFIX, NO_TIMESTAMP, Timestamp, TimestampType, whole_millis};
 
 /// The topic settings that a batch is validated against.
 #[derive(Clone, Copy, Debug)]
@@ -44,15 +44,14 @@ pub(crate) struct ValidationRules {
 impl ValidationRules {
     /// Returns the rules of a topic with `config` at time `now`.
     pub(crate) fn from_config(config: &TopicConfig, now: Timestamp) -> Self {
-        let millis = |limit: std::time::Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let compression = config.get_compression_type();
         ValidationRules {
             max_message_bytes: config.get_max_message_bytes(),
             compacted: config.get_cleanup_policy().compacts(),
             reserves_job_headers: config.reserves_job_headers(),
             timestamp_type: config.get_message_timestamp_type(),
-            timestamp_before_max_ms: millis(config.get_message_timestamp_before_max()),
-            timestamp_after_max_ms: millis(config.get_message_timestamp_after_max()),
+            timestamp_before_max_ms: whole_millis(config.get_message_timestamp_before_max()),
+            timestamp_after_max_ms: whole_millis(config.get_message_timestamp_after_max()),
             now,
             compression,
             compression_level: match compression {

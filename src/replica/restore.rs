@@ -23,7 +23,7 @@ use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_pat
 use crate::sync::{Arc, thread};
 use crate::sys::{Disk, OpenMode, SyncPoint, map_in_parallel};
 use crate::topic::{ImageTopics, create_partition_copy, is_internal};
-use crate::types::Timestamp;
+use crate::types::{Timestamp, whole_millis};
 
 /// The number of packs in memory at a time.
 pub(super) const PACKS_AT_A_TIME: usize = 3;
@@ -309,7 +309,7 @@ impl Replica {
         else {
             return false;
         };
-        let limit = self.host.clock.now().saturating_sub(retention.as_millis().try_into().unwrap_or(i64::MAX));
+        let limit = self.host.clock.now().saturating_sub(whole_millis(retention));
         let offsets = ExpectedOffsets::new(*base, i64::MAX);
         let file = disk.open(&segment_path(dir, *base, SegmentFile::Log), OpenMode::Read);
         let first = file.and_then(|file| find_valid_batch(&*file, 0..segment.end.len, offsets, &|_, _| true));

@@ -356,7 +356,7 @@ impl Schedule {
         let topic_deletions = self.topic_deletions.read();
         match &entry.kind {
             EntryKind::Cancel(id) if position.may_have_started_sending(*id) => return Ok(None),
-            EntryKind::Add(topic) if topic.is_deleted() => return Err(topic_deleted_error(topic.name())),
+            EntryKind::Add(topic) if topic.is_deleted() => return Err(Error::unknown_topic(topic.name())),
             _ => {}
         }
         if position.current_wheel_hour.is_some_and(|current| current.max(hour_of(entry.due_at)) != slot.hour) {
@@ -381,7 +381,7 @@ impl Schedule {
         // reused, so if the lookup finds a recreated topic, the check sees the deletion.
         let topic = self.topics.find(name);
         if self.is_dropped(name, slot, offset) {
-            Err(topic_deleted_error(name))
+            Err(Error::unknown_topic(name))
         } else {
             topic?.ok_or_else(|| Error::storage(format!("topic {name} is missing, although it was not deleted")))
         }
@@ -718,10 +718,6 @@ fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<Stor
 pub(super) fn loaded_offsets(slots: &Topic, slot: i32) -> Option<Range<Offset>> {
     let log = slots.partition(slot).ok()?.availability().loaded().ok()?;
     Some(log.log_start()..log.log_end())
-}
-
-fn topic_deleted_error(topic: &str) -> Error {
-    Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
 }
 
 /// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also

@@ -25,7 +25,7 @@ use crate::sync::{
     Ranked, RwLock,
 };
 use crate::topic::{Partition, Topic, Topics};
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, whole_millis};
 use crate::wait::{Timer, Waiters, WakeDeferringMutex};
 
 /// Services and state that all share groups of a broker use.
@@ -550,7 +550,7 @@ fn initial_start_offset(partition: &Partition, reset_policy: AutoOffsetReset, no
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),
         AutoOffsetReset::Latest => partition.known_high_watermark(),
         AutoOffsetReset::ByDuration(age) => {
-            let since = now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));
+            let since = now.saturating_sub(whole_millis(age));
             let found = partition.list_offset(OffsetSpec::Timestamp(since))?;
             found.map_or_else(|| partition.high_watermark(), |found| Ok(found.offset))
         }

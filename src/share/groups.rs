@@ -13,7 +13,7 @@ use super::state::record::{StateKey, Update};
 use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
 use crate::collections::SortedMap;
-use crate::config::{BrokerConfig, ShareConsumerConfig};
+use crate::config::{BrokerConfig, ShareConsumerConfig, invalid_config_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, LeafMutex, Ranked};
@@ -491,7 +491,7 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
     if let Some(topic) = config.get_dead_letter_topic()
         && check_topic_name(&topic).is_err()
     {
-        return Err(invalid_config(DEAD_LETTER_TOPIC_KEY, &topic, "a valid topic name, or an empty string"));
+        return Err(invalid_config_error(DEAD_LETTER_TOPIC_KEY, &topic, "a valid topic name, or an empty string"));
     }
     Ok(())
 }
@@ -504,10 +504,6 @@ pub(super) fn missing_topic_error(group: &str, name: &str) -> Error {
 
 /// The setting that names the group's dead-letter topic.
 pub(crate) const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
-
-pub(super) fn invalid_config(key: &str, value: &str, expected: &'static str) -> Error {
-    Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
-}
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use super::sync::sync_many::SyncMethod;
 use super::sync::sync_point::SyncPoint;
 use super::system::inode;
 use crate::sync::Arc;
-use crate::types::{FilePos, Timestamp};
+use crate::types::{FilePos, Timestamp, whole_millis};
 
 /// The file system operations that the engine uses. Each method makes one or a few system calls, so that a test
 /// implementation can record them, make them fail, or discard unsynced data.
@@ -140,7 +140,7 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Returns the modification time.
     fn modified(&self) -> io::Result<Timestamp> {
         let since_epoch = self.as_file().metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(Timestamp::try_from(since_epoch.as_millis()).unwrap_or(Timestamp::MAX))
+        Ok(whole_millis(since_epoch))
     }
 
     /// Sets the modification time. The next write updates it again.

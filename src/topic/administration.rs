@@ -206,7 +206,7 @@ impl Topics {
     ) -> Result<()> {
         let mut admin = self.lock_admin()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
+            return Err(Error::unknown_topic(name));
         }
         if admin.deletions.contains_key(name) {
             return self.finish_deletion(&mut admin, name, &delete_topic_state).map(drop);

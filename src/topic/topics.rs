@@ -150,9 +150,7 @@ impl Topics {
         if let Some(topic) = self.by_name.read().get(name) {
             return Ok(Arc::clone(topic));
         }
-        Err(self.unreadable_topics.get(name).cloned().unwrap_or_else(|| {
-            Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None })
-        }))
+        Err(self.unreadable_topics.get(name).cloned().unwrap_or_else(|| Error::unknown_topic(name)))
     }
 
     /// Returns the topic with this id, if it exists.

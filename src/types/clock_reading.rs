@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Timestamp;
+use crate::types::whole_millis;
 
 /// A simultaneous reading of the wall clock and the uptime.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub(crate) struct ClockReading {
 
 impl ClockReading {
     pub(crate) fn new(wall: Timestamp, uptime: Duration) -> Self {
-        ClockReading { wall, uptime_ms: i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX), boot: 0 }
+        ClockReading { wall, uptime_ms: whole_millis(uptime), boot: 0 }
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::group::{GroupDescription, GroupListing, GroupOffset, SHARE_PROTOCOL_TYPE};
 use crate::log::OffsetSpec;
 use crate::topic::Partition;
-use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition, whole_millis};
 
 /// The offset at which a group resumes after [`Broker::reset_group_offsets`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,10 +71,7 @@ impl OffsetReset {
             |time| Ok::<_, Error>(partition.list_offset(OffsetSpec::Timestamp(time))?.map(|found| found.offset));
         let offset = match self {
             OffsetReset::ToTime(time) => first_offset_since(time)?,
-            OffsetReset::ByDuration(age) => {
-                let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
-                first_offset_since(now.saturating_sub(age))?
-            }
+            OffsetReset::ByDuration(age) => first_offset_since(now.saturating_sub(whole_millis(age)))?,
             _ => self.target(partition.name(), current, start..end)?,
         };
         if Some(end) < offset {

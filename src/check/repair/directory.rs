@@ -14,7 +14,7 @@ use crate::collections::{SharedSort, SortedSet};
 use crate::entries::{
     CLEAN_SHUTDOWN, RESTORES_FILE, RUNNING_MARKER_FILE, parse_partition_dir, topic_file_name, topic_name_from_file_name,
 };
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
@@ -257,8 +257,7 @@ fn check_options(partitions: &[TopicPartition], options: &RepairOptions) -> Resu
                 .in_partition(name));
         }
         if !partitions.contains(name) {
-            let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }));
+            return Err(Error::unknown_partition(name));
         }
     }
     Ok(())

@@ -1,8 +1,9 @@
 //! Validation of the broker's group settings against each other.
 
 use super::settings::BrokerConfig;
-use crate::config::keys::{SettingValue, invalid_config_error, whole_millis};
+use crate::config::keys::{SettingValue, invalid_config_error};
 use crate::error::Result;
+use crate::types::whole_millis;
 
 /// The maximum length, in bytes, of the metadata string in an offset commit record.
 const OFFSET_METADATA_LEN_MAX: usize = i16::MAX as usize;

@@ -7,11 +7,12 @@ use super::group_protocol::GroupProtocol;
 use super::settings::{CONSUMER_CLIENT_KEYS, CONSUMER_KEYS, ConsumerConfig};
 use crate::client_types::{ConsumerInterceptor, RebalanceProtocol};
 use crate::config::keys::client::{CLIENT_NAME_LEN_MAX, UnknownKey, check_group_id};
-use crate::config::keys::{self, SettingValue, invalid_config_error, whole_millis};
+use crate::config::keys::{self, SettingValue, invalid_config_error};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
+use crate::types::whole_millis;
 
 impl ConsumerConfig {
     /// Creates a configuration with Kafka's defaults.

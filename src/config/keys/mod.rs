@@ -26,7 +26,7 @@ use super::topic::cleanup_policy::CleanupPolicy;
 use super::topic::compression::TopicCompression;
 use crate::config::topic::config::in_whole_millis;
 use crate::error::{Error, ErrorKind, Result};
-use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType};
+use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType, whole_millis};
 
 /// One key of the configuration struct `C`.
 pub(super) struct SettingKey<C: 'static> {
@@ -283,11 +283,6 @@ fn differs_in_one_word(name: &str, key: &str) -> bool {
 #[cold]
 pub(crate) fn invalid_config_error(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
-}
-
-/// Returns `time` in milliseconds, capped at `i64::MAX` as in Kafka.
-pub(super) fn whole_millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// A setting's value that can be converted to and from Kafka's text format.

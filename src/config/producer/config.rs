@@ -7,10 +7,10 @@ use super::other_keys;
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::UnknownKey;
-use crate::config::keys::{self, invalid_config_error, whole_millis};
+use crate::config::keys::{self, invalid_config_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::types::Compression;
+use crate::types::{Compression, whole_millis};
 
 impl ProducerConfig {
     /// Creates a configuration with Kafka's defaults.

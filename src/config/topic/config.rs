@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
-use crate::config::keys::{self, invalid_config_error, whole_millis};
+use crate::config::keys::{self, invalid_config_error};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::types::Durability;
+use crate::types::{Durability, whole_millis};
 
 impl TopicConfig {
     /// Returns whether the topic keeps its records until share groups have finished them, and then deletes them.

@@ -9,7 +9,7 @@ use crate::config::AutoOffsetReset;
 use crate::consumer::mode::{SubscriptionMode, not_assigned_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::types::{Offset, TopicPartition, whole_millis};
 use crate::wait::Completion;
 
 /// The response to a position lookup. Some partitions can have an offset although others have failed.
@@ -369,8 +369,7 @@ impl PositionLookup {
                 AutoOffsetReset::Earliest => times.push((partition, EARLIEST_TIMESTAMP)),
                 AutoOffsetReset::Latest => times.push((partition, LATEST_TIMESTAMP)),
                 AutoOffsetReset::ByDuration(time) => {
-                    let ago = Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX);
-                    times.push((partition, SystemClock.now().saturating_sub(ago).max(0)));
+                    times.push((partition, SystemClock.now().saturating_sub(whole_millis(time)).max(0)));
                 }
                 AutoOffsetReset::None => without_offset.push(partition),
             }

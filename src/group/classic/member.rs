@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
+use crate::types::int_millis;
 
 /// How long a new member may wait for the response to its first `JoinGroup` request before it is removed (Kafka's
 /// `classicGroupNewMemberJoinTimeoutMs`). The member may not know its id yet, so it cannot send heartbeats.
@@ -98,7 +99,7 @@ impl ClassicGroupMember {
     /// way. The rebalance timeout is at least 1 ms, because a timer of zero length would fire again each time it is
     /// restarted.
     pub(super) fn set_timeouts(&mut self, session_timeout: Duration, rebalance_timeout: Duration) {
-        let whole = |timeout| Duration::from_millis(u64::try_from(millis(timeout)).unwrap_or(0));
+        let whole = |timeout| Duration::from_millis(u64::try_from(int_millis(timeout)).unwrap_or(0));
         self.session_timeout = whole(session_timeout);
         self.rebalance_timeout = whole(rebalance_timeout).max(Duration::from_millis(1));
     }
@@ -152,14 +153,10 @@ impl ClassicGroupMember {
             instance_id: self.instance_id.clone(),
             client_id: self.client_id.clone(),
             client_host: self.client_host.clone(),
-            rebalance_timeout_ms: Some(millis(self.rebalance_timeout)),
-            session_timeout_ms: millis(self.session_timeout),
+            rebalance_timeout_ms: Some(int_millis(self.rebalance_timeout)),
+            session_timeout_ms: int_millis(self.session_timeout),
             subscription: self.metadata(protocol).to_vec(),
             assignment: self.assignment.clone(),
         }
     }
-}
-
-fn millis(timeout: Duration) -> i32 {
-    i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX)
 }

@@ -5,6 +5,7 @@ use super::reconcile::Reconciliation;
 use crate::client_types::TopicPattern;
 use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupError};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember};
+use crate::types::int_millis;
 
 impl PendingGroupUpdate<'_> {
     /// Processes a heartbeat: admits the member, updates its metadata, and advances its assignment toward the target.
@@ -75,7 +76,7 @@ impl PendingGroupUpdate<'_> {
 /// from cloning the topic list.
 fn is_metadata_unchanged(previous: &ConsumerMember, request: &ConsumerHeartbeat) -> bool {
     let is_unchanged = |new: &Option<String>, known: &Option<String>| new.is_none() || new == known;
-    let timeout_ms = rebalance_timeout_ms(request);
+    let timeout_ms = request.rebalance_timeout.map(int_millis);
     request.topics.is_none()
         && request.pattern.is_none()
         && is_unchanged(&request.instance_id, &previous.instance_id)
@@ -84,10 +85,6 @@ fn is_metadata_unchanged(previous: &ConsumerMember, request: &ConsumerHeartbeat)
         && (timeout_ms.is_none() || timeout_ms == previous.rebalance_timeout_ms)
         && (&request.client_id, &request.client_host) == (&previous.client_id, &previous.client_host)
         && previous.classic.is_none()
-}
-
-fn rebalance_timeout_ms(request: &ConsumerHeartbeat) -> Option<i32> {
-    request.rebalance_timeout.map(|timeout| i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
 }
 
 /// Returns the member's metadata, updated with the fields that the request sets.
@@ -104,7 +101,7 @@ fn merge_heartbeat_into_member(previous: &ConsumerMember, request: &ConsumerHear
         client_host: request.client_host.clone(),
         topics: topics.unwrap_or_else(|| previous.topics.clone()),
         pattern,
-        rebalance_timeout_ms: rebalance_timeout_ms(request).or(previous.rebalance_timeout_ms),
+        rebalance_timeout_ms: request.rebalance_timeout.map(int_millis).or(previous.rebalance_timeout_ms),
         assignor: request.assignor.clone().or_else(|| previous.assignor.clone()),
         classic: None,
     }

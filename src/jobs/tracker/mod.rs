@@ -115,8 +115,7 @@ impl Tracker {
     /// Returns the queue's own topic. Fails if the broker is closed, or if the queue was deleted.
     pub(super) fn topic(&self) -> Result<Arc<Topic>> {
         self.context.check_open()?;
-        let deleted =
-            || Error::new(ErrorKind::UnknownTopicOrPartition { topic: self.name().to_string(), partition: None });
+        let deleted = || Error::unknown_topic(self.name());
         Some(self.context.topics.get(self.name())?).filter(|topic| topic.id() == self.topic_id()).ok_or_else(deleted)
     }
 

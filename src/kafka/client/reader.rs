@@ -490,8 +490,7 @@ impl ConsumerTransport for KafkaReader {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
             match part.error() {
                 Err(error) if error.rdkafka_error_code().is_some_and(is_unknown_partition) => {
-                    let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
-                    Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }))
+                    Err(Error::unknown_partition(name))
                 }
                 Err(error) => Err(self.map_error("list offsets", &error).in_partition(name)),
                 Ok(()) => Ok(if let KafkaOffset::Offset(offset) = part.offset() { Some(offset) } else { None }),

@@ -1,7 +1,6 @@
 //! The range of a log that compaction may clean, and the fraction of that range that has not been compacted yet.
 
 use std::io;
-use std::time::Duration;
 
 use super::progress::CompactionProgress;
 use crate::error::Result;
@@ -11,7 +10,7 @@ use crate::log::retention::delete_segments::largest_timestamp;
 use crate::log::view::SegmentList;
 use crate::segment::Segment;
 use crate::sync::Arc;
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, whole_millis};
 
 /// The range of a log that compaction may clean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +79,8 @@ impl Log {
         let pause_max = self.config().get_segment_age().max(self.config().get_delete_retention());
         let is_overdue = dirty_bytes > 0
             && (first_dirty < self.cleaner_state.requested_end()
-                || oldest < now.saturating_sub(duration_to_millis(lag_max))
-                || duration_to_millis(pause_max) < expiry_time.saturating_sub(progress.compacted_at));
+                || oldest < now.saturating_sub(whole_millis(lag_max))
+                || whole_millis(pause_max) < expiry_time.saturating_sub(progress.compacted_at));
         Ok(Some(CleanableRange {
             first_dirty_offset: first_dirty,
             first_uncleanable_offset: end,
@@ -133,19 +132,14 @@ fn is_within_min_compaction_lag(log: &Log, segment: &Arc<Segment>, now: Timestam
         return Ok(false);
     }
     let now = log.context.disk_usage.retention_clock_time(now);
-    Ok(now.saturating_sub(duration_to_millis(lag_min)) < largest_timestamp(segment, now))
+    Ok(now.saturating_sub(whole_millis(lag_min)) < largest_timestamp(segment, now))
 }
 
 /// Returns the timestamp of the segment's first batch, or `None` if `max.compaction.lag.ms` is unlimited.
 fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp>> {
-    if duration_to_millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
+    if whole_millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
         return Ok(None);
     }
     let io_error = |error: io::Error| log.read_error(segment, segment.base(), SegmentReadError::Io(error));
     segment.reader_to_end().map(|(reader, end)| reader.first_timestamp(end)).map_err(io_error)
-}
-
-/// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.
-pub(in crate::log) fn duration_to_millis(time: Duration) -> Timestamp {
-    Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX)
 }

@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow;
 
-use super::cleanable::duration_to_millis;
 use super::cleaner::{Cleaner, CleanerAbort, CleanerOptions, CleanerStats, CleanerThrottle};
 use super::finished_jobs::UnfinishedJobOffsets;
 use super::key_scan::CompactionKeyScan;
@@ -16,7 +15,7 @@ use crate::log::retention::delete_segments::largest_timestamp;
 use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
 use crate::segment::{Segment, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
-use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
+use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp, whole_millis};
 
 /// The state that decides which records compaction retains. One filter is used for all segments of a compaction run, in
 /// log order.
@@ -174,7 +173,7 @@ impl Cleaner<'_> {
         now: Timestamp,
     ) -> Result<CompactionRecordFilter, CleanerAbort> {
         let retained_offsets = key_scan.offset_map.sorted_relative_offsets();
-        let delete_horizon = now.saturating_add(duration_to_millis(self.log.config().get_delete_retention()));
+        let delete_horizon = now.saturating_add(whole_millis(self.log.config().get_delete_retention()));
         let producers =
             self.log.writer.lock().producers().with_loaded_states(self.log, now, ProducerStates::last_batches)?;
         let (producers_in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
@@ -241,7 +240,7 @@ impl Cleaner<'_> {
     fn expire_together(&self, first: &Arc<Segment>, next: &Arc<Segment>, now: Timestamp) -> bool {
         let retention = self.log.config().get_retention().filter(|_| self.log.config().get_cleanup_policy().deletes());
         retention.is_none_or(|retention| {
-            let period_of = |segment| largest_timestamp(segment, now) / (duration_to_millis(retention) / 8).max(1);
+            let period_of = |segment| largest_timestamp(segment, now) / (whole_millis(retention) / 8).max(1);
             period_of(next) <= period_of(first)
         })
     }

@@ -52,7 +52,6 @@ mod tests;
 mod trim;
 
 pub(crate) use cleanable::CleanableRange;
-pub(super) use cleanable::duration_to_millis;
 pub(super) use cleaner::Cleaner;
 pub(crate) use cleaner::{CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
 pub(crate) use finished_jobs::{SpaceReclaimUrgency, UnfinishedJobOffsets};

@@ -18,7 +18,7 @@
 
 use super::segment_size::{age_to_roll_for_expiry, should_roll_for_deletion};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps, duration_to_millis};
+use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::{remove_snapshots_below, sync_snapshot_before_deletion, write_snapshot};
@@ -27,7 +27,7 @@ use crate::log::writer::LogWriter;
 use crate::segment::Segment;
 use crate::sync::{Arc, AtomicI64, AtomicU64, LockRank, Mutex, Ordering, RankedGuard, RankedMutex};
 use crate::sys::SyncPoint;
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, whole_millis};
 
 /// The oldest segment of a log, as a candidate for deletion when disk space must be freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -307,7 +307,7 @@ pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: 
         return true;
     }
     let now = log.context.disk_usage.retention_clock_time(now);
-    now.saturating_sub(largest_timestamp(segment, now)) > duration_to_millis(limit)
+    now.saturating_sub(largest_timestamp(segment, now)) > whole_millis(limit)
 }
 
 /// Rolls the active segment if it is [too old](age_to_roll_for_expiry) for `retention.ms`. New records would otherwise keep its first
@@ -318,8 +318,7 @@ fn roll_for_expiry(log: &Log, now: Timestamp) -> Result<()> {
     let now = log.context.disk_usage.retention_clock_time(now);
     let mut writer = log.writer.lock();
     let age = age_to_roll_for_expiry(limit, writer.end().file_pos, log.view.load().segments().len());
-    let is_due =
-        |age| writer.first_timestamp().is_some_and(|first| first < now.saturating_sub(duration_to_millis(age)));
+    let is_due = |age| writer.first_timestamp().is_some_and(|first| first < now.saturating_sub(whole_millis(age)));
     if writer.is_closed() || !age.is_some_and(is_due) {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use crate::random::random_uuid;
 use crate::record::Batch;
 use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
 use crate::sync::Arc;
-use crate::types::{FilePos, Offset, Timestamp};
+use crate::types::{FilePos, Offset, Timestamp, whole_millis};
 
 /// Lets a simulation roll the segments of internal topics, whose `segment.bytes` it cannot set.
 const INTERNAL_SEGMENT_BYTES_MAX: Cap<FilePos> = Cap::new(FilePos::MAX, 600);
@@ -176,7 +176,7 @@ impl LogWriter {
             age = age.min(config.get_max_compaction_lag()); // the active segment is never compacted
         }
         let drawn = *self.roll_jitter.get_or_insert_with(|| random_below(jitter.min(age)));
-        i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
+        whole_millis(age - drawn.min(age))
     }
 
     /// Returns the largest timestamp of the active segment's first batch.

@@ -22,7 +22,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::queue::end::End;
 use crate::share::attempts::{Blame, Caution, DeliveryCount, Setback, retry_backoff};
 use crate::sync::Arc;
-use crate::types::Timestamp;
+use crate::types::whole_millis;
 use crate::wait::{OneShot, Waiter};
 
 /// How long the acknowledgement of a job waits for an unreachable cluster. The member keeps trying afterwards.
@@ -174,9 +174,7 @@ impl HeldJobs {
         let count = DeliveryCount { total: count.total - i16::from(!uses_attempt), ..count };
         let copy =
             |due_at, failure| Some(Successor::Copy { job: Arc::clone(job), count: Some(count), due_at, failure });
-        let after = |delay: Duration| {
-            SystemClock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
-        };
+        let after = |delay: Duration| SystemClock.now().saturating_add(whole_millis(delay));
         let may_retry = !self.settings.limit.is_reached(count.attempts());
         let successor = match outcome {
             None => copy(job.runnable_at, None),

@@ -23,7 +23,7 @@ use crate::replica::format::{
 use crate::replica::knowledge::{Base, Marks, Note, Snapshot, Sweep};
 use crate::sync::Arc;
 use crate::topic::{ChangeMark, DirectoryImage};
-use crate::types::Timestamp;
+use crate::types::{Timestamp, whole_millis};
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -94,7 +94,7 @@ impl Session {
 
     fn steady_time(&self, shared: &Shared) -> SteadyTime {
         let elapsed = shared.clock().uptime().saturating_sub(self.clock.1);
-        self.clock.0.saturating_add(elapsed.as_millis().try_into().unwrap_or(i64::MAX))
+        self.clock.0.saturating_add(whole_millis(elapsed))
     }
 
     /// Publishes a point if anything has changed, or if a sweep is due. Returns whether it has.

@@ -1,7 +1,5 @@
 //! Checking the objects of a replica, and deleting those that no kept point needs.
 
-use std::time::Duration;
-
 use super::shared::Shared;
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::BrokerConfig;
@@ -17,6 +15,7 @@ use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of};
 use crate::sync::{Arc, Mutex};
 use crate::sys::map_in_parallel;
+use crate::types::whole_millis;
 
 /// The number of directories in which a start looks for missing objects. Unless it finds one, older ones are left to the sweep.
 const CHECKED_DIRECTORIES: usize = 64;
@@ -30,10 +29,9 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn of(config: &BrokerConfig) -> Self {
-        let millis = |time: Duration| time.as_millis().try_into().unwrap_or(i64::MAX);
         Retention {
-            points: millis(config.get_replica_retention()),
-            manifests: millis(config.get_replica_manifest_retention()),
+            points: whole_millis(config.get_replica_retention()),
+            manifests: whole_millis(config.get_replica_manifest_retention()),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::replica::claims::{check_claim, check_not_fenced};
 use crate::replica::knowledge::Knowledge;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::Arc;
-use crate::types::Timestamp;
+use crate::types::{Timestamp, whole_millis};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -96,7 +96,7 @@ impl Worker {
     fn note_lag(&mut self, has_changed: bool) {
         let (lag, now) = (self.shared.lag(), self.shared.clock().now());
         if has_changed || lag.is_some() != self.state.knowledge().marks().is_behind {
-            let complete_at = now.saturating_sub(lag.unwrap_or_default().as_millis().try_into().unwrap_or(i64::MAX));
+            let complete_at = now.saturating_sub(whole_millis(lag.unwrap_or_default()));
             let change = (Some(complete_at), lag.is_some());
             self.state.change_marks(&self.shared, |marks| (marks.complete_at, marks.is_behind) = change);
         }

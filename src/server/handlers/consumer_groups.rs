@@ -4,7 +4,6 @@ use uuid::Uuid;
 
 use super::members::{check_member_metadata_size, leaving_member};
 use super::metadata::find_topic_by_id;
-use super::share_groups::in_millis;
 use super::{duration_from_millis, to_optional_string};
 use crate::collections::{SortedMap, SortedSet};
 use crate::group::TopicIdPartition;
@@ -20,6 +19,7 @@ use crate::server::protocol::{
     check_item_count, check_partition_count, message, text, wire,
 };
 use crate::topic::encode_topic_id;
+use crate::types::int_millis;
 
 /// The member epoch that a member sends in a heartbeat to leave its group.
 const LEAVE_EPOCH: i32 = -1;
@@ -66,7 +66,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
     Ok(message!(Response {
         member_id: Some(requested.member_id),
         member_epoch: result.member_epoch,
-        heartbeat_interval_ms: in_millis(result.heartbeat_interval),
+        heartbeat_interval_ms: int_millis(result.heartbeat_interval),
         assignment
     }))
 }

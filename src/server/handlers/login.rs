@@ -8,6 +8,7 @@ use crate::server::client::Client;
 use crate::server::protocol::{Api, ApiError, Disconnect, ErrorCode, RequestHeader, Response, message, text, wire};
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
+use crate::types::whole_millis;
 
 pub(in crate::server) struct Authenticator {
     phase: AuthPhase,
@@ -170,7 +171,7 @@ impl Authenticator {
                 let end = (!lifetime.is_zero()).then(|| Instant::now() + lifetime);
                 self.phase =
                     AuthPhase::Authenticated(end, users.password_fingerprint(&user).ok_or_else(failed)?.to_vec());
-                response.session_lifetime_ms = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
+                response.session_lifetime_ms = whole_millis(lifetime);
             }
             SaslProgress::Authenticated(_) => return Err(failed()),
         }

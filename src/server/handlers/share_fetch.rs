@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::metadata::find_topic_by_id;
-use super::share_groups::{in_millis, member_key};
+use super::share_groups::member_key;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis};
 use crate::collections::SortedMap;
 use crate::server::access::{Operation, Resource};
@@ -29,6 +29,7 @@ use crate::share::wire::{
 };
 use crate::sync::Arc;
 use crate::topic::Partition;
+use crate::types::int_millis;
 use crate::wait::Waiter;
 
 /// The share session epoch in the request that opens a session.
@@ -99,7 +100,7 @@ pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<R
         if let Err(api_error) = pending.acquire(&client).await? {
             return write(&header, api_error, 0, &[]);
         }
-        let lock_ms = in_millis(pending.session.lock_duration());
+        let lock_ms = int_millis(pending.session.lock_duration());
         write(&header, ApiError::default(), lock_ms, &Vec::from_iter(pending.partition_responses))
     }))
 }

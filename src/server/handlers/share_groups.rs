@@ -1,7 +1,5 @@
 //! Handlers for share group membership (KIP-932).
 
-use std::time::Duration;
-
 use super::metadata::find_topic;
 use super::to_optional_string;
 use crate::server::access::{Operation, Resource};
@@ -16,6 +14,7 @@ use crate::server::protocol::{
 };
 use crate::server::threads::WorkQueue;
 use crate::share::wire::{DescribedMember, Heartbeat, MemberKey};
+use crate::types::int_millis;
 
 /// Maximum length of a member id in bytes. Kafka's clients use 22.
 const MAX_MEMBER_ID_BYTES: usize = 255;
@@ -58,7 +57,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
     Ok(message!(Response {
         member_id: Some(requested.member_id),
         member_epoch: result.epoch,
-        heartbeat_interval_ms: in_millis(result.interval),
+        heartbeat_interval_ms: int_millis(result.interval),
         assignment
     }))
 }
@@ -70,10 +69,6 @@ pub(super) fn member_key(client: &Client, group: &str, id: &str) -> Result<Membe
         return Err(ApiError::invalid_request(format!("a member id must have 1 to {MAX_MEMBER_ID_BYTES} bytes")));
     }
     Ok(MemberKey { group: group.to_owned(), id: id.to_owned() })
-}
-
-pub(super) fn in_millis(time: Duration) -> i32 {
-    i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
 pub(super) fn share_group_describe(

@@ -10,7 +10,7 @@ use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
-use crate::types::Timestamp;
+use crate::types::whole_millis;
 
 /// A member's acknowledgement of acquired records.
 #[derive(Clone, Debug)]
@@ -281,7 +281,7 @@ impl SharePartition {
     }
 
     fn delayed_retry_state(&self, wait: Duration, counts_as_attempt: bool, now: Micros) -> StateAfterDelivery {
-        let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
+        let millis = whole_millis(wait);
         StateAfterDelivery::Delayed {
             until: now.saturating_add(micros(wait)),
             not_before: self.group.context.clock.now().saturating_add(millis),

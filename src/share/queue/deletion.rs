@@ -1,6 +1,6 @@
 //! Deleting a queue with everything that belongs to it.
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::share::groups::ShareGroups;
 use crate::share::redrive_tracking_group_id;
 use crate::sync::Arc;
@@ -27,7 +27,7 @@ impl ShareGroups {
             return Err(Error::illegal_argument(reason));
         }
         if !self.has_ever_had_queue(name) {
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
+            return Err(Error::unknown_topic(name));
         }
         let mut guard = has_group.then(|| self.existing_group(name)?.block_joins(false)).transpose()?;
         let shares = guard.iter().flat_map(|guard| guard.group.share_partitions()).collect::<Vec<_>>();

@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::share::attempts::{AttemptLimit, retry_backoff};
 use crate::share::in_flight::StateAfterDelivery;
 use crate::share::queue::RateLimit;
+use crate::types::whole_millis;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
@@ -50,7 +51,7 @@ impl JobLimits {
     pub(crate) fn new(config: &ShareConsumerConfig) -> Self {
         JobLimits {
             skips_aborted_jobs: config.get_share_isolation_level() == IsolationLevel::ReadCommitted,
-            outcome_retention_ms: config.get_queue_outcome_retention().as_millis().try_into().unwrap_or(i64::MAX),
+            outcome_retention_ms: whole_millis(config.get_queue_outcome_retention()),
             max_result_bytes: config.get_queue_result_max_bytes(),
             max_unique_keys: config.get_queue_unique_max_keys(),
             cancel_grace: config.get_queue_cancel_grace(),

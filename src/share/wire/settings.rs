@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use crate::collections::SortedMap;
-use crate::config::ShareConsumerConfig;
+use crate::config::{ShareConsumerConfig, invalid_config_error};
 use crate::error::Result;
-use crate::share::groups::{DEAD_LETTER_TOPIC_KEY, ShareGroups, check_dead_letter_topic, invalid_config};
+use crate::share::groups::{DEAD_LETTER_TOPIC_KEY, ShareGroups, check_dead_letter_topic};
 use crate::share::settings::queue::{self, IN_PROCESS_SETTING_KEY_PREFIX as LOCAL, QUEUE_SETTING_KEY_PREFIX as QUEUE};
 use crate::share::settings::rules::GroupRules;
 use crate::share::settings::stored::{SettingsMap, to_text};
@@ -85,14 +85,14 @@ impl ShareGroups {
         for (key, value) in changes {
             let text = value.unwrap_or_default();
             if !default_values.contains_key(key) {
-                return Err(invalid_config(
+                return Err(invalid_config_error(
                     key,
                     text,
                     "a share group setting; other kinds of groups have no per-group settings",
                 ));
             }
             if VALUE_LEN_MAX < text.len() || text.contains(char::is_control) {
-                return Err(invalid_config(key, "", "one line of at most 249 bytes"));
+                return Err(invalid_config_error(key, "", "one line of at most 249 bytes"));
             }
             match value {
                 Some(_) => stored.insert((*key).to_owned(), text.to_owned()),
@@ -104,12 +104,12 @@ impl ShareGroups {
         let (config, timing) = self.effective_config(name, &stored, defaults)?;
         if timing.session_timeout <= timing.heartbeat_interval {
             let value = timing.heartbeat_interval.as_millis().to_string();
-            return Err(invalid_config(HEARTBEAT_INTERVAL_KEY, &value, "less than share.session.timeout.ms"));
+            return Err(invalid_config_error(HEARTBEAT_INTERVAL_KEY, &value, "less than share.session.timeout.ms"));
         }
         let [requested, effective] = [&requested, &config].map(|config| alterable_settings(config, timing));
         let mut set = changes.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
         if let Some((key, value)) = set.find(|(key, _)| requested.get(key) != effective.get(key)) {
-            return Err(invalid_config(
+            return Err(invalid_config_error(
                 key,
                 value,
                 "the same value that the group's in-process consumers use; change the setting in the \
@@ -154,7 +154,7 @@ impl ShareGroups {
         let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
         drop(known);
         if !settings.is_empty() && SETTINGS_BYTES_MAX < others_len + name.len() + to_text(settings).len() {
-            return Err(invalid_config(
+            return Err(invalid_config_error(
                 "group.id",
                 name,
                 "at most 1 MiB of settings for all groups together; delete the settings of other groups",
@@ -194,7 +194,7 @@ impl ShareGroups {
         let time = |key, default| match stored.get(key).map(|text| (text, text.parse())) {
             None => Ok(default),
             Some((_, Ok(millis @ 1..=3_600_000))) => Ok(Duration::from_millis(millis)),
-            Some((text, _)) => Err(invalid_config(key, text, "1 to 3600000 milliseconds")),
+            Some((text, _)) => Err(invalid_config_error(key, text, "1 to 3600000 milliseconds")),
         };
         let heartbeat_interval = time(HEARTBEAT_INTERVAL_KEY, defaults.heartbeat_interval)?;
         Ok((

@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
 use crate::sys::Disk;
-use crate::types::{ClockReading, Timestamp};
+use crate::types::{ClockReading, Timestamp, whole_millis};
 
 /// Detects jumps of the wall clock by comparing it with the uptime, which cannot be set.
 #[derive(Debug)]
@@ -197,7 +197,7 @@ impl ClockJumpDetector {
     pub(in crate::topic) fn record_maintenance(&self, clock: &dyn Clock, time: Duration) {
         let mut history = self.history.lock();
         history.update(read_clocks(clock));
-        history.maintained_at = history.last.wall.saturating_sub(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        history.maintained_at = history.last.wall.saturating_sub(whole_millis(time));
         self.file.store(&history, true); // the clean shutdown that may follow declares the file intact
     }
 }

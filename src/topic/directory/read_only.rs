@@ -56,8 +56,7 @@ impl DirectoryLayout {
     pub(crate) fn open_read_only(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
         let DiscoveredTopic { file, has_topic_file_on_disk: has_file } = self.find_topic(name.topic())?;
         if !(0..file.partitions).contains(&name.partition()) {
-            let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }));
+            return Err(Error::unknown_partition(name));
         }
         if !file.has_partition_directory(name.partition()) {
             return Ok(self.partition_without_directory(name, &file));
@@ -80,7 +79,7 @@ impl DirectoryLayout {
     }
 
     fn find_topic(&self, name: &str) -> Result<DiscoveredTopic> {
-        let unknown = || Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
+        let unknown = || Error::unknown_topic(name);
         if topic_name_from_file_name(&format!("{name}.topic")) != Some(name) {
             return Err(unknown()); // an invalid topic name must not be used in a path
         }

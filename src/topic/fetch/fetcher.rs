@@ -9,7 +9,7 @@ use super::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
 use super::read_ahead::ReadAhead;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::topic::partition::Partition;
@@ -77,7 +77,7 @@ impl Fetcher {
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the partition was already added.
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if the partition was already added.
     pub fn add(&mut self, partition: Arc<Partition>, offset: Offset) -> Result<()> {
         if self.partition_index(partition.name()).is_some() {
             let reason = "the partition was already added to this fetcher";
@@ -106,12 +106,11 @@ impl Fetcher {
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) for a partition that was not added.
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) for a partition that was not added.
     pub fn seek(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let index = self.partition_index(partition);
         let Some(entry) = index.and_then(|index| self.partitions.get_mut(index)) else {
-            let (topic, number) = (partition.topic().to_owned(), Some(partition.partition()));
-            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: number }));
+            return Err(Error::unknown_partition(partition));
         };
         entry.offset = offset;
         Ok(())

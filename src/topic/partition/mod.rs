@@ -218,7 +218,7 @@ impl Partition {
 
     /// Fails if the topic was deleted.
     pub(crate) fn check_exists(&self) -> Result<()> {
-        if self.exists() { Ok(()) } else { Err(self.unknown_partition_error()) }
+        if self.exists() { Ok(()) } else { Err(Error::unknown_partition(&self.name)) }
     }
 
     /// Returns `false` once the topic has been deleted.
@@ -231,12 +231,6 @@ impl Partition {
     /// name.
     fn fail_if_topic_deleted<T>(&self, outcome: Result<T>) -> Result<T> {
         self.check_exists().and(outcome)
-    }
-
-    #[cold]
-    fn unknown_partition_error(&self) -> Error {
-        let (topic, partition) = (self.name.topic().to_owned(), Some(self.name.partition()));
-        Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition })
     }
 
     /// Returns the waiters for the high watermark to reach an offset. They are also woken when the partition fails or
@@ -435,7 +429,7 @@ impl Partition {
         self.deleted.store(true, Ordering::Release);
         self.cancel_compaction();
         if let Ok(log) = &self.log {
-            log.abandon_before_deletion(self.unknown_partition_error(), self.clock.now());
+            log.abandon_before_deletion(Error::unknown_partition(&self.name), self.clock.now());
         }
     }
 

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, OnceLock, Weak};
 use crate::topic::topic_name::is_internal;
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, whole_millis};
 
 /// The layer that must store something before the records of a queue are deleted.
 pub(crate) trait DeletionObserver: Send + Sync {
@@ -99,8 +99,7 @@ impl Partition {
     /// Removes the state of idempotent producers that have been idle for at least `idle_max` at `now`, and returns
     /// their number.
     pub(crate) fn expire_producers(&self, now: Timestamp, idle_max: Duration) -> Result<usize> {
-        let limit = i64::try_from(idle_max.as_millis()).unwrap_or(i64::MAX);
-        Ok(self.log()?.expire_producers(now, limit))
+        Ok(self.log()?.expire_producers(now, whole_millis(idle_max)))
     }
 
     /// Registers a consumer that starts reading this partition for `group`, and returns the handle through which it

@@ -265,7 +265,7 @@ fn lag_continues_after_a_restart_only_if_something_is_missing() {
 fn lag_of_a_restored_directory_continues_after_a_power_cut() {
     let (rig, next) = (Rig::new(), Rig::new());
     publish(&rig.open("lost"), "a");
-    let broker = rig.disk.open_or_restore(rig.path("data"), rig.config(), &RestoreOptions::new()).unwrap();
+    let broker = rig.open_with("data", rig.config().replica_restore_if_missing(true));
     send_each(&broker, ["b"]);
     let mut survived = rig.disk.cut(&Cut { at: rig.disk.operations(), survival: Survival::Nothing, seed: 0 });
     survived.write(rig.path("data"), next.path("data")).unwrap();

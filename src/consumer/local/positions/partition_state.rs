@@ -9,7 +9,7 @@ use crate::group::is_placeholder_for_new_partition;
 use crate::log::{CompletedFetch, Fetched, OffsetSpec, Records};
 use crate::sync::Arc;
 use crate::topic::{ConsumerReadPosition, FetchBuffer, Partition, ReadAhead};
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, whole_millis};
 
 /// The state of a partition that is assigned to a consumer.
 #[derive(Debug)]
@@ -254,8 +254,7 @@ impl PartitionState {
             AutoOffsetReset::Latest => partition.readable_end_offset(self.isolation_level)?,
             AutoOffsetReset::ByDuration(age) => {
                 let end = partition.readable_end_offset(self.isolation_level)?; // read first, so that records appended meanwhile are not skipped
-                let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
-                let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
+                let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(whole_millis(age)));
                 partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
             }
             AutoOffsetReset::None => return Ok(None),
