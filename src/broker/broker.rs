@@ -100,7 +100,7 @@ impl Broker {
         let deadlines = Deadlines::new(&timers[0]);
         let (layout, replay) = open_storage(&directory, &clock, &config, &deadlines)?;
         let reserve = Arc::clone(&layout.disk_space_reserve);
-        let thread_error = |error| Error::io("start the background threads of", path, error);
+        let thread_error = |error| Error::io("start the background threads", path, error);
         let mut threads = Threads::start(background, &layout, timers.clone()).map_err(thread_error)?;
         let (topics, mut recovery) =
             Topics::open(layout, CompactionManager::new(&config), directory.previous_exit, replay)?;

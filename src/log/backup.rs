@@ -77,10 +77,10 @@ impl Log {
                     .iter()
                     .try_for_each(|index| write_txn_index_copy(disk, target, segment.base(), index, cut.end()))
             };
-            copy().map_err(|error| io_error("copy the segment to", &to, error))?;
+            copy().map_err(|error| io_error("copy the segment", &to, error))?;
         }
         let written = self.metadata_of(cut).write_to(disk, target);
-        written.map_err(|error| io_error("write the metadata of the log to", target, error))?;
+        written.map_err(|error| io_error("write the metadata of the log", target, error))?;
         Ok(stats)
     }
 
@@ -91,7 +91,7 @@ impl Log {
     ///
     /// `CorruptRecord` at the first batch that is corrupt or missing, or an error of the operating system.
     pub(crate) fn verify_backup(disk: &dyn Disk, dir: &Path, source: &Path) -> Result<()> {
-        let io_error = |error| Error::io("verify the backup in", dir, error);
+        let io_error = |error| Error::io("verify the backup", dir, error);
         let checkpoint = Checkpoint::load(disk, dir).map_err(io_error)?.0;
         let classifier = DamageClassifier(checkpoint);
         let mut bases = segment_bases(&disk.names(dir).map_err(io_error)?);

@@ -230,7 +230,7 @@ impl Log {
             return Ok(first(&self.leader_epochs));
         }
         let (epochs, _) = LeaderEpochs::load(&*self.context.disk, &self.context.dir)
-            .map_err(|error| Error::io("read the leader epochs of", &self.context.dir, error))?;
+            .map_err(|error| Error::io("read the leader epochs", &self.context.dir, error))?;
         Ok(first(&epochs))
     }
 

@@ -78,7 +78,7 @@ pub(crate) fn open_broker(path: &Path, host: &Host, mut config: BrokerConfig, mo
         }
     }
     let broker = open(config)?;
-    start_writer(broker.engine(), objects, mode).map_err(|error| Error::io("start the replica of", path, error))?;
+    start_writer(broker.engine(), objects, mode).map_err(|error| Error::io("start the replica", path, error))?;
     Ok(broker)
 }
 

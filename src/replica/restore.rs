@@ -257,7 +257,7 @@ impl Replica {
             for (base, segment) in &log.segments {
                 segment.extents.iter().for_each(|it| by_source.entry(it.source).or_default().push((paths.len(), it)));
                 let path = create_segment_copy(disk, &dir, *base, &segment.txn_index);
-                paths.push(path.map_err(|error| Error::io("create a segment in", &dir, error))?);
+                paths.push(path.map_err(|error| Error::io("create a segment", &dir, error))?);
             }
         }
         let len_of =

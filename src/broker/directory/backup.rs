@@ -31,7 +31,7 @@ pub(in crate::broker) fn write_backup(
 ) -> Result<BackupReport> {
     let disk = &*directory.disk;
     let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
-        remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
+        remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup", target, error))?;
         let internal_topics = InternalTopics::of(&|name| cut.has_topic(name));
         Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
@@ -105,7 +105,7 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
 pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<bool> {
     let mark = directory.path.join(BACKUP_MARKER);
-    Ok(if_exists(directory.disk.entry(&mark)).map_err(|error| Error::io("check for", &mark, error))?.is_some())
+    Ok(if_exists(directory.disk.entry(&mark)).map_err(|error| Error::io("look up the path", &mark, error))?.is_some())
 }
 
 /// Durably removes the file `thalweg.backup`, which marks the directory as a backup. While that file exists, opening

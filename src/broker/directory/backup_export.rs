@@ -45,7 +45,7 @@ impl BackupExport {
     pub(in crate::broker) fn write(directory: &DataDirectory, engine: &Engine) -> Result<(Self, ExportGuard)> {
         let (disk, name) = (&*directory.disk, staging_name(BACKUP_EXPORT_PREFIX));
         let guard = ExportGuard { disk: Arc::clone(&directory.disk), path: directory.path.join(&name) };
-        let io_error = |error| Error::io("prepare the backup in", &guard.path, error);
+        let io_error = |error| Error::io("prepare the backup", &guard.path, error);
         disk.create_dir(&guard.path).map_err(io_error)?;
         let report = write_backup(directory, engine, &guard.path)?;
         let entries = list_two_levels(disk, &guard.path).map_err(io_error)?.len();
@@ -72,7 +72,7 @@ impl BackupExport {
                 copy.sync(SyncPoint::Backup)
             };
             if entry.is_dir { disk.create_dir(&to) } else { copy() }
-                .map_err(|error| Error::io("copy the backup to", &to, error))?;
+                .map_err(|error| Error::io("copy the backup", &to, error))?;
         }
         for dir in entries.iter().filter(|(_, entry)| entry.is_dir).map(|(name, _)| target.join(name)) {
             disk.sync_dir(&dir, SyncPoint::Backup).map_err(|error| Error::io("sync", &dir, error))?;

@@ -161,14 +161,14 @@ impl<'a> BackupTarget<'a> {
             let restrict = |source: &Path| restrict_to_readers_of(&staging, &source.join(META_PROPERTIES));
             self.data_directory.map_or(Ok(()), restrict).map_err(|error| {
                 let reason = format!("{error}; create the target as an empty directory to use it as it is");
-                Error::io("restrict access to", &staging, io::Error::new(error.kind(), reason))
+                Error::io("restrict access", &staging, io::Error::new(error.kind(), reason))
             })?;
             let written = self.fill_in_place(&staging, write)?;
             if self.path.exists() {
                 return Err(self.io_error(io::ErrorKind::AlreadyExists.into())); // a rename would discard its permissions
             }
             rename(self.disk, &staging, &self.path)
-                .map_err(|error| Error::io("rename the backup to", &self.path, error))?;
+                .map_err(|error| Error::io("rename the backup", &self.path, error))?;
             Ok(written)
         };
         build().inspect_err(|_| _ = self.disk.remove_dir(&staging)) // what remains is rejected by its name

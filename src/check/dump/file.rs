@@ -98,7 +98,7 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     let open_error = |error| Error::io("open", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(open_error)?;
     let read_contents = || read_file(disk, path).map_err(|error| Error::io("read", path, error));
-    let write_error = |error| Error::io("write the dump of", path, error);
+    let write_error = |error| Error::io("write the dump", path, error);
     writeln!(out, "Dumping {}", name.escape_default()).map_err(write_error)?;
     let base = leading_offset(&name).unwrap_or(0);
     let quarantined_from = name.split('.').nth(2).and_then(|file_pos| file_pos.parse().ok());

@@ -103,7 +103,7 @@ impl<'a> CorruptBatchRepair<'a> {
         }
         let restored = restore_transaction_markers(self.log, self.segments, &mut self.planned_rewrites);
         let io_error = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
-        if let Some(offset) = restored.map_err(|error| io_error("read the transactions of", self.log.dir, error))? {
+        if let Some(offset) = restored.map_err(|error| io_error("read the transactions", self.log.dir, error))? {
             let what = format!(
                 "a transaction marker at offset {offset} is lost, and the repair cannot tell which of several \
                  open transactions it ended; restore the segment from a backup, or use the option to cut at \
@@ -125,7 +125,7 @@ impl<'a> CorruptBatchRepair<'a> {
                 continue;
             }
             context.before_dropping_records(self.name, lost_below)?;
-            let end = repair.apply(self.log).map_err(|error| io_error("write a repaired copy of", &path, error))?;
+            let end = repair.apply(self.log).map_err(|error| io_error("write a repaired copy", &path, error))?;
             let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
             let outdated = self.checkpoint.filter(|old| old.has_file_positions() && old.log_end <= end.offset);
             if let Some(old) = outdated.filter(|old| old.active_segment_base_offset == repair.base || is_last) {
@@ -138,7 +138,7 @@ impl<'a> CorruptBatchRepair<'a> {
                     ..old
                 };
                 let stored = new.store(self.log.disk, self.log.dir);
-                stored.map_err(|error| io_error("write the checkpoint of", self.log.dir, error))?;
+                stored.map_err(|error| io_error("write the checkpoint", self.log.dir, error))?;
                 self.checkpoint = Some(new);
             }
         }

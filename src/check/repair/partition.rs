@@ -70,7 +70,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         }
         self.segments = segments_and_empty_log_files(&entries).0;
         (self.checkpoint, self.checkpoint_corruption_reason) = Checkpoint::load(disk, &self.dir)
-            .map_err(|error| self.io_error("read the checkpoint of", &self.dir, error))?;
+            .map_err(|error| self.io_error("read the checkpoint", &self.dir, error))?;
         let below =
             self.damage_classifier().count_segments_below_log_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them
@@ -167,7 +167,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         };
         let is_resuming =
             self.checkpoint.map_or(Ok(false), |checkpoint| self.log_dir().is_interrupted_reset(checkpoint));
-        let is_resuming = is_resuming.map_err(|error| self.io_error("read the leader epochs of", &self.dir, error))?;
+        let is_resuming = is_resuming.map_err(|error| self.io_error("read the leader epochs", &self.dir, error))?;
         if !self.context.options.accept_loss && !is_resuming {
             self.record_unrepaired(
                 &self.dir.clone(),
@@ -236,9 +236,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             });
             if let Some(batches) = batches.as_deref_mut() {
                 let planned = self.plan_dropping_unreadable_batches(batches, index, &checked, found);
-                if let Some(end) =
-                    planned.map_err(|error| self.io_error("search for intact batches in", &path, error))?
-                {
+                if let Some(end) = planned.map_err(|error| self.io_error("search for intact batches", &path, error))? {
                     log_scan = Some(LogScan { last_segment: index, end, damage: None });
                     continue;
                 }
@@ -308,7 +306,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             None => (log_scan.end.offset, true),
             Some(_) => CorruptBatchRepair::new(self.log_dir(), &self.name, &self.segments, self.checkpoint)
                 .estimate_log_end(self.context.directory.may_have_lost_unsynced_writes)
-                .map_err(|error| self.io_error("read the last segment in", &self.dir, error))?,
+                .map_err(|error| self.io_error("read the last segment", &self.dir, error))?,
         };
         let offsets =
             self.checkpoint.map_or(end..log_end, |known| end.max(known.log_start)..log_end.max(known.log_end));
@@ -408,7 +406,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(false);
         }
         let cut = self.log_dir().was_truncated_at(end);
-        cut.map_err(|error| self.io_error("read the leader epochs of", &self.dir, error))
+        cut.map_err(|error| self.io_error("read the leader epochs", &self.dir, error))
     }
 
     /// Returns the lowest offset at which the options request a truncation of this partition.
@@ -548,7 +546,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let (disk, dir) = (self.disk(), self.dir.clone());
         let missing =
             disk.names(&dir).and_then(|names| MissingSegment::find_all(disk, &dir, &names, self.checkpoint, false));
-        let missing = missing.map_err(|error| self.io_error("look for missing segments in", &dir, error))?;
+        let missing = missing.map_err(|error| self.io_error("look for missing segments", &dir, error))?;
         let Some(last) = missing.into_iter().find(|segment| segment.end.is_none()) else { return Ok(()) };
         if !self.context.options.accept_loss {
             let what = format!("{}; to continue without it, use the option to accept the loss", last.describe());
@@ -606,7 +604,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             self.context.before_dropping_records(&self.name, offset)?;
             self.log_dir()
                 .replace_with_empty_log(offset, &self.segments)
-                .map_err(|error| self.io_error("reset the log in", &dir, error))?;
+                .map_err(|error| self.io_error("reset the log", &dir, error))?;
         }
         Ok(())
     }

@@ -137,5 +137,5 @@ impl Drop for CleanerOutput<'_> {
 
 fn write_error(log: &Log, base: Offset, error: io::Error) -> CleanerAbort {
     let path = log.context.segment_context(base).path(SegmentFile::Log);
-    CleanerAbort::Failed(log.context.io_error("write the compacted copy of", &path, error))
+    CleanerAbort::Failed(log.context.io_error("write the compacted copy", &path, error))
 }

@@ -230,5 +230,5 @@ pub(in crate::log) fn complete_segment_swaps(log: &Log) -> Result<()> {
 }
 
 fn segment_replacement_error(log: &Log, error: io::Error) -> Error {
-    log.context.io_error("replace the segments in", &log.context.dir, error)
+    log.context.io_error("replace the segments", &log.context.dir, error)
 }

@@ -99,7 +99,7 @@ impl LossRecorder<'_> {
         let (path, line) = (self.dir.join(LOSSES_FILE), format!("{}\t{file}\t{what}\n", self.now));
         let appended =
             self.reserve.retry_io_releasing_space(|| append_loss_line(self.disk, self.dir, LOSSES_FILE, &line));
-        appended.map_err(|error| Error::io("record a possible loss in", &path, error))
+        appended.map_err(|error| Error::io("record a possible loss", &path, error))
     }
 }
 

@@ -111,7 +111,7 @@ impl Log {
         }
         let was_closed = last_shutdown == LastShutdown::Close;
         let mut missing = MissingSegment::find_all(&*context.disk, &context.dir, &names, checkpoint, was_closed)
-            .map_err(|error| io_error("look for missing segments in", error))?;
+            .map_err(|error| io_error("look for missing segments", error))?;
         let accepted = apply_policy_to_missing_segments(&context, checkpoint, &mut missing, losses)?;
         if !accepted.is_empty() {
             names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
@@ -241,7 +241,7 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<Vec<(Offset, 
         let Some(base) = SegmentFile::Log.parse_base_offset(name) else { continue };
         let path = context.dir.join(name);
         let entry = context.disk.entry(&path);
-        let entry = entry.map_err(|error| context.io_error("read the metadata of", &path, error))?;
+        let entry = entry.map_err(|error| context.io_error("read the metadata of the segment", &path, error))?;
         if entry.is_dir {
             continue;
         }
@@ -480,8 +480,7 @@ impl LogRecovery<'_> {
         }
         for offset in self.snapshots.extract_if(.., |offset| end < *offset).collect::<Vec<_>>() {
             let removed = self.context.remove_snapshot(offset);
-            removed
-                .map_err(|error| self.context.io_error("remove a producer snapshot from", &self.context.dir, error))?;
+            removed.map_err(|error| self.context.io_error("remove a producer snapshot", &self.context.dir, error))?;
         }
         self.was_closed_cleanly = false;
         self.sync_dir(SyncPoint::RecoveredNames)
@@ -610,7 +609,7 @@ impl LogRecovery<'_> {
         self.epochs = self.epochs.after_truncation(offset);
         let LogContext { disk, dir, disk_space_reserve: reserve, .. } = self.context;
         let stored = reserve.retry_io_releasing_space(|| self.epochs.store(&**disk, dir));
-        stored.map_err(|error| self.context.io_error("write the leader epochs of", dir, error))
+        stored.map_err(|error| self.context.io_error("write the leader epochs", dir, error))
     }
 
     /// Records that the offsets `from..to` are damaged and will not be repaired. Fetches of these offsets, and all

@@ -192,7 +192,7 @@ fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
 
 fn verification_error(log: &Log, path: &Path, error: io::Error) -> Error {
     if is_disk_full_error(&error) || is_out_of_handles(&error) {
-        return log.context.io_error("sync the data that a killed process wrote to", path, error);
+        return log.context.io_error("sync the data that a killed process wrote", path, error);
     }
     log.mark_failed(sync_failure_error(path, error))
 }

@@ -191,7 +191,7 @@ impl DirectoryLayout {
     /// Returns the path of a partition's directory, or `None` if it does not exist.
     fn find_partition_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
-        let found = if_exists(self.disk.entry(&dir)).map_err(|error| Error::io("check for", &dir, error))?;
+        let found = if_exists(self.disk.entry(&dir)).map_err(|error| Error::io("look up the path", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 
@@ -305,7 +305,7 @@ impl DirectoryLayout {
         let mut logs = Vec::new();
         for number in strays.range(file.partitions..) {
             let Some(dir) = self.find_partition_dir(name, *number)? else { continue };
-            let io_error = |error| Error::io("check for other logs in", &dir, error);
+            let io_error = |error| Error::io("check for other logs", &dir, error);
             let names = self.disk.names(&dir).map_err(io_error)?;
             let is_log = !segment_bases(&names).is_empty();
             if is_log && !is_partially_created_partition_dir(&*self.disk, &dir, Some(file.id)).map_err(io_error)? {

@@ -90,7 +90,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
     let files: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
     let plan = SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &files, checkpoint);
-    let plan = plan.map_err(|error| io_error("read the files left by an interrupted segment replacement in", error))?;
+    let plan = plan.map_err(|error| io_error("read the files left by an interrupted segment replacement", error))?;
     if let Some((name, end, damage)) = &plan.corrupt_swap_file {
         return Err(corruption_error(
             context,
@@ -122,7 +122,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
         losses.record(&context.dir.join(name), &what)?;
     }
     run_cleanup_steps(&*context.disk, &context.dir, plan_cleanup_steps(&plan, &files))
-        .map_err(|error| io_error("finish the replacement of segments in", error))
+        .map_err(|error| io_error("finish the replacement of segments", error))
 }
 
 /// Returns whether `name` is that of a temporary or obsolete file that an interrupted segment replacement can leave
