@@ -105,3 +105,41 @@ fn large_snapshot_advances_by_time_or_by_changes_but_not_with_each_update() {
     };
     assert_eq!([1001, 1002, 0].map(&mut updates_until_next_part), [Some(200), Some(1), Some(1)]);
 }
+
+/// Kafka would take the first parts of a snapshot for the whole state.
+#[cfg(feature = "simulation")]
+#[test]
+fn close_completes_a_snapshot_that_a_crash_has_interrupted() {
+    use crate::queue::{AcknowledgeType, AcknowledgementMode, ShareConsumerConfig};
+    use crate::{ProducerConfig, ProducerRecord, TopicConfig};
+
+    const COUNT: usize = 25_000;
+    let (dir, disk) = (tempfile::tempdir().unwrap(), crate::simulation::SimulatedDisk::new());
+    let settings = BrokerConfig::new().share_coordinator_state_topic_num_partitions(1);
+    let broker = disk.open_broker(dir.path(), settings.clone()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let records = (0..COUNT).map(|_| ProducerRecord::new("t", "v"));
+    broker.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
+    let config = ShareConsumerConfig::new().group_id("g").share_acknowledgement_mode(AcknowledgementMode::Explicit);
+    let config = config.max_poll_records(1000).share_partition_max_record_locks(COUNT);
+    let accept_half = |_| {
+        let mut consumer = broker.share_consumer(config.clone()).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        for record in consumer.poll(std::time::Duration::ZERO).unwrap().iter().skip(1).step_by(2) {
+            consumer.acknowledge(&record, AcknowledgeType::Accept).unwrap();
+        }
+        consumer.commit_sync().unwrap();
+        consumer
+    };
+    drop(Vec::from_iter((0..COUNT / 1000).map(accept_half))); // the releases start a snapshot
+    disk.kill_broker(broker);
+
+    let is_incomplete = || {
+        let reader = ReadOnlyBroker::open(dir.path()).unwrap();
+        let (states, _) = replay(&reader.partition(&TopicPartition::new(SHARE_STATE_TOPIC, 0)).unwrap()).unwrap();
+        states.values().next().unwrap().progress.has_incomplete_snapshot
+    };
+    assert!(is_incomplete());
+    disk.open_broker(dir.path(), settings).unwrap().close().unwrap();
+    assert!(!is_incomplete());
+}
