@@ -51,7 +51,7 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
         replacements.push(replacement);
     }
     let first_operation = disk.operations();
-    cleaner.replace_segments(&group, replacements, DAY).unwrap();
+    cleaner.replace_segments(&group, replacements, DAY, &|_| true).unwrap();
     drop(cleaner);
     let new = group_records(&log);
     assert!(new.len() < old.len());
@@ -173,6 +173,6 @@ fn close_just_before_a_replacement_leaves_no_cleaned_file() {
     let path = dir.path().join("00000000000000000000.log.cleaned");
     assert!(path.exists());
     log.retention.close();
-    assert!(cleaner.replace_segments(&group, vec![replacement], DAY).is_err());
+    assert!(cleaner.replace_segments(&group, vec![replacement], DAY, &|_| true).is_err());
     assert!(!path.exists());
 }

@@ -289,7 +289,7 @@ impl Cleaner<'_> {
             *stats = CleanerStats { bytes_read: stats.bytes_read, ..before };
             return Ok(count);
         }
-        let (before, after) = self.replace_segments(&group, replacements, filter.now)?;
+        let (before, after) = self.replace_segments(&group, replacements, filter.now, &|_| true)?;
         stats.bytes_written += after;
         stats.bytes_removed += before.saturating_sub(after);
         Ok(count)
@@ -316,13 +316,7 @@ impl Cleaner<'_> {
         if replacements.is_empty() {
             return Ok(None);
         }
-        if !is_current(0) {
-            for replacement in replacements {
-                replacement.discard();
-            }
-            return Err(CleanerAbort::Cancelled);
-        }
-        let (before, after) = self.replace_segments(group, replacements, filter.now)?;
+        let (before, after) = self.replace_segments(group, replacements, filter.now, is_current)?;
         Ok(Some(before.saturating_sub(after)))
     }
 

@@ -16,7 +16,7 @@
 
 use std::io;
 
-use super::cleaner::{Cleaner, CleanerAbort};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerThrottle};
 use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::log::Log;
@@ -42,19 +42,21 @@ pub(super) struct SegmentGroup {
 
 impl Cleaner<'_> {
     /// Replaces the segments of `group` with `replacements`. Returns their sizes in bytes before and after.
+    /// `is_current` runs under the deletion lock, so that no reset of a share group comes between it and the commit.
     pub(super) fn replace_segments(
         &self,
         group: &SegmentGroup,
         replacements: Vec<ReplacementSegment>,
         now: Timestamp,
+        is_current: &CleanerThrottle<'_>,
     ) -> std::result::Result<(u64, u64), CleanerAbort> {
         let removing = self.log.retention.lock_for_deletion(self.log);
         let bases: Vec<_> = replacements.iter().map(ReplacementSegment::base).collect();
-        if removing.is_err() || !self.contains_segments(&group.segments) {
+        if removing.is_err() || !self.contains_segments(&group.segments) || !is_current(0) {
             for replacement in replacements {
                 replacement.discard();
             }
-            return Err(CleanerAbort::Cancelled); // the log is closing, or retention has deleted a segment of the group
+            return Err(CleanerAbort::Cancelled); // a close, a deletion or a reset came first
         }
         let next_bases = bases.iter().skip(1).copied().chain([group.next_segment_base_offset]);
         let segments =

@@ -124,6 +124,7 @@ impl Retention {
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
     /// retention deletes nothing beyond that offset.
     pub(in crate::log) fn record_share_group_progress(&self, unfinished: &UnfinishedJobOffsets) {
+        let _removing = self.removing.lock(); // no deletion may see an outdated offset before it is corrected
         if self.share_group_reset_count() == unfinished.share_group_reset_count {
             self.share_finished_below.store(unfinished.first_offset(), Ordering::SeqCst);
         }

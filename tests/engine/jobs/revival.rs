@@ -455,3 +455,31 @@ fn reset_revives_no_job_that_a_running_deletion_then_removes() {
         assert_eq!(broker.partition(&partitions[0]).unwrap().log_start().unwrap(), reset[0].1);
     });
 }
+
+#[test]
+fn reset_revives_no_job_that_a_running_rewrite_then_removes() {
+    use thalweg::scheduler::thread;
+
+    crate::support::with_schedules(crate::search_size::search_size(30, 600), || {
+        let w = World::new();
+        let jobs = ["unfinished".to_owned(), "done".repeat(20_000)];
+        jobs.iter().for_each(|job| _ = w.push(job));
+        let unfinished = w.take();
+        w.take().accept().wait().unwrap();
+        drop(unfinished);
+        w.q.close(SECOND).unwrap();
+        w.disk.clock().advance(SECOND);
+        let (broker, partitions) = (&w.broker, [TopicPartition::new("q", 0)]);
+        let stored = || broker.partition(&partitions[0]).unwrap().size().unwrap();
+        let output = w.data().join("q-0/00000000000000000000.log.cleaned");
+        let revived = thread::scope(|scope| {
+            let rewrite = scope.spawn(|| broker.enforce_retention().unwrap());
+            while !output.metadata().is_ok_and(|file| 0 < file.len()) && !rewrite.is_finished() {
+                thread::sleep(Duration::from_micros(5));
+            }
+            broker.reset_share_group_offsets("q", &partitions, OffsetReset::Earliest).unwrap();
+            stored()
+        });
+        assert_eq!(stored(), revived);
+    });
+}
