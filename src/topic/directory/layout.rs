@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::journaled_ends::JournaledEnds;
 use super::small_file::read_text;
-use super::topic_file::{TopicFile, TopicState, topic_id_in};
+use super::topic_file::{TopicFile, TopicState, read_topic_id, topic_id_in};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
 use crate::collections::SortedSet;
@@ -98,11 +98,15 @@ impl DirectoryLayout {
 
     /// Detects a topic file that was overwritten with the file of another topic. In that case, the redundant copy of
     /// the topic file and `partition.metadata` agree on a topic id that differs from the id in `file`. Returns the
-    /// redundant copy if so.
-    pub(super) fn topic_file_copy_with_conflicting_id(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
-        let path = topic_file_copy_path(&self.dir, name, file)?;
-        let copy = TopicFile::read(&*self.disk, &path).filter(|copy| copy.id != file.id)?;
-        (topic_id_in(&*self.disk, path.parent()?) == Some(copy.id)).then_some(copy)
+    /// redundant copy if so. Fails if one of the two contradicts `file`, and the other cannot be read.
+    pub(super) fn topic_file_copy_with_other_id(&self, name: &str, file: &TopicFile) -> io::Result<Option<TopicFile>> {
+        let Some(path) = topic_file_copy_path(&self.dir, name, file) else { return Ok(None) };
+        let id = || read_topic_id(&*self.disk, path.parent().unwrap_or(&self.dir));
+        match if_exists(self.read_text(&path)).map(|text| TopicFile::from_text(&text?).ok()) {
+            Ok(Some(copy)) if copy.id != file.id => Ok((id()? == Some(copy.id)).then_some(copy)),
+            Err(error) if matches!(id(), Ok(Some(id)) if id != file.id) => Err(error),
+            _ => Ok(None),
+        }
     }
 
     /// Writes `file` to the redundant copy of the topic file. The copy is not synced, because the original is already

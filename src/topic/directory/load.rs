@@ -202,16 +202,16 @@ impl<'a> TopicLoader<'a> {
     /// brought up to date, since a power cut can lose it and older releases do not update it.
     fn read_and_repair_topic_file(&mut self, name: &str, existing: &[i32]) -> Result<TopicFile> {
         let (mut file, mut damaged) = self.layout.read_topic_file(name)?;
+        let path = self.layout.topic_file_path(name);
+        let io_error = |error| Error::io("compare the topic file with its copy", &path, error);
         if damaged.is_none()
-            && let Some(own) = self.layout.topic_file_copy_with_conflicting_id(name, &file)
+            && let Some(own) = self.layout.topic_file_copy_with_other_id(name, &file).map_err(io_error)?
         {
             let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
             file = own;
         } else if let Some(newer) =
-            read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing).map_err(
-                |error| Error::io("compare the topic file with its copy", &self.layout.topic_file_path(name), error),
-            )?
+            read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing).map_err(io_error)?
         {
             let what = "the topic file lacked partitions that have records, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));

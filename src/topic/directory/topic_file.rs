@@ -32,7 +32,7 @@ use super::small_file::read_text;
 use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::entries::{ChecksummedText, PARTITION_METADATA_FILE};
-use crate::sys::Disk;
+use crate::sys::{Disk, if_exists};
 use crate::topic::topics::MAX_PARTITIONS;
 
 /// The parsed content of a topic file.
@@ -213,7 +213,13 @@ pub(crate) fn is_meta_properties(text: &str) -> bool {
 
 /// Reads the topic id from the `partition.metadata` in `dir`.
 pub(crate) fn topic_id_in(disk: &dyn Disk, dir: &Path) -> Option<Uuid> {
-    id_in_partition_metadata(&read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok()?)
+    read_topic_id(disk, dir).ok()?
+}
+
+/// Like [`topic_id_in`], but fails if the file exists and cannot be read.
+pub(super) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<Uuid>> {
+    let text = if_exists(read_text(disk, &dir.join(PARTITION_METADATA_FILE)))?;
+    Ok(text.and_then(|text| id_in_partition_metadata(&text)))
 }
 
 #[cfg(test)]

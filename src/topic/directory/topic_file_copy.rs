@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use super::layout::is_partially_created_partition_dir;
 use super::small_file::read_text;
-use super::topic_file::{TopicFile, id_in_partition_metadata, topic_id_in};
+use super::topic_file::{TopicFile, read_topic_id, topic_id_in};
 use crate::collections::SortedSet;
-use crate::entries::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
+use crate::entries::{TOPIC_FILE_REDUNDANT_COPY, parse_partition_dir};
 use crate::sys::{Disk, if_exists};
 use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal};
 use crate::topic::topics::MAX_PARTITIONS;
@@ -45,7 +45,7 @@ pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &st
 }
 
 /// Returns the copy if `file` is outdated, because only the copy lists one of the `existing` partitions that is in use. A read error
-/// must fail the open, which would otherwise overwrite the copy.
+/// must make the topic unavailable, or the open would overwrite the copy.
 pub(super) fn read_newer_topic_file_copy(
     disk: &dyn Disk,
     directory: &Path,
@@ -59,8 +59,7 @@ pub(super) fn read_newer_topic_file_copy(
             && let Some(text) = if_exists(read_text(disk, &copy_path_in_partition(directory, topic, 0)))?
             && let Ok(copy) = TopicFile::from_text(&text)
             && (copy.id == file.id && copy.state == file.state && copy.has_partition_directory(number))
-            && let Some(metadata) = if_exists(read_text(disk, &dir.join(PARTITION_METADATA_FILE)))?
-            && id_in_partition_metadata(&metadata) == Some(file.id)
+            && read_topic_id(disk, &dir)? == Some(file.id)
         {
             return Ok(Some(copy));
         }

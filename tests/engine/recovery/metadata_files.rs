@@ -4,7 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use thalweg::{ErrorKind, TopicConfig, verify};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+use thalweg::{BrokerConfig, ErrorKind, TopicConfig, verify};
 
 use crate::recovery::open::segments;
 use crate::support::*;
@@ -212,7 +213,15 @@ fn topic_file_of_another_topic_is_not_trusted() {
     send_each(&broker, ["a"]);
     broker.create_topic("other", 1, no_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
     broker.close().unwrap();
-    fs::copy(store.dir.path().join("other.topic"), store.dir.path().join("t.topic")).unwrap();
+    let overwrite = || fs::copy(store.dir.path().join("other.topic"), store.dir.path().join("t.topic")).unwrap();
+    for count in 0..60 {
+        overwrite();
+        let disk = SimulatedDisk::new();
+        disk.fail(Fault::of(OperationKind::Read).after(count));
+        drop(disk.open_broker(store.dir.path(), BrokerConfig::new()));
+        assert_eq!(store.open().topic("t").unwrap().partitions(), 2, "read {count}");
+    }
+    overwrite();
     let broker = store.open();
     assert_eq!(broker.topic("t").unwrap().partitions(), 2);
     assert!(broker.recovery().to_string().contains("belongs to a different topic"), "{}", broker.recovery());
