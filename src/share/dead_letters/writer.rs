@@ -123,12 +123,13 @@ impl SharePartition {
         end: Offset,
     ) -> Result<(RankedGuard<'_, SharePartitionState>, Option<Error>)> {
         loop {
-            let can_write = self.write_dead_letters().is_ok() && self.group.rules().is_some();
+            let (written, can_write) = (self.write_dead_letters(), self.group.rules().is_some());
             let mut state = self.lock_state_if_open()?;
             let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
+            let failure = written.err().or(state.dead_letter_failure.clone().map(|(error, _)| error));
             if is_pending && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
-            } else if let Some((error, _)) = state.dead_letter_failure.clone().filter(|_| is_pending) {
+            } else if let Some(error) = failure.filter(|_| is_pending) {
                 let is_transient = error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. });
                 return if is_transient { Err(error) } else { Ok((state, Some(error))) };
             } else if !is_pending || !can_write || state.is_closing || state.dead_letter_thread.is_some() {

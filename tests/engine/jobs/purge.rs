@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig, StopCause};
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Durability, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
@@ -265,6 +265,53 @@ fn purge_keeps_a_dead_job_whose_letter_has_met_a_transient_error() {
     w.disk.heal();
     assert_eq!(w.q.purge().unwrap(), 0);
     assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn purge_keeps_every_dead_job_while_the_state_log_fails() {
+    const EAGAIN: i32 = 11;
+    struct FailStateWrites(SimulatedDisk);
+    impl Observer for FailStateWrites {
+        fn before(&self, attempt: Attempt<'_>) {
+            if attempt.kind == OperationKind::Write && attempt.path.to_string_lossy().contains("__share_group_state") {
+                self.0.fail(Fault::of(OperationKind::Write).errno(EAGAIN));
+            }
+        }
+
+        fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
+    }
+
+    // Letters are written in batches of 100, each followed by a write to the state log.
+    let w = World::new();
+    for _ in 0..110 {
+        w.push("dead");
+        w.take().reject("no").wait().unwrap();
+    }
+    w.disk.set_observer(Some(std::sync::Arc::new(FailStateWrites(w.disk.clone()))));
+    assert!(w.q.purge().unwrap_err().is_retriable());
+    w.disk.set_observer(None);
+    assert_eq!(w.q.purge().unwrap(), 0);
+    assert_eq!(w.broker.dead_letters("q").unwrap().len(), 110);
+}
+
+#[test]
+fn purge_waits_for_a_running_retry_of_a_dead_letter() {
+    const ENOSPC: i32 = 28;
+    crate::support::with_schedules(20, || {
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        w.disk.fail(Fault::of(OperationKind::CreateDir).errno(ENOSPC).for_ever());
+        w.advance(Duration::from_millis(10));
+        w.disk.heal();
+        w.disk.clock().advance(SECOND);
+        thread::scope(|scope| {
+            scope.spawn(|| thalweg::simulation::Background::of(&w.broker).run_timers());
+            thread::sleep(Duration::from_micros(1));
+            assert_eq!(w.q.purge().unwrap(), 0);
+        });
+        assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+    });
 }
 
 #[test]
