@@ -1,7 +1,5 @@
 //! The range of a log that compaction may clean, and the fraction of that range that has not been compacted yet.
 
-use std::io;
-
 use super::progress::CompactionProgress;
 use crate::error::Result;
 use crate::log::fetch::read::SegmentReadError;
@@ -140,6 +138,9 @@ fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp
     if whole_millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
         return Ok(None);
     }
-    let io_error = |error: io::Error| log.read_error(segment, segment.base(), SegmentReadError::Io(error));
-    segment.reader_to_end().map(|(reader, end)| reader.first_timestamp(end)).map_err(io_error)
+    match segment.reader_to_end() {
+        Ok((reader, end)) => Ok(reader.first_timestamp(end)),
+        Err(_) if segment.is_removed() => Ok(None), // retention has deleted it meanwhile
+        Err(error) => Err(log.read_error(segment, segment.base(), SegmentReadError::Io(error))),
+    }
 }
