@@ -289,7 +289,9 @@ impl Cleaner<'_> {
             *stats = CleanerStats { bytes_read: stats.bytes_read, ..before };
             return Ok(count);
         }
-        let (before, after) = self.replace_segments(&group, replacements, filter.now, &|_| true)?;
+        let end = group.next_segment_base_offset.min(filter.key_scan.end_offset);
+        let is_current = |_| end <= self.log.retention.deletable_end_offset(self.log);
+        let (before, after) = self.replace_segments(&group, replacements, filter.now, &is_current)?;
         stats.bytes_written += after;
         stats.bytes_removed += before.saturating_sub(after);
         Ok(count)

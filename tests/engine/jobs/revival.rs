@@ -456,10 +456,26 @@ fn reset_revives_no_job_that_a_running_deletion_then_removes() {
     });
 }
 
-#[test]
-fn reset_revives_no_job_that_a_running_rewrite_then_removes() {
+/// Rewinds the queue once `rewrite` has written a new first segment. The log must not shrink after that.
+fn reset_during_rewrite(w: &World, rewrite: fn(&thalweg::Broker)) {
     use thalweg::scheduler::thread;
 
+    let (broker, partitions) = (&w.broker, [TopicPartition::new("q", 0)]);
+    let stored = || broker.partition(&partitions[0]).unwrap().size().unwrap();
+    let output = w.data().join("q-0/00000000000000000000.log.cleaned");
+    let revived = thread::scope(|scope| {
+        let rewrite = scope.spawn(|| rewrite(broker));
+        while !output.metadata().is_ok_and(|file| 0 < file.len()) && !rewrite.is_finished() {
+            thread::sleep(Duration::from_micros(5));
+        }
+        broker.reset_share_group_offsets("q", &partitions, OffsetReset::Earliest).unwrap();
+        stored()
+    });
+    assert_eq!(stored(), revived);
+}
+
+#[test]
+fn reset_revives_no_job_that_a_running_rewrite_then_removes() {
     crate::support::with_schedules(crate::search_size::search_size(30, 600), || {
         let w = World::new();
         let jobs = ["unfinished".to_owned(), "done".repeat(20_000)];
@@ -469,17 +485,21 @@ fn reset_revives_no_job_that_a_running_rewrite_then_removes() {
         drop(unfinished);
         w.q.close(SECOND).unwrap();
         w.disk.clock().advance(SECOND);
-        let (broker, partitions) = (&w.broker, [TopicPartition::new("q", 0)]);
-        let stored = || broker.partition(&partitions[0]).unwrap().size().unwrap();
-        let output = w.data().join("q-0/00000000000000000000.log.cleaned");
-        let revived = thread::scope(|scope| {
-            let rewrite = scope.spawn(|| broker.enforce_retention().unwrap());
-            while !output.metadata().is_ok_and(|file| 0 < file.len()) && !rewrite.is_finished() {
-                thread::sleep(Duration::from_micros(5));
-            }
-            broker.reset_share_group_offsets("q", &partitions, OffsetReset::Earliest).unwrap();
-            stored()
-        });
-        assert_eq!(stored(), revived);
+        reset_during_rewrite(&w, |broker| _ = broker.enforce_retention().unwrap());
+    });
+}
+
+#[test]
+fn reset_revives_no_job_that_a_running_compaction_then_removes() {
+    crate::support::with_schedules(30, || {
+        let topic = [("cleanup.policy", "compact"), ("internal.segment.bytes", "256")];
+        let w = World::with(QueueConfig::new().topic(thalweg::TopicConfig::from_properties(topic).unwrap()));
+        for _ in 0..10 {
+            w.q.job("job").key("key").push().wait().unwrap();
+            w.take().accept().wait().unwrap();
+        }
+        w.q.close(SECOND).unwrap();
+        w.broker.enforce_retention().unwrap(); // records that the jobs are finished
+        reset_during_rewrite(&w, |broker| _ = broker.compact_now().unwrap());
     });
 }
