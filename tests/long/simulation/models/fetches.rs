@@ -86,10 +86,16 @@ impl Fetches {
     }
 
     /// Returns since when the returned batches had `bytes` bytes at the latest.
-    fn ready_since(&self, answers: &[Answer], bytes: usize) -> Moment {
+    fn ready_since(&self, limits: &Limits, answers: &[Answer], bytes: usize) -> Moment {
         let batches = answers.iter().flat_map(|answer| answer.returned.batches.iter().map(move |it| (answer, it)));
-        let mut batches: Vec<_> =
-            batches.map(|(answer, it)| (self.visible_since(&answer.returned, it.offsets.end - 1), it.len)).collect();
+        // Only a first batch counts beyond the partition's limit, and compaction can have removed an earlier one.
+        let len = |answer: &Answer, it: &Batch| {
+            let follows_gap = answer.may_have_shrunk && answer.returned.offsets.start < it.offsets.start;
+            if follows_gap && limits.max_partition_bytes < it.len { 0 } else { it.len }
+        };
+        let mut batches: Vec<_> = batches
+            .map(|(answer, it)| (self.visible_since(&answer.returned, it.offsets.end - 1), len(answer, it)))
+            .collect();
         batches.sort_unstable();
         let mut total = 0;
         let completing = batches.into_iter().find(|(_, len)| {
@@ -114,7 +120,7 @@ impl Fetches {
         let has_waited = call.start.time + limits.max_wait <= call.end.time;
         assert!(!is_short || is_limited || has_waited, "a fetch returns {answers:?} early despite {limits:?}");
         assert!(call.end.free_since(call.start) < limits.max_wait + LATENESS_MAX, "a fetch exceeds {limits:?}");
-        let ready = self.ready_since(answers, limits.awaited_bytes()).max(call.start);
+        let ready = self.ready_since(limits, answers, limits.awaited_bytes()).max(call.start);
         assert!(call.end.free_since(ready) < LATENESS_MAX, "a fetch of {answers:?} has missed its wake-up: {limits:?}");
     }
 
@@ -147,7 +153,7 @@ impl Fetches {
         let first_records = reads().filter_map(|read| Some(self.visible_since(read, read.records.first()?.offset)));
         let first_visible = first_records.min().unwrap_or(Moment::NEVER).max(call.start);
         let hold = if limits.min_bytes <= 1 { Duration::ZERO } else { limits.max_wait };
-        let ready = self.ready_since(answers, limits.awaited_bytes().max(1)).max(call.start);
+        let ready = self.ready_since(limits, answers, limits.awaited_bytes().max(1)).max(call.start);
         let is_late =
             hold + LATENESS_MAX < call.end.free_since(first_visible) || LATENESS_MAX < call.end.free_since(ready);
         assert!(!is_late, "a poll of {answers:?} has missed its wake-up: {limits:?}");
