@@ -27,6 +27,7 @@ impl Log {
         let mut left = bytes;
         for (segment, end) in self.visible_segments_from(offset)? {
             let warmed = segment.reader().and_then(|reader| reader.load_into_page_cache(offset, left, end));
+            let warmed = warmed.or_else(|error| if segment.is_removed() { Ok(left) } else { Err(error) });
             left = warmed.map_err(|error| self.read_error(&segment, offset, SegmentReadError::Io(error)))?;
             if left == 0 {
                 break;

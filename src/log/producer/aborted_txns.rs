@@ -453,9 +453,14 @@ impl TransactionTracker {
         let mut scan = self.scan.lock();
         self.is_scan_started.store(true, Ordering::Relaxed);
         let published = log.open_transactions.published_commits(); // before the scan, which finds the markers of the others
-        let view = log.view.load_full();
-        scan.scan_to_high_watermark(&view, log.offset_gaps_allowed_below(), log.view.damaged_ranges())
-            .map_err(|(segment, error)| log.read_error(&segment, 0, SegmentReadError::Io(error)))?;
+        let view = loop {
+            let view = log.view.load_full();
+            match scan.scan_to_high_watermark(&view, log.offset_gaps_allowed_below(), log.view.damaged_ranges()) {
+                Ok(()) => break view,
+                Err((segment, _)) if segment.is_removed() && !Arc::ptr_eq(&view, &log.view.load_full()) => {}
+                Err((segment, error)) => return Err(log.read_error(&segment, 0, SegmentReadError::Io(error))),
+            }
+        };
         for (producer_id, offsets) in published {
             let open = &mut scan.open_first_offset_by_producer;
             if open.get(&producer_id).is_some_and(|first| offsets.contains(first)) {
