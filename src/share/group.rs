@@ -305,7 +305,7 @@ impl ShareGroup {
         }
         let (_adopting, share_partitions, rules) = (self.rules_lock.write(), self.share_partitions(), Arc::new(rules));
         share_partitions.iter().try_for_each(|share| share.load_keys_of_unfinished_records(&rules))?;
-        share_partitions.iter().for_each(|share| share.load_delivery_limits());
+        share_partitions.iter().try_for_each(|share| share.load_delivery_limits())?;
         self.rules.store(Some(Arc::clone(&rules)));
         Ok(share_partitions.into_iter().filter_map(|share| Some((share.apply_rules(&rules)?, share))).collect())
     }

@@ -413,18 +413,27 @@ impl SharePartition {
     }
 
     /// Reads the own delivery limits of the jobs that a crash may have left without attempts. The queue's limit applies to a job
-    /// that cannot be read.
-    pub(in crate::share) fn load_delivery_limits(&self) {
+    /// that is damaged. A transient error fails the call.
+    pub(in crate::share) fn load_delivery_limits(&self) -> Result<()> {
         // Whether the queue has job headers is unknown while the job store is unavailable.
         if self.queue.is_none() {
-            return;
+            return Ok(());
         }
+        let is_unavailable = self.partition.opened_log().is_none();
         let ranges = self.state.lock().in_flight.ranges_that_may_be_exhausted();
         let (mut reader, options) = (BufferedRecordReader::default(), FetchOptions::new().max_bytes(1));
         for offset in ranges.into_iter().flat_map(|(first, last)| first..=last) {
-            let records = reader.read(&self.partition, offset..=offset, 1, false, &options);
-            records.iter().flatten().for_each(|record| self.note_delivery_limit(&record));
+            match reader.read(&self.partition, offset..=offset, 1, false, &options) {
+                Ok(records) => records.iter().for_each(|record| self.note_delivery_limit(&record)),
+                // No job of this partition can run before the next open, which then decides.
+                Err(_) if is_unavailable => self.state.lock().in_flight.set_delivery_limit(offset, i16::MAX),
+                Err(error) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
+                    return Err(error);
+                }
+                Err(_) => {}
+            }
         }
+        Ok(())
     }
 
     /// Returns whether the slots of a key hash are taken, counting all priority levels, or belong to a higher one. The caller must

@@ -218,6 +218,20 @@ fn crashes_count_against_the_own_attempts_of_a_job() {
 }
 
 #[test]
+fn job_keeps_its_own_attempts_while_its_partition_is_unreadable() {
+    let w = World::with(QueueConfig::new().max_attempts(1));
+    w.q.job("job").max_attempts(2).priority(thalweg::queue::Priority::Low).push().wait().unwrap();
+    let (running, data) = (w.take(), w.data());
+    let (disk, dir) = w.stop(Restart::Kill);
+    drop(running);
+    disk.make_unreadable(data.join("__priority-low.q-0")).unwrap();
+    let broker = disk.open_broker(data, broker_config()).unwrap();
+    broker.queue_with("q", QueueConfig::new().max_attempts(1)).unwrap();
+    broker.close().unwrap();
+    assert_eq!(World::open(thalweg::simulation::SimulatedDisk::new(), dir).take().delivery_count(), 2);
+}
+
+#[test]
 fn jobs_that_are_run_now_stay_due_and_run_once() {
     for restart in RESTARTS {
         let w = World::with(slow_retries());
