@@ -130,6 +130,11 @@ impl Error {
         self.io_source().is_some_and(|source| source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Returns whether this is an I/O error that may pass without anything being freed or repaired.
+    pub(crate) fn is_transient_io(&self) -> bool {
+        self.is_retriable() && matches!(self.kind(), ErrorKind::Io { .. })
+    }
+
     /// Returns whether a connection has given up waiting for the owner of its directory.
     pub(crate) fn is_owner_unreachable(&self) -> bool {
         matches!(self.kind(), ErrorKind::NotRunning { .. } | ErrorKind::ConnectionLost { .. })

@@ -29,7 +29,7 @@ use crate::entries::{CLEAN_SHUTDOWN, PARTITION_METADATA_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix};
 use crate::sync::{Arc, Mutex};
-use crate::sys::{OpenMode, SyncPoint, check_reached_device, read_head};
+use crate::sys::{OpenMode, SyncPoint, check_reached_device, if_exists, read_head};
 use crate::types::{Durability, FilePos, Offset};
 
 /// The state of a log that another process writes.
@@ -368,10 +368,8 @@ impl DirectoryScan<'_> {
             }
             Ok(end)
         };
-        let file_pos = match measure() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => listed.len, // deleted meanwhile, so reads will fail
-            measured => measured.map_err(|error| read_error(self.context, base, error))?,
-        };
+        let measured = if_exists(measure()).map_err(|error| read_error(self.context, base, error))?;
+        let file_pos = measured.unwrap_or(listed.len); // deleted meanwhile, so reads will fail
         // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
         // records.
         Ok(Arc::new(Segment::open_with_expected_inode(
@@ -423,10 +421,8 @@ fn find_missing_ranges(
     let find = || {
         let checkpoint = Checkpoint::load(&**disk, dir)?.0;
         let was_closed = disk.entry(&dir.with_file_name(CLEAN_SHUTDOWN)).is_ok_and(|marker| !marker.is_dir);
-        match MissingSegment::find_all(&**disk, dir, &disk.names(dir)?, checkpoint, was_closed) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((checkpoint, Vec::new())), // the log is being changed
-            missing => Ok((checkpoint, missing?)),
-        }
+        let missing = if_exists(MissingSegment::find_all(&**disk, dir, &disk.names(dir)?, checkpoint, was_closed))?;
+        Ok((checkpoint, missing.unwrap_or_default())) // a file disappears while the log is being changed
     };
     let (later, mut missing) = find().map_err(|error| directory_error(context, error))?;
     missing.retain(|segment| !segment.is_noticed_by_readers(context.offset_gaps_allowed_below));
@@ -520,10 +516,8 @@ fn without_replaced_segments(
     if !listed.iter().all(is_listed) {
         return Ok(None);
     }
-    let plan = match SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &names, checkpoint) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        plan => plan.map_err(|error| directory_error(context, error))?,
-    };
+    let plan = if_exists(SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &names, checkpoint));
+    let Some(plan) = plan.map_err(|error| directory_error(context, error))? else { return Ok(None) };
     let is_current = |file: &&ListedSegment| match file.id {
         SegmentFileId { base, has_swap_suffix: true, .. } => plan.installs_swap_file_at(base),
         SegmentFileId { base, .. } => !plan.replaces_segment_at(base) && !plan.superseded_base_offsets.contains(&base),

@@ -15,7 +15,7 @@ use std::ops::Range;
 use uuid::Uuid;
 
 use crate::collections::{SortedMap, SortedSet};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::primitive::{Encoding, Reader, Writer};
 use crate::topic::Topics;
 use crate::types::{Offset, TopicPartition};
@@ -61,9 +61,7 @@ impl AcknowledgedRanges {
             let Ok(log) = partition.log() else { continue };
             match log.is_open_transaction_intact(producer_id, offsets.clone()) {
                 Ok(true) => {}
-                Err(error) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
-                    return Err(error);
-                }
+                Err(error) if error.is_transient_io() => return Err(error),
                 Ok(false) | Err(_) => return Ok(Some(name)),
             }
         }

@@ -130,8 +130,7 @@ impl SharePartition {
             if is_pending && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
             } else if let Some(error) = failure.filter(|_| is_pending) {
-                let is_transient = error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. });
-                return if is_transient { Err(error) } else { Ok((state, Some(error))) };
+                return if error.is_transient_io() { Err(error) } else { Ok((state, Some(error))) };
             } else if !is_pending || !can_write || state.is_closing || state.dead_letter_thread.is_some() {
                 return Ok((state, None));
             }

@@ -427,9 +427,7 @@ impl SharePartition {
                 Ok(records) => records.iter().for_each(|record| self.note_delivery_limit(&record)),
                 // No job of this partition can run before the next open, which then decides.
                 Err(_) if is_unavailable => self.state.lock().in_flight.set_delivery_limit(offset, i16::MAX),
-                Err(error) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
-                    return Err(error);
-                }
+                Err(error) if error.is_transient_io() => return Err(error),
                 Err(_) => {}
             }
         }

@@ -1,6 +1,5 @@
 //! The check by which a read-only broker, which cannot replay a journal, refuses the partitions that need a replay.
 
-use std::io;
 use std::path::Path;
 
 use uuid::Uuid;
@@ -11,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
-use crate::sys::{Disk, RunningMarker};
+use crate::sys::{Disk, RunningMarker, if_exists};
 use crate::types::Offset;
 
 /// The offsets up to which the logs of a directory must reach according to its journals.
@@ -100,8 +99,6 @@ impl JournaledEnds {
 
 /// Like [`JournalDirectory::is_lost`], for a reader beside an owner that may be removing its journal.
 fn is_lost(journal: &JournalDirectory) -> Result<bool> {
-    match journal.is_lost() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        is_lost => is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error)),
-    }
+    let is_lost = if_exists(journal.is_lost());
+    Ok(is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error))?.unwrap_or(false))
 }
