@@ -129,6 +129,7 @@ impl SharePartition {
             let failure = written.err().or(state.dead_letter_failure.clone().map(|(error, _)| error));
             if is_pending && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
+                state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
             } else if let Some(error) = failure.filter(|_| is_pending) {
                 return if error.is_transient_io() { Err(error) } else { Ok((state, Some(error))) };
             } else if !is_pending || !can_write || state.is_closing || state.dead_letter_thread.is_some() {

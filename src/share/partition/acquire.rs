@@ -413,7 +413,7 @@ impl SharePartition {
     }
 
     /// Reads the own delivery limits of the jobs that a crash may have left without attempts. The queue's limit applies to a job
-    /// that is damaged. A transient error fails the call.
+    /// that is corrupt or that the device cannot read. A transient error fails the call.
     pub(in crate::share) fn load_delivery_limits(&self) -> Result<()> {
         // Whether the queue has job headers is unknown while the job store is unavailable.
         if self.queue.is_none() {

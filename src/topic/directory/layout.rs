@@ -98,13 +98,15 @@ impl DirectoryLayout {
 
     /// Detects a topic file that was overwritten with the file of another topic. In that case, the redundant copy of
     /// the topic file and `partition.metadata` agree on a topic id that differs from the id in `file`. Returns the
-    /// redundant copy if so. Fails if one of the two contradicts `file`, and the other cannot be read.
-    pub(super) fn topic_file_copy_with_other_id(&self, name: &str, file: &TopicFile) -> io::Result<Option<TopicFile>> {
+    /// redundant copy if so. Fails if one of the two contradicts `file`, and the other cannot be read, or if a transient
+    /// error hides both. A partition that stays unreadable must not make its whole topic unavailable.
+    pub(super) fn topic_file_copy_with_other_id(&self, name: &str, file: &TopicFile) -> Result<Option<TopicFile>> {
         let Some(path) = topic_file_copy_path(&self.dir, name, file) else { return Ok(None) };
-        let id = || read_topic_id(&*self.disk, path.parent().unwrap_or(&self.dir));
-        match if_exists(self.read_text(&path)).map(|text| TopicFile::from_text(&text?).ok()) {
+        let io_error = |error| Error::io("compare the topic file with its copy", &path, error);
+        let id = || read_topic_id(&*self.disk, path.parent().unwrap_or(&self.dir)).map_err(io_error);
+        match if_exists(self.read_text(&path)).map_err(io_error).map(|text| TopicFile::from_text(&text?).ok()) {
             Ok(Some(copy)) if copy.id != file.id => Ok((id()? == Some(copy.id)).then_some(copy)),
-            Err(error) if matches!(id(), Ok(Some(id)) if id != file.id) => Err(error),
+            Err(error) if id().map_or(error.is_transient_io(), |id| id.is_some_and(|id| id != file.id)) => Err(error),
             _ => Ok(None),
         }
     }

@@ -205,7 +205,7 @@ impl<'a> TopicLoader<'a> {
         let path = self.layout.topic_file_path(name);
         let io_error = |error| Error::io("compare the topic file with its copy", &path, error);
         if damaged.is_none()
-            && let Some(own) = self.layout.topic_file_copy_with_other_id(name, &file).map_err(io_error)?
+            && let Some(own) = self.layout.topic_file_copy_with_other_id(name, &file)?
         {
             let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
