@@ -127,7 +127,8 @@ impl SharePartition {
             let mut state = self.lock_state_if_open()?;
             let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
             let failure = written.err().or(state.dead_letter_failure.clone().map(|(error, _)| error));
-            if is_pending && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
+            let is_archiving = 0 < state.in_flight.archiving_count(); // also between a letter and the state change
+            if is_archiving && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
                 state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
             } else if let Some(error) = failure.filter(|_| is_pending) {

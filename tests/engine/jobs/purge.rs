@@ -297,7 +297,7 @@ fn purge_keeps_every_dead_job_while_the_state_log_fails() {
 #[test]
 fn purge_waits_for_a_running_retry_of_a_dead_letter() {
     const ENOSPC: i32 = 28;
-    crate::support::with_schedules(20, || {
+    crate::support::with_schedules(crate::search_size::search_size(20, 200), || {
         let w = World::new();
         let dead = w.push("dead");
         w.take().reject("no").wait().unwrap();
