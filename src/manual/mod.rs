@@ -92,6 +92,7 @@ pages! {
     groups,
     /// Status, cancellation, unique, delayed and recurring jobs, and tests.
     #[cfg(any(not(doctest), feature = "cron"))]
+    #[cfg_attr(not(all(feature = "cron", feature = "simulation")), allow(rustdoc::broken_intra_doc_links))]
     jobs,
     /// Taking over Kafka's files, and back.
     kafka,
