@@ -121,6 +121,8 @@ def show(type):
         return "impl " + show_bounds(it)
     if kind == "dyn_trait":
         return "dyn " + " + ".join([show_path(t["trait"]) for t in it["traits"]] + [it["lifetime"]] * bool(it["lifetime"]))
+    if kind == "qualified_path" and "generic" not in it["self_type"]:
+        return f"<{show(it['self_type'])} as {show_path(it['trait'])}>::{it['name']}"
     if kind == "qualified_path":
         return f"{show(it['self_type'])}::{it['name']}"
     raise ValueError(type)
@@ -175,7 +177,7 @@ def add_function(module, item, impl=None, trait=None):
     elif trait:
         owner, params = "S", [param["name"] for param in trait["inner"]["trait"]["generics"]["params"]]
         bound = name_of(trait["id"]) + (f"<{', '.join(params)}>" if params else "")
-        head, implementor = "trait " + name_of(trait["id"]), [f"{param}: ?Sized" for param in params] + [f"S: {bound}"]
+        head, implementor = "trait " + name_of(trait["id"]), [re.sub(r"^\w+", r"\g<0>: ?Sized", it) for it in params] + [f"S: {bound}"]
     else:
         owner, head = "", "in " + "::".join(["thalweg"] + paths[item["id"]][0][:-1])
     inputs = [("this" if name == "self" else name if name.isidentifier() and name != "_" else f"arg{at}", show(type))

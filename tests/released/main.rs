@@ -6,6 +6,7 @@
 //! are.
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![allow(clippy::duplicate_mod, reason = "the same tests check the data of two releases")]
 
 mod api;
 #[macro_use]
@@ -13,6 +14,7 @@ mod api_macros;
 mod archive;
 mod commit_3c85d3d;
 mod commit_58814e4d;
+mod commit_b1bcdb67;
 mod commit_e2b94075;
 mod data;
 mod opened;

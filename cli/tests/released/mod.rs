@@ -6,6 +6,7 @@
 #[path = "../../../tests/released/archive.rs"]
 mod archive;
 mod commit_58814e4d;
+mod commit_b1bcdb67;
 mod commit_e2b94075;
 
 use std::fs;

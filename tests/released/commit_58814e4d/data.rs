@@ -25,9 +25,13 @@ fn job_id(name: &str, job: &str) -> JobId {
     archive(name).job_id(job)
 }
 
-/// Includes the directories of commit e2b94075, which wrote the same contents with its own code.
+/// Includes the directories of the later releases, which wrote the same contents with their own code.
 fn all() -> impl Iterator<Item = Opened> {
-    NAMES.into_iter().map(|name| Opened::new(archive(name))).chain(crate::commit_e2b94075::data::all())
+    NAMES
+        .into_iter()
+        .map(|name| Opened::new(archive(name)))
+        .chain(crate::commit_e2b94075::data::all())
+        .chain(crate::commit_b1bcdb67::data::all())
 }
 
 /// Checks the statuses in the queue `states` that do not depend on the time.

@@ -16,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const NAMES: [&str; 6] = ["closed", "killed", "power_cut", "backup", "restored_backup", "restored_replica"];
 
 pub(super) fn archive(name: &str) -> Archive<'_> {
-    Archive { commit: "e2b94075", name }
+    Archive { commit: super::COMMIT, name }
 }
 
 /// Opens each directory, and then one that this version restores from the release's replica.

@@ -6,3 +6,5 @@ mod api;
 pub(crate) mod data;
 mod replica;
 mod settings;
+
+const COMMIT: &str = "e2b94075";
