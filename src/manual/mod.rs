@@ -49,6 +49,9 @@
 //! - [File format](self::file_format): the files of a data directory and of a replica.
 //! - [Promises](self::promises): the guarantees, their tests, and the reason for every sync.
 
+// Every page defines all links, some of which need these features. The build with all features checks them.
+#![cfg_attr(not(all(feature = "cron", feature = "simulation")), allow(rustdoc::broken_intra_doc_links))]
+
 // Pages are read on a code host and in rustdoc, so they link by label: [`Broker::open`], or [text][groups#listeners]. The foot of
 // a page defines its labels for the code host, as relative paths. `links.txt` defines them for rustdoc. It comes first here,
 // and the first definition of a label wins. `tests/repository/manual.rs` checks both.
@@ -92,7 +95,6 @@ pages! {
     groups,
     /// Status, cancellation, unique, delayed and recurring jobs, and tests.
     #[cfg(any(not(doctest), feature = "cron"))]
-    #[cfg_attr(not(all(feature = "cron", feature = "simulation")), allow(rustdoc::broken_intra_doc_links))]
     jobs,
     /// Taking over Kafka's files, and back.
     kafka,
