@@ -25,16 +25,14 @@ impl Actors<'_> {
             let mut clock_error = 0;
             match fault {
                 _ if process.phase() != Phase::Running => return,
-                IoErrors if self.has_successor && one_in(2) => {
-                    self.inject(choose_io_error(self.process.plan.has(Followers)))
-                }
+                IoErrors if self.has_successor && one_in(2) => self.inject(choose_io_error()),
                 IoErrors if self.has_successor => {
                     let parts = partitions(process);
                     let part = parts.get(below(2 * parts.len() + 1)).cloned();
                     process.note(format!("* the next sync of a segment in {part:?} will fail"));
                     process.traps().aimed_fault = Some((OperationKind::Sync, part, Fault::of(OperationKind::Sync)));
                 }
-                TransientErrors => self.inject(choose_transient_error(self.process.plan.has(Followers))),
+                TransientErrors => self.inject(choose_transient_error()),
                 FullDisk => {
                     process.note("* the disk is full");
                     disk.set_capacity(Some(disk.used_bytes() + pick(&[0, 100, 3000])));
@@ -77,11 +75,11 @@ impl Actors<'_> {
     }
 }
 
-pub(super) fn choose_io_error(has_followers: bool) -> Fault {
+pub(super) fn choose_io_error() -> Fault {
     use OperationKind::{Create, Open, SetLen, Sync, SyncDir, Write};
     let fault =
         if one_in(3) { Fault::any() } else { Fault::of(pick(&[Write, Write, Sync, SyncDir, Open, Create, SetLen])) };
-    let fault = if one_in(3) { fault.written(short_write(has_followers)) } else { fault }.after(below(10));
+    let fault = if one_in(3) { fault.written(short_write()) } else { fault }.after(below(10));
     match below(4) {
         0 => fault.for_ever(),
         1 => fault,
@@ -90,19 +88,16 @@ pub(super) fn choose_io_error(has_followers: bool) -> Fault {
 }
 
 /// Returns a fault that must neither lose a record nor need a restart.
-fn choose_transient_error(has_followers: bool) -> Fault {
+fn choose_transient_error() -> Fault {
     use OperationKind::{Create, Open, Write};
     let (kind, after, errno) = (pick(&[Write, Write, Write, Create, Open]), below(6), pick(TRANSIENT_ERRNOS));
     // Any other error of the open before a sync fails the partition, like one of the sync itself.
     let fault = Fault::of(kind).after(after).errno(if kind == Open { EMFILE } else { errno });
-    if one_in(2) { fault.written(short_write(has_followers)) } else { fault }
+    if one_in(2) { fault.written(short_write()) } else { fault }
 }
 
-/// Returns how many bytes a failing write stores. That can be all of them, although a local file system would then report success.
-/// A follower relies on that, because it may already have mapped a complete batch that the writer truncates.
-fn short_write(has_followers: bool) -> usize {
-    const BATCH_HEADER_BYTES: usize = 61;
-    below(pick(&[300, 300, 3000])).min(if has_followers { BATCH_HEADER_BYTES } else { usize::MAX })
+fn short_write() -> usize {
+    below(pick(&[300, 300, 3000]))
 }
 
 pub(crate) fn stop(process: &Process) {

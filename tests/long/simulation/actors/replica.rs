@@ -62,7 +62,7 @@ impl Actors<'_> {
             match below(4) {
                 0 => store.set_capacity(Some(store.used_bytes() + pick(&[0, 100, 3000]))),
                 1 => process.traps().store_sync_time = millis(&[50, 20_000]),
-                _ => store.fail(choose_io_error(false)),
+                _ => store.fail(choose_io_error()),
             }
             thread::sleep(millis(&[20, 500, 3000]));
             process.traps().store_sync_time = Duration::ZERO;
