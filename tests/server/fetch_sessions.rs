@@ -87,7 +87,9 @@ fn incremental_response_lists_only_changed_partitions_in_every_version() {
         assert!(0 < session.template.session_id);
         assert_eq!(session.fetch(&[], &[]), Ok(vec![]));
         append(&server, 1);
+        session.template.max_wait_ms = 600_000; // a background sync may wake the session after the acknowledgement
         assert_eq!(session.fetch(&[], &[]), Ok(vec![(1, 1, true)]));
+        session.template.max_wait_ms = 0;
         assert_eq!(session.fetch(&[], &[]), Ok(vec![(1, 1, true)]), "the client has not advanced its offset");
         assert_eq!(session.fetch(&[(1, 1)], &[]), Ok(vec![]));
         assert_eq!(session.fetch(&[(1, 0)], &[]), Ok(vec![(1, 1, true)]), "a seek applies to an idle partition");
@@ -153,10 +155,11 @@ fn min_bytes_counts_the_records_of_all_idle_partitions() {
     let server = serve_partitions(ServerConfig::new(), 20);
     let mut session = Session::new(&server, 12);
     session.fetch(&from_start(20), &[]).unwrap();
+    session.template.max_wait_ms = 600_000;
     append(&server, 0);
     session.send(&[], &[]);
     let batch_bytes = session.receive().unwrap()[0].records.as_ref().unwrap().len() as i32;
-    (session.template.min_bytes, session.template.max_wait_ms) = (20 * batch_bytes, 600_000);
+    session.template.min_bytes = 20 * batch_bytes;
     session.send(&[], &[]);
     (1..20).for_each(|partition| append(&server, partition));
     assert_eq!(session.receive().unwrap().len(), 20);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thalweg::server::{Server, ServerConfig};
-use thalweg::simulation::SimulatedDisk;
+use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{
     AssignmentStrategy, Broker, BrokerConfig, Consumer, ConsumerConfig, ErrorKind, GroupProtocol, TopicConfig,
     TopicPartition,
@@ -153,13 +153,9 @@ fn membership_survives_a_server_restart() {
 }
 
 /// Returns a closed directory in which group `g` has one remote member and a committed offset.
-fn directory_with_remote_member(
-    protocol: GroupProtocol,
-    config: &BrokerConfig,
-    session_timeout_ms: i32,
-) -> tempfile::TempDir {
+fn directory_with_remote_member(protocol: GroupProtocol) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::open_with(dir.path(), config.clone()).unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
     let mut wire = WireClient::connect(server.local_addr());
@@ -167,8 +163,7 @@ fn directory_with_remote_member(
     if protocol == GroupProtocol::Consumer {
         assert_eq!(wire.round_trip(1, &join_modern("g")).error_code, 0);
     } else {
-        let k::JoinGroupResponseData { member_id, generation_id, .. } =
-            wire.round_trip(3, &k::JoinGroupRequestData { session_timeout_ms, ..join("g") });
+        let k::JoinGroupResponseData { member_id, generation_id, .. } = wire.round_trip(3, &join("g"));
         let assignments = vec![m!(SyncGroupRequestAssignment { member_id: member_id.clone() })];
         let sync = m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id, assignments });
         assert_eq!(wire.round_trip(3, &sync).error_code, 0);
@@ -180,11 +175,13 @@ fn directory_with_remote_member(
 
 #[test]
 fn restored_member_expires_although_no_client_connects() {
-    let config = BrokerConfig::new().group_min_session_timeout(Duration::from_millis(1));
-    let dir = directory_with_remote_member(GroupProtocol::Classic, &config, 3000);
-    let broker = Broker::open_with(dir.path(), config).unwrap();
+    let (dir, disk) = (directory_with_remote_member(GroupProtocol::Classic), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    Background::of(&broker).run_due();
     assert_eq!(broker.group("g").unwrap().members.len(), 1);
-    eventually(|| broker.group("g").unwrap().members.is_empty());
+    disk.clock().advance(Duration::from_secs(60));
+    Background::of(&broker).run_due();
+    assert!(broker.group("g").unwrap().members.is_empty());
 }
 
 #[test]
@@ -196,7 +193,7 @@ fn restored_member_blocks_changes_to_its_group_only_once_a_server_is_bound() {
     ];
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         for change in changes {
-            let dir = directory_with_remote_member(protocol, &BrokerConfig::new(), 60_000);
+            let dir = directory_with_remote_member(protocol);
             let broker = Broker::open(dir.path()).unwrap();
             let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
             let error = change(&broker).unwrap_err();
@@ -218,23 +215,32 @@ fn has_partitions(consumer: &mut Consumer, count: usize) -> bool {
 
 #[test]
 fn local_classic_member_takes_over_when_the_remote_member_disappears() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let settings = BrokerConfig::new().group_min_session_timeout(Duration::from_millis(1));
-    let server = thalweg::testing::server_with(settings, ServerConfig::new()).unwrap();
-    server.broker().create_topic("t", 2, TopicConfig::new()).unwrap();
+    let broker = disk.open_broker(dir.path(), settings).unwrap();
+    broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let wait_for_partitions = |consumer: &mut Consumer, count: usize| {
+        eventually(|| {
+            Background::of(&broker).run_due();
+            has_partitions(consumer, count)
+        });
+    };
     let config = ConsumerConfig::new().group_id("g").partition_assignment_strategy([AssignmentStrategy::Range]);
-    let mut local = server.broker().consumer(config).unwrap();
+    let mut local = broker.consumer(config).unwrap();
     local.subscribe(&["t"]).unwrap();
-    eventually(|| has_partitions(&mut local, 2));
-    let mut wire = WireClient::to(&server);
+    wait_for_partitions(&mut local, 2);
+    let mut wire = WireClient::connect(server.local_addr());
     wire.send(3, &k::JoinGroupRequestData { session_timeout_ms: 3000, ..join("g") });
-    eventually(|| has_partitions(&mut local, 1));
+    wait_for_partitions(&mut local, 1);
     let k::JoinGroupResponseData { member_id, generation_id, .. } = wire.receive::<k::JoinGroupRequestData>(3);
     let assignment =
         wire.round_trip(3, &m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id })).assignment;
     let other = 1 - local.assignment()[0].partition();
     assert_eq!(assignment[2..17], [&b"\0\0\0\x01\0\x01t\0\0\0\x01"[..], &other.to_be_bytes()].concat());
     drop(wire);
-    eventually(|| has_partitions(&mut local, 2));
+    disk.clock().advance(Duration::from_secs(3));
+    wait_for_partitions(&mut local, 2);
 }
 
 #[test]
