@@ -28,7 +28,11 @@ struct RelayState {
 
 impl Relay {
     pub(crate) fn to(server: u16) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Relay::with_listener(TcpListener::bind("127.0.0.1:0").unwrap(), server)
+    }
+
+    /// Starts a relay on `listener`, whose address a server can advertise before its own port is known.
+    pub(crate) fn with_listener(listener: TcpListener, server: u16) -> Self {
         let relay = Relay { port: listener.local_addr().unwrap().port(), state: Arc::default() };
         let state = Arc::downgrade(&relay.state);
         thread::spawn(move || {

@@ -47,13 +47,11 @@ fn poll_does_not_block_while_rebalance_waits_for_pending_commits() {
     for topic in ["t", "other"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
     }
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap();
-    let relay = Relay::to(address.port());
-    let relayed = format!("127.0.0.1:{}", relay.port());
-    drop(free);
-    let config = ServerConfig::new().listeners(address.to_string()).advertised_listeners(&relayed);
-    let _server = Server::bind(&broker, config).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let relayed = listener.local_addr().unwrap().to_string();
+    let config = ServerConfig::new().listeners("127.0.0.1:0").advertised_listeners(&relayed);
+    let server = Server::bind(&broker, config).unwrap();
+    let relay = Relay::with_listener(listener, server.local_addr().port());
     let cluster = Cluster::connect(relayed).unwrap();
     let mut consumer = cluster.consumer(group("t").enable_auto_commit(false)).unwrap();
     let partition = TopicPartition::new("t", 0);

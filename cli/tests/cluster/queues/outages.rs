@@ -53,14 +53,13 @@ struct RelayedServer {
 impl RelayedServer {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, relay) = (listener.local_addr().unwrap(), Relay::to(listener.local_addr().unwrap().port()));
-        let config = ServerConfig::new()
-            .listeners(address.to_string())
-            .advertised_listeners(format!("127.0.0.1:{}", relay.port()));
-        drop(listener);
+        let relayed = listener.local_addr().unwrap().to_string();
+        let config = ServerConfig::new().listeners("127.0.0.1:0").advertised_listeners(relayed);
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
-        RelayedServer { relay, _server: Server::bind(&broker, config).unwrap(), broker, _dir: dir }
+        let server = Server::bind(&broker, config).unwrap();
+        let relay = Relay::with_listener(listener, server.local_addr().port());
+        RelayedServer { relay, _server: server, broker, _dir: dir }
     }
 
     fn connect(&self) -> Cluster {

@@ -170,13 +170,17 @@ fn run_until_no_crash(start: impl Fn() -> Worker) -> Worker {
 }
 
 fn job_that_crashes_its_process_dies_alone(target: &WorkerTarget<'_>, name: &str) {
-    push(target, name, [1, POISON, 2, 3]);
-    let logs = tempfile::tempdir().unwrap();
-    let last = run_until_no_crash(|| Worker::start(target, name, logs.path().join("log"), 4, "slow"));
-    assert_eq!(Vec::from_iter(BTreeMap::from_iter(last.jobs("done ")).into_keys()), [1, 2, 3]);
+    let (logs, [first, second, third]) = (tempfile::tempdir().unwrap(), [0, 1, 2].map(|job| JOBS_BEFORE_HANG + job));
+    push(target, name, [first, POISON, second, third]);
+    let start = |behaviour| Worker::start(target, name, logs.path().join("log"), 4, behaviour);
     // The first two crashes of a connected worker interrupt several jobs, so they use no attempt.
-    let deliveries = if matches!(target, WorkerTarget::Directory(_)) { 7 } else { 5 };
-    assert_eq!(dead_jobs(target, name), [(POISON, deliveries)]);
+    let exempt_crashes = if matches!(target, WorkerTarget::Directory(_)) { 2 } else { 0 };
+    for _ in 0..exempt_crashes {
+        assert!(start("together").has_crashed());
+    }
+    let last = run_until_no_crash(|| start("slow"));
+    assert_eq!(Vec::from_iter(BTreeMap::from_iter(last.jobs("done ")).into_keys()), [first, second, third]);
+    assert_eq!(dead_jobs(target, name), [(POISON, 5 + exempt_crashes)]);
 }
 
 fn kill_uses_an_attempt_and_keeps_all_other_jobs_as_they_are(target: &WorkerTarget<'_>, name: &str) {
@@ -289,7 +293,7 @@ fn worker_process() {
         }
         std::thread::sleep(Duration::from_millis(millis));
         if behaviour == "together" && event == "crashes" {
-            wait_until("the job of the other queue", || has_hanging_job.load(Ordering::SeqCst));
+            wait_until("another job to hang", || has_hanging_job.load(Ordering::SeqCst));
         }
         note(event, number, job.delivery_count());
         match event {
