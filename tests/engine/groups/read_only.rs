@@ -266,6 +266,8 @@ fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
     eventually("the dead letter", || !dead(&reader).is_empty());
     assert_eq!(dead(&reader), [(3, "no such address".to_owned())]);
     eventually("removal of the rejected job", || left(9) == ["0", "2", "4", "5"]);
+    // The reader sees the letter before its sync, but a redrive reads only up to the high watermark.
+    eventually("the archiving of the rejected job", || queue.len().unwrap() == 4);
     assert_eq!(broker.redrive("mails", |_| true, None).unwrap().sent, 1);
     assert_eq!(dead(&reader), []);
     assert_eq!(left(9).len(), 5);

@@ -154,6 +154,7 @@ fn background_thread_delivers_scheduled_record_on_system_clock() {
     }
     assert!(found == [at - 50_000, at] && at <= clock());
     assert!(broker.cancel_scheduled(later).unwrap());
+    eventually("the count, which follows the append", || 2 <= broker.stats().schedule.sent);
     assert_eq!(broker.stats().schedule.sent, 2);
     consumer.close().unwrap();
     broker.close().unwrap();

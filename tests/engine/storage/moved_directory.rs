@@ -80,6 +80,8 @@ fn running_broker_does_not_modify_backup_files_moved_into_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
     let broker = with_backup(&data, &backup);
+    // While this file exists, the periodic directory check would recreate a removed lock file.
+    fs::remove_file(data.join("meta.properties")).unwrap();
     for entry in fs::read_dir(&data).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() { fs::remove_dir_all(path).unwrap() } else { fs::remove_file(path).unwrap() }
