@@ -151,6 +151,11 @@ impl AssignedPartition {
     }
 }
 
+/// Pairs a partition with its position, if that is resolved.
+fn with_offset((name, state): (&TopicPartition, &AssignedPartition)) -> Option<(TopicPartition, Offset)> {
+    Some((name.clone(), state.offset()?))
+}
+
 impl fmt::Debug for ClusterConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Consumer");
@@ -300,10 +305,12 @@ impl ClusterConsumer {
             return self.unsubscribe();
         }
         for partition in partitions {
-            let count = self.transport.partition_count(partition.topic())?;
-            if !(0..count.unwrap_or(0)).contains(&partition.partition()) {
-                let (topic, number) = (partition.topic().to_owned(), count.map(|_| partition.partition()));
-                return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: number }));
+            let count = self
+                .transport
+                .partition_count(partition.topic())?
+                .ok_or_else(|| Error::unknown_topic(partition.topic()))?;
+            if !(0..count).contains(&partition.partition()) {
+                return Err(Error::unknown_partition(partition));
             }
         }
         if self.auto_commit.has_uncommitted_positions() && self.auto_commit.interval().is_some() {
@@ -377,8 +384,7 @@ impl ClusterConsumer {
             }
             match self.poll_step_async(context, None) {
                 Poll::Ready(Ok(records)) if records.is_empty() => {}
-                Poll::Ready(polled) => return Poll::Ready(Some(polled)),
-                Poll::Pending => return Poll::Pending,
+                polled => return polled.map(Some),
             }
         }
     }
@@ -598,16 +604,12 @@ impl ClusterConsumer {
     }
 
     fn check_wakeup(&self) -> Result<()> {
-        let is_woken = !self.is_closing() && self.waiter.take_interruption();
+        let is_woken = !self.is_closing.load(Ordering::Acquire) && self.waiter.take_interruption();
         if is_woken { Err(Error::new(ErrorKind::Wakeup)) } else { Ok(()) }
     }
 
     fn check_open(&self) -> Result<()> {
         self.transport.check_open()
-    }
-
-    fn is_closing(&self) -> bool {
-        self.is_closing.load(Ordering::Acquire)
     }
 
     pub(super) async fn close_async(mut self: Box<Self>) -> Result<()> {
@@ -641,7 +643,7 @@ impl ClusterConsumer {
         if !options.timeout.is_zero() {
             self.await_commits();
         } else if let Some(last) = &self.last_commit_result {
-            last.wait_until(Some(now() + CLOSE_ON_DROP_TIMEOUT)); // commits complete in order
+            last.wait_timeout(CLOSE_ON_DROP_TIMEOUT); // commits complete in order
         }
         self.run_completed_commit_callbacks();
         let left = self.clear_subscription(options.timeout.min(REBALANCE_COMMIT_WAIT_MAX));

@@ -51,12 +51,6 @@ pub(super) enum InFlightCommit {
     Cluster(Arc<OneShot<Result<()>>>),
 }
 
-impl From<Option<PendingWrite>> for InFlightCommit {
-    fn from(write: Option<PendingWrite>) -> Self {
-        write.map_or(InFlightCommit::Nothing, InFlightCommit::Local)
-    }
-}
-
 impl InFlightCommit {
     fn try_get(&self) -> Option<Result<()>> {
         match self {

@@ -389,7 +389,7 @@ impl Consumer {
     ///
     /// Nothing changes after an error.
     pub fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        dispatch!(&mut self.backend, pause(partitions))
+        dispatch!(&mut self.backend, set_paused(partitions, true))
     }
 
     /// Resumes paused partitions. Polls continue at their positions.
@@ -398,7 +398,7 @@ impl Consumer {
     ///
     /// The same as [`pause`](Consumer::pause).
     pub fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        dispatch!(&mut self.backend, resume(partitions))
+        dispatch!(&mut self.backend, set_paused(partitions, false))
     }
 
     /// Returns the paused partitions, sorted.

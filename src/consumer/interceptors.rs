@@ -77,13 +77,13 @@ fn records_from_interceptor_output(
         by_partition.entry(record.partition.clone()).or_default().push(record);
     }
     let mut replaced = ConsumerRecords::default();
-    for (records, origin) in polled.records_with_metadata() {
+    for (records, origin) in &polled.by_partition {
         let Some(intercepted) = by_partition.remove(records.partition()) else { continue };
         let records = match is_unchanged(records, &intercepted) {
             true => records.clone(),
             false => Records::from_consumed(records.partition(), &intercepted, records.next_offset())?,
         };
-        replaced.push(records, origin);
+        replaced.push(records, *origin);
     }
     for (partition, intercepted) in by_partition {
         let next_offset = intercepted.last().map_or(0, |record| record.offset.saturating_add(1));

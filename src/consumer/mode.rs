@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use crate::client_types::TopicPattern;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
@@ -47,4 +47,8 @@ impl SubscriptionMode {
 
 pub(super) fn not_assigned_error(partition: &TopicPartition) -> Error {
     Error::illegal_state(format!("partition {partition} is not assigned to this consumer"))
+}
+
+pub(super) fn no_offset_error(partitions: Vec<TopicPartition>) -> Error {
+    Error::new(ErrorKind::NoOffsetForPartition { partitions })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::commit_ack::AsyncCommit;
+use super::commit_ack::{AsyncCommit, CommitAck};
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::wait::Completion;
@@ -30,9 +30,10 @@ impl PendingCommits {
         self.total_sent += 1;
     }
 
-    /// Starts tracking an asynchronous commit.
-    pub(super) fn push(&mut self, commit: &Arc<AsyncCommit>) {
-        self.in_flight.push_back(Arc::clone(commit));
+    /// Tracks `commit` until its result is reported, and returns its acknowledgement.
+    pub(super) fn track(&mut self, commit: Arc<AsyncCommit>) -> CommitAck {
+        self.in_flight.push_back(Arc::clone(&commit));
+        CommitAck::new(commit)
     }
 
     /// Returns the number of commits in flight.

@@ -16,7 +16,7 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 pub struct ConsumerRecords {
     /// The polled records, grouped by partition. An entry has no records if the poll only advanced that partition's
     /// position past batches that it skipped.
-    by_partition: Vec<(Records, PartitionRecordsMetadata)>,
+    pub(super) by_partition: Vec<(Records, PartitionRecordsMetadata)>,
 }
 
 /// Metadata about a partition's polled records that the records themselves do not carry.
@@ -40,11 +40,6 @@ impl ConsumerRecords {
         let origin =
             |count| PartitionRecordsMetadata { delivery_count: Some(count), ..PartitionRecordsMetadata::default() };
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }
-    }
-
-    /// Iterates over each partition's records and their metadata in insertion order, including entries without records.
-    pub(super) fn records_with_metadata(&self) -> impl Iterator<Item = (&Records, PartitionRecordsMetadata)> {
-        self.by_partition.iter().map(|(records, origin)| (records, *origin))
     }
 
     /// Returns whether the poll advanced any position, even without returning records.

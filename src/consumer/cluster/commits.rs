@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::{AssignedPartition, ClusterConsumer, LateOffsets, REBALANCE_COMMIT_WAIT_MAX, now};
+use super::background::take_response;
+use super::{ClusterConsumer, LateOffsets, REBALANCE_COMMIT_WAIT_MAX, now, with_offset};
 use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit};
 use crate::consumer::notify::ApplicationCallbackRunner;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::sync::{Arc, Ordering};
 use crate::types::TopicPartition;
 use crate::wait::{Completion, OneShot};
@@ -27,9 +28,7 @@ impl ClusterConsumer {
 
     /// Returns the positions that need no lookup, as offsets to commit.
     fn known_offsets(&self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
-        let with_offset =
-            |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?.into()));
-        self.partitions.iter().filter_map(with_offset).collect()
+        self.partitions.iter().filter_map(with_offset).map(|(name, offset)| (name, offset.into())).collect()
     }
 
     pub(in crate::consumer) fn committed(
@@ -98,12 +97,11 @@ impl ClusterConsumer {
                 break Err(Error::timeout(what));
             }
             if is_interruptible
-                && !self.is_closing()
                 && !self.callbacks.is_in_callback
-                && self.waiter.take_interruption()
+                && let Err(woken) = self.check_wakeup()
             {
                 drop(self.track_commit(offsets.to_vec(), Ok(Some(Arc::clone(&outcome)))));
-                break Err(Error::new(ErrorKind::Wakeup));
+                break Err(woken);
             }
             self.waiter.wait_until(deadline);
         };
@@ -117,9 +115,7 @@ impl ClusterConsumer {
 
     fn track_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>, sent: CommitSendResult) -> CommitAck {
         let sent = sent.map(|sent| sent.map_or(InFlightCommit::Nothing, InFlightCommit::Cluster));
-        let commit = AsyncCommit::new(offsets, sent, None, &self.is_closing);
-        self.commits.push(&commit);
-        CommitAck::new(commit)
+        self.commits.track(AsyncCommit::new(offsets, sent, None, &self.is_closing))
     }
 
     fn send_commit(
@@ -149,19 +145,18 @@ impl ClusterConsumer {
     }
 
     pub(super) fn auto_commit_if_due(&mut self) {
-        let Some(interval) = self.auto_commit.interval() else { return };
-        if let Some(committed) = self.last_auto_commit_result.as_ref().and_then(|commit| commit.try_get()) {
-            self.last_auto_commit_result = None;
-            if committed.is_err() {
-                self.auto_commit.mark_position_changed(); // otherwise the retry would wait for the next record
-            }
+        if self.auto_commit.interval().is_none() {
+            return;
+        }
+        if let Some(Err(_)) = take_response(&mut self.last_auto_commit_result) {
+            self.auto_commit.mark_position_changed(); // otherwise the retry would wait for the next record
         }
         let now = now();
         if self.auto_commit.next_commit_deadline().is_none_or(|due| now < due) {
             return;
         }
         self.start_auto_commit();
-        self.auto_commit.set_next_commit_at(now + interval);
+        self.auto_commit.restart_interval(now);
     }
 
     pub(super) fn start_auto_commit(&mut self) {
@@ -192,7 +187,7 @@ impl ClusterConsumer {
     /// still unsent then fail, because their partitions may now belong to another member.
     pub(super) fn await_commits_and_bump_generation(&mut self, timeout: Duration) {
         if let Some(last) = &self.last_commit_result {
-            last.wait_until(Some(now() + timeout)); // commits complete in order
+            last.wait_timeout(timeout); // commits complete in order
         }
         self.commit_wait_deadline = None;
         self.generation.fetch_add(1, Ordering::AcqRel);

@@ -2,11 +2,13 @@
 
 use super::background::take_response;
 use super::reader::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
-use super::{AssignedPartition, ClusterConsumer, ConsumerTransport, FetchPosition, LateOffsets, ignore_retriable};
+use super::{
+    AssignedPartition, ClusterConsumer, ConsumerTransport, FetchPosition, LateOffsets, ignore_retriable, with_offset,
+};
 use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::consumer::mode::{SubscriptionMode, not_assigned_error};
+use crate::consumer::mode::{SubscriptionMode, no_offset_error, not_assigned_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition, whole_millis};
@@ -88,7 +90,6 @@ impl ClusterConsumer {
 
     /// Passes the assignment and the changed positions to the client library.
     fn fetch_from_known_positions(&mut self) -> Result<()> {
-        let with_offset = |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?));
         let all: Vec<_> = self.partitions.iter().filter_map(with_offset).collect();
         let new: Vec<_> =
             self.partitions.iter().filter(|(_, state)| !state.is_fetching).filter_map(with_offset).collect();
@@ -146,7 +147,7 @@ impl ClusterConsumer {
         match resolved.result {
             _ if unresolved.is_empty() => Ok(()), // the application has sought or unassigned the failed partitions
             Err(error) if matches!(error.kind(), ErrorKind::NoOffsetForPartition { .. }) => {
-                Err(Error::new(ErrorKind::NoOffsetForPartition { partitions: unresolved }))
+                Err(no_offset_error(unresolved))
             }
             result => result,
         }
@@ -210,7 +211,7 @@ impl ClusterConsumer {
         for state in self.partitions.values_mut() {
             state.is_fetching = false;
         }
-        let positions = self.partitions.iter().filter_map(|(name, state)| Some((name.clone(), state.offset()?)));
+        let positions = self.partitions.iter().filter_map(with_offset);
         self.fetch_failure_search.is_none().then(|| positions.collect())
     }
 
@@ -276,7 +277,7 @@ impl ClusterConsumer {
         self.check_wakeup()?;
         self.resolve_positions(std::slice::from_ref(partition))?;
         let found = self.assigned_partition(partition)?.offset();
-        found.ok_or_else(|| Error::new(ErrorKind::NoOffsetForPartition { partitions: vec![partition.clone()] }))
+        found.ok_or_else(|| no_offset_error(vec![partition.clone()]))
     }
 
     pub(in crate::consumer) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
@@ -307,19 +308,16 @@ impl ClusterConsumer {
         self.partitions.get(partition).ok_or_else(|| not_assigned_error(partition))
     }
 
-    pub(in crate::consumer) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.update_partitions(partitions, |state| state.is_paused = true)?;
-        self.transport.pause(partitions, true)
-    }
-
-    /// Resumes paused partitions. Each one is fetched again from the consumer's current position, because records that
-    /// arrived while it was paused were dropped.
-    pub(in crate::consumer) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+    /// Pauses or resumes partitions. A resumed one is fetched again from the consumer's current position, because
+    /// records that arrived while it was paused were dropped.
+    pub(in crate::consumer) fn set_paused(&mut self, partitions: &[TopicPartition], is_paused: bool) -> Result<()> {
         self.update_partitions(partitions, |state| {
-            state.is_fetching &= !state.is_paused;
-            state.is_paused = false;
+            if state.is_paused && !is_paused {
+                state.is_fetching = false;
+            }
+            state.is_paused = is_paused;
         })?;
-        self.transport.pause(partitions, false)
+        self.transport.pause(partitions, is_paused)
     }
 
     pub(in crate::consumer) fn paused(&self) -> Vec<TopicPartition> {
@@ -386,7 +384,7 @@ impl PositionLookup {
         if without_offset.is_empty() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NoOffsetForPartition { partitions: without_offset }))
+        Err(no_offset_error(without_offset))
     }
 }
 

@@ -8,10 +8,8 @@ use std::time::Instant;
 pub(super) use self::offsets::CommitOffsets;
 pub(super) use self::retries::CommitRetries;
 use super::context::ConsumerContext;
-use super::positions::{Positions, is_recreated};
-use super::subscription::Subscription;
 use crate::consumer::auto_commit::AutoCommit;
-use crate::consumer::commit_ack::{AsyncCommit, CommitAck, retriable_commit_failed};
+use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit, retriable_commit_failed};
 use crate::consumer::pending_commits::PendingCommits;
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
@@ -32,7 +30,7 @@ pub(super) struct CommitState {
 /// Methods that collect the offsets to commit and track the commits that were sent.
 impl CommitState {
     pub(super) fn new(context: &ConsumerContext) -> Self {
-        let (engine, interval) = (context.engine(), context.config().auto_commit_interval_if_enabled());
+        let (engine, interval) = (&context.engine, context.config.auto_commit_interval_if_enabled());
         CommitState {
             auto_commit: AutoCommit::new(interval, engine.config.get_offsets_retention(), context.now()),
             sent: PendingCommits::default(),
@@ -41,39 +39,17 @@ impl CommitState {
         }
     }
 
-    /// Returns the current positions as offsets to commit.
-    ///
-    /// If the consumer is a group member, partitions of deleted topics are omitted. Otherwise they would fail every
-    /// commit until the group revokes them. Partitions of a topic that was deleted and recreated are not omitted, so
-    /// commits report an error for them until the next poll.
-    pub(super) fn consumed_offsets(
-        &self,
-        context: &ConsumerContext,
-        subscription: &Subscription,
-        positions: &mut Positions,
-    ) -> CommitOffsets {
-        let consumed = CommitOffsets::from_consumed_positions(
-            positions.consumed_offsets(context.config().get_auto_offset_reset()),
-            self.is_closing(),
-        );
-        if !subscription.is_group_managed() {
-            return consumed;
-        }
-        consumed
-            .filter(&|partition| partition.check_exists().is_ok() || is_recreated(&context.engine().topics, partition))
-    }
-
     /// Tracks an asynchronous commit until its result has been reported, and returns its acknowledgement.
     pub(super) fn track_async_commit(
         &mut self,
         offsets: CommitOffsets,
         sent: Result<Option<PendingWrite>>,
     ) -> CommitAck {
-        let sent = sent.map(Into::into).map_err(retriable_commit_failed);
+        let sent = sent
+            .map(|write| write.map_or(InFlightCommit::Nothing, InFlightCommit::Local))
+            .map_err(retriable_commit_failed);
         let left_out = offsets.check_no_offsets_omitted().err().map(retriable_commit_failed);
-        let commit = AsyncCommit::new(offsets.into_list(), sent, left_out, &self.is_closing);
-        self.sent.push(&commit);
-        CommitAck::new(commit)
+        self.sent.track(AsyncCommit::new(offsets.into_list(), sent, left_out, &self.is_closing))
     }
 
     /// Returns an acknowledgement for the newest commit in flight.
@@ -108,7 +84,7 @@ impl CommitState {
     /// not saved.
     pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
         self.auto_commit.interval().is_some()
-            && (self.auto_commit.has_uncommitted_positions() || context.engine().check_open().is_ok())
+            && (self.auto_commit.has_uncommitted_positions() || context.engine.check_open().is_ok())
     }
 
     /// Returns the current time if an automatic commit is due.
@@ -122,7 +98,7 @@ impl CommitState {
     pub(super) fn on_auto_commit_attempt(&mut self, context: &ConsumerContext, now: Instant, has_failed: bool) {
         self.auto_commit.on_commit_result(has_failed);
         if has_failed {
-            self.auto_commit.set_next_commit_at(now + context.config().initial_and_max_retry_backoff().0);
+            self.auto_commit.set_next_commit_at(now + context.config.initial_and_max_retry_backoff().0);
         } else {
             self.auto_commit.restart_interval(now);
         }

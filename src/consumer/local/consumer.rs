@@ -57,11 +57,11 @@ impl LocalConsumer {
     fn from_context(context: ConsumerContext) -> Self {
         LocalConsumer {
             subscription: Subscription::default(),
-            positions: Positions::new(context.config()),
+            positions: Positions::new(&context.config),
             fetcher: FetchCollector::default(),
             membership: Membership::default(),
             commits: CommitState::new(&context),
-            callbacks: ConsumerCallbacks::new(context.config()),
+            callbacks: ConsumerCallbacks::new(&context.config),
             poll_wait: PollWaitState::default(),
             counters: ConsumerCounters::default(),
             is_closed: false,
@@ -70,7 +70,7 @@ impl LocalConsumer {
     }
 
     pub(crate) fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::clone(self.context.engine()) as Arc<dyn Schemas>
+        Arc::clone(&self.context.engine) as Arc<dyn Schemas>
     }
 
     pub(crate) fn group(&self) -> Result<&str> {
@@ -98,7 +98,7 @@ impl LocalConsumer {
 impl LocalConsumer {
     pub(crate) fn subscribe(&mut self, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
         if topics != self.subscription.topics() {
-            self.context.engine().topics.warn_about_missing_topics(&topics);
+            self.context.engine.topics.warn_about_missing_topics(&topics);
         }
         self.set_subscription(SubscriptionMode::Topics, topics, listener)
     }
@@ -116,7 +116,7 @@ impl LocalConsumer {
         pattern: &str,
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
-        if self.context.config().get_group_protocol() == GroupProtocol::Classic {
+        if self.context.config.get_group_protocol() == GroupProtocol::Classic {
             let reason = "subscribe_group_pattern requires group.protocol=consumer; with the classic protocol, use \
              subscribe_pattern";
             return Err(Error::illegal_state(reason));
@@ -131,12 +131,12 @@ impl LocalConsumer {
         topics: Vec<Arc<str>>,
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
-        self.context.engine().check_open()?;
+        self.context.engine.check_open()?;
         self.group()?;
-        if self.context.config().get_partition_assignment_strategy().is_empty() {
+        if self.context.config.get_partition_assignment_strategy().is_empty() {
             return Err(Error::illegal_state("cannot subscribe: partition.assignment.strategy is empty"));
         }
-        self.subscription.subscribe(mode, topics, self.context.engine().topics.topic_map_version())?;
+        self.subscription.subscribe(mode, topics, self.context.engine.topics.topic_map_version())?;
         self.poll_wait.clear_wakeups();
         self.callbacks.listener = Some(listener);
         self.positions.discard_buffered_records();
@@ -144,7 +144,7 @@ impl LocalConsumer {
     }
 
     pub(crate) fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.context.engine().check_open()?;
+        self.context.engine.check_open()?;
         self.subscription.mode().check_can_change_to(&SubscriptionMode::Assigned)?;
         if partitions.is_empty() {
             return self.unsubscribe();
@@ -152,7 +152,7 @@ impl LocalConsumer {
         let mut names = partitions.to_vec();
         names.shared_sort();
         names.dedup();
-        let found = names.iter().map(|name| self.context.engine().topics.partition(name)).collect::<Result<_>>()?;
+        let found = names.iter().map(|name| self.context.engine.topics.partition(name)).collect::<Result<_>>()?;
         self.commit_before_assign();
         self.poll_wait.clear_wakeups();
         self.subscription.set_manual();
@@ -164,7 +164,7 @@ impl LocalConsumer {
     /// Returns whether the broker's topic list has changed since the last call. If it has, each assigned partition
     /// whose topic was deleted and recreated is replaced by the new topic's partition.
     fn refresh_topics(&mut self) -> bool {
-        let topics = &self.context.engine().topics;
+        let topics = &self.context.engine.topics;
         let has_changed = self.subscription.update_topic_list_version(topics.topic_map_version()); // read first, so that no change is missed
         if has_changed {
             self.positions.replace_partitions_of_recreated_topics(topics);
@@ -176,12 +176,12 @@ impl LocalConsumer {
 /// Unsubscribing and closing.
 impl LocalConsumer {
     pub(crate) fn unsubscribe(&mut self) -> Result<()> {
-        self.context.engine().check_not_forked()?;
+        self.context.engine.check_not_forked()?;
         self.notify_listener_and_leave_group(GroupMembershipOperation::Default)
     }
 
     pub(crate) fn close_now(&mut self, options: CloseOptions) -> Result<()> {
-        self.context.engine().check_not_forked()?;
+        self.context.engine.check_not_forked()?;
         self.commits.begin_closing();
         if std::mem::replace(&mut self.is_closed, true) {
             return Ok(());
@@ -209,7 +209,7 @@ impl LocalConsumer {
                 Err(error) => Err(error),
             };
             match committed {
-                Err(error) if retries.wait_before_retry_async(self.context.engine(), &error).await => {}
+                Err(error) if retries.wait_before_retry_async(&self.context.engine, &error).await => {}
                 committed => break committed,
             }
         };
@@ -248,7 +248,7 @@ impl LocalConsumer {
 
     fn leave_group(&mut self, operation: GroupMembershipOperation) {
         let remains_in_group = match operation {
-            GroupMembershipOperation::Default => self.context.config().get_group_instance_id().is_some(),
+            GroupMembershipOperation::Default => self.context.config.get_group_instance_id().is_some(),
             operation => matches!(operation, GroupMembershipOperation::RemainInGroup),
         };
         self.membership.leave(remains_in_group, &mut self.counters.group);
@@ -260,7 +260,7 @@ impl Drop for LocalConsumer {
     /// thread does not commit, because it may not have processed its records, and does not call the listener. In a
     /// forked child process, it does nothing.
     fn drop(&mut self) {
-        if self.context.engine().check_not_forked().is_err() {
+        if self.context.engine.check_not_forked().is_err() {
             // In a forked child, leak the group membership, the wake-up registrations and the interceptors. They belong
             // to the parent process, and their destructors would act on its behalf.
             self.membership.leak_without_leaving_group();
@@ -302,7 +302,7 @@ impl fmt::Debug for LocalConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (topics, assignment) = (self.subscription.topics(), self.assignment()); // a `Partition` would print the whole engine
         let mut debug = f.debug_struct("Consumer");
-        debug.field("config", self.context.config()).field("topics", &topics).field("assignment", &assignment);
+        debug.field("config", &self.context.config).field("topics", &topics).field("assignment", &assignment);
         debug.finish_non_exhaustive()
     }
 }

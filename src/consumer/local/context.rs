@@ -9,8 +9,8 @@ use crate::sync::{Arc, Ordering};
 
 /// The broker and the configuration of a consumer, which never change.
 pub(super) struct ConsumerContext {
-    engine: Arc<Engine>,
-    config: ConsumerConfig,
+    pub(super) engine: Arc<Engine>,
+    pub(super) config: ConsumerConfig,
     /// A number that is unique within the broker, for the default `client.id`.
     consumer_number: u64,
 }
@@ -27,18 +27,6 @@ impl ConsumerContext {
     pub(super) fn for_placeholder_consumer(&self) -> Self {
         let config = ConsumerConfig::new().enable_auto_commit(false);
         ConsumerContext { engine: Arc::clone(&self.engine), config, consumer_number: self.consumer_number }
-    }
-
-    pub(super) fn engine(&self) -> &Arc<Engine> {
-        &self.engine
-    }
-
-    pub(super) fn config(&self) -> &ConsumerConfig {
-        &self.config
-    }
-
-    pub(super) fn config_mut(&mut self) -> &mut ConsumerConfig {
-        &mut self.config
     }
 
     pub(super) fn now(&self) -> Instant {

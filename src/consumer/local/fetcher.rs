@@ -147,8 +147,8 @@ impl FetchCollector {
     pub(super) fn update_fetch_wait_timer(&mut self, context: &ConsumerContext, is_over: bool) {
         if is_over {
             self.stop_fetch_wait_timer();
-        } else if context.config().get_fetch_min_bytes() > 1 && self.fetch_wait_deadline.is_none() {
-            self.fetch_wait_deadline = context.now().checked_add(context.config().get_fetch_max_wait());
+        } else if context.config.get_fetch_min_bytes() > 1 && self.fetch_wait_deadline.is_none() {
+            self.fetch_wait_deadline = context.now().checked_add(context.config.get_fetch_max_wait());
         }
     }
 }

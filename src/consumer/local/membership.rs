@@ -77,7 +77,7 @@ impl Membership {
     /// Creates the member, which joins the group in [`advance_rebalance`](Membership::advance_rebalance). `waiter` is woken when the
     /// group's state changes.
     pub(super) fn start(&mut self, context: &ConsumerContext, waiter: &Arc<Waiter>) -> Result<()> {
-        let config = context.config();
+        let config = &context.config;
         let settings = MemberSettings {
             group: context.group()?.to_owned(),
             instance_id: config.get_group_instance_id().map(str::to_owned),
@@ -88,7 +88,7 @@ impl Membership {
             heartbeat_interval: config.get_heartbeat_interval().max(Duration::from_millis(1)), // zero would busy-loop
             max_poll_interval: config.get_max_poll_interval(),
         };
-        let member = context.engine().coordinator.new_member(settings, waiter)?;
+        let member = context.engine.coordinator.new_member(settings, waiter)?;
         self.protocol = Some(match config.get_group_protocol() {
             GroupProtocol::Classic => MembershipByProtocol::Classic(ClassicMembership::new(member, config)),
             GroupProtocol::Consumer => MembershipByProtocol::ConsumerProtocol(Reconciliation::new(member)),
@@ -120,7 +120,7 @@ impl Membership {
         subscription: &Subscription,
     ) -> Option<TargetAssignment> {
         let Some(MembershipByProtocol::ConsumerProtocol(reconciliation)) = &self.protocol else { return None };
-        Some(reconciliation.target(&context.engine().topics, subscription))
+        Some(reconciliation.target(&context.engine.topics, subscription))
     }
 
     /// Records that the consumer now owns `target`. Returns `false` if it is no longer a member, because a callback
@@ -159,7 +159,7 @@ impl Membership {
                 member.commit(with_topic_ids, offsets.partitions(), is_awaited, offsets.is_allowed_in_rebalance())
             }
             None if subscription.is_group_managed() => Err(GroupError::UnknownMemberId),
-            None => context.engine().coordinator.commit(
+            None => context.engine.coordinator.commit(
                 context.group_id_or_empty(),
                 None,
                 with_topic_ids,
@@ -216,7 +216,7 @@ impl Membership {
         match self.protocol.as_ref()? {
             MembershipByProtocol::Classic(classic) => classic.generation(),
             MembershipByProtocol::ConsumerProtocol(reconciliation) => {
-                Some(reconciliation.member().identity()?.generation)
+                Some(reconciliation.member.identity()?.generation)
             }
         }
     }
@@ -230,7 +230,7 @@ impl Membership {
         let identity = self.member().and_then(InProcessMember::identity);
         let identity = identity.filter(|identity| 0 <= identity.generation); // a member with a negative generation is about to rejoin
         let (generation_id, member_id) = identity.map(|identity| (identity.generation, identity.member_id)).unzip();
-        let group_instance_id = context.config().get_group_instance_id().map(str::to_owned);
+        let group_instance_id = context.config.get_group_instance_id().map(str::to_owned);
         Ok(ConsumerGroupMetadata {
             group_id: context.group()?.to_owned(),
             generation_id,
@@ -242,8 +242,8 @@ impl Membership {
 
     fn member(&self) -> Option<&InProcessMember> {
         Some(match self.protocol.as_ref()? {
-            MembershipByProtocol::Classic(classic) => classic.member(),
-            MembershipByProtocol::ConsumerProtocol(reconciliation) => reconciliation.member(),
+            MembershipByProtocol::Classic(classic) => &classic.member,
+            MembershipByProtocol::ConsumerProtocol(reconciliation) => &reconciliation.member,
         })
     }
 }

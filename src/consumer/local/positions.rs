@@ -24,6 +24,7 @@ use crate::collections::{HashSet, SharedSort};
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;
 use crate::consumer::mode::not_assigned_error;
+use crate::consumer::records::offset_to_commit;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
@@ -35,7 +36,7 @@ pub(super) struct Positions {
     /// The consumer's `group.id`, if it has one.
     group: Option<Arc<str>>,
     isolation_level: IsolationLevel,
-    partitions: AssignedPartitions,
+    pub(super) partitions: AssignedPartitions,
     /// The last positions of partitions that are no longer assigned.
     former_positions: UnassignedPartitionPositions,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
@@ -70,7 +71,7 @@ impl Positions {
     /// [`set_partitions`](Positions::set_partitions) assigns them again.
     pub(super) fn revoke(&mut self, partitions: &[TopicPartition]) {
         let revoked: HashSet<_> = partitions.iter().collect();
-        let is_paused = |state: &&PartitionState| state.is_paused() && revoked.contains(state.partition().name());
+        let is_paused = |state: &&PartitionState| state.is_paused && revoked.contains(state.partition().name());
         self.paused.extend(self.partitions.iter().filter(is_paused).map(|state| Arc::clone(state.partition())));
         self.retain(|state| !revoked.contains(state.partition().name()));
     }
@@ -99,7 +100,7 @@ impl Positions {
 
     /// Returns the paused partitions, sorted.
     pub(super) fn paused(&self) -> Vec<TopicPartition> {
-        self.topic_partitions_matching(&PartitionState::is_paused)
+        self.topic_partitions_matching(&|state| state.is_paused)
     }
 
     /// Returns the assigned partitions that match the predicate, sorted.
@@ -119,28 +120,13 @@ impl Positions {
     fn get_mut(&mut self, partition: &TopicPartition) -> Result<&mut PartitionState> {
         self.partitions.get_mut(partition).ok_or_else(|| not_assigned_error(partition))
     }
-
-    /// Returns the partitions, for fetching.
-    pub(super) fn partitions_mut(&mut self) -> &mut AssignedPartitions {
-        &mut self.partitions
-    }
 }
 
 /// Methods that read and change the fetch positions.
 impl Positions {
-    /// Sets the position of these partitions.
-    pub(super) fn set_positions(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {
-        self.update_partition_states(topics, partitions, &|state| state.move_to(to))
-    }
-
-    /// Pauses or resumes these partitions.
-    pub(super) fn pause(&mut self, topics: &Topics, partitions: &[TopicPartition], is_paused: bool) -> Result<()> {
-        self.update_partition_states(topics, partitions, &|state| state.pause(is_paused))
-    }
-
     /// Applies `change` to these partitions. Fails without changing any if one is unassigned or its topic was
     /// recreated.
-    fn update_partition_states(
+    pub(super) fn update_partition_states(
         &mut self,
         topics: &Topics,
         partitions: &[TopicPartition],
@@ -161,9 +147,8 @@ impl Positions {
     pub(super) fn consumed_offsets(&mut self, policy: AutoOffsetReset) -> Vec<(Arc<Partition>, OffsetAndMetadata)> {
         self.resolve_seeks(policy);
         let position = |state: &PartitionState| {
-            let consumed = state
-                .position()
-                .to_commit_offset()?
+            let Position::At(offset, leader_epoch) = state.position() else { return None };
+            let consumed = offset_to_commit(offset, leader_epoch)
                 .with_source_topic_id(state.partition().name(), state.partition().topic_id());
             Some((Arc::clone(state.partition()), consumed))
         };
@@ -189,12 +174,6 @@ impl Positions {
     }
 
     pub(super) fn metrics(&self) -> Vec<PartitionMetrics> {
-        let metrics = |state: &PartitionState| PartitionMetrics {
-            partition: state.partition().name().clone(),
-            records_consumed_total: state.records_consumed(),
-            records_lag: state.lag(),
-            records_lead: state.distance_from_log_start(),
-        };
-        self.partitions.iter().map(metrics).collect()
+        self.partitions.iter().map(PartitionState::metrics).collect()
     }
 }

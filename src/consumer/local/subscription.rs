@@ -92,7 +92,7 @@ impl Subscription {
     /// Runs only once per subscription.
     pub(super) fn merge_start_times_with_group(&mut self, context: &ConsumerContext) {
         if !std::mem::replace(&mut self.are_start_times_merged_with_group, true) {
-            context.engine().coordinator.merge_member_and_group_subscriptions(
+            context.engine.coordinator.merge_member_and_group_subscriptions(
                 context.group_id_or_empty(),
                 self.start_times.topic_list_versions_mut(),
             );
@@ -108,15 +108,17 @@ impl Subscription {
     /// subscribed topic that is unreadable is reported in the same way.
     pub(super) fn refresh_topics(&mut self, context: &ConsumerContext) -> Result<()> {
         if let SubscriptionMode::Pattern(pattern) = &self.mode {
-            let exclude_internal = context.config().get_exclude_internal_topics();
-            let names = context.engine().topics.all().into_iter().map(|topic| Arc::clone(topic.name())); // sorted
+            let exclude_internal = context.config.get_exclude_internal_topics();
+            let names = context.engine.topics.all().into_iter().map(|topic| Arc::clone(topic.name())); // sorted
             self.topics =
                 names.filter(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name)).collect();
         }
         self.topics.iter().try_for_each(|name| check_topic_name(name))?;
-        context.engine().topics.check_readable(&|name| match (&self.mode, self.group_pattern()) {
-            (SubscriptionMode::Pattern(pattern), _) => !is_internal(name) && pattern.matches(name),
-            (_, Some(pattern)) => !is_internal(name) && TopicPattern::new(pattern).is_ok_and(|it| it.matches(name)),
+        context.engine.topics.check_readable(&|name| match &self.mode {
+            SubscriptionMode::Pattern(pattern) => !is_internal(name) && pattern.matches(name),
+            SubscriptionMode::GroupPattern(pattern) => {
+                !is_internal(name) && TopicPattern::new(pattern).is_ok_and(|it| it.matches(name))
+            }
             _ => self.topics.iter().any(|topic| **topic == *name),
         })
     }

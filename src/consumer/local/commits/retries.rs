@@ -22,7 +22,7 @@ pub(crate) struct CommitRetries {
 impl CommitRetries {
     /// Creates the schedule for a commit that starts now and may take `timeout`.
     pub(in crate::consumer::local) fn new(context: &ConsumerContext, timeout: Duration) -> Self {
-        let (backoff, backoff_max) = context.config().initial_and_max_retry_backoff();
+        let (backoff, backoff_max) = context.config.initial_and_max_retry_backoff();
         CommitRetries { backoff, backoff_max, until: context.now().checked_add(timeout) }
     }
 

@@ -7,6 +7,7 @@ use crate::client_types::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
 use crate::consumer::group_errors::CommitFailureCause;
 use crate::consumer::local::commits::{CommitOffsets, CommitRetries};
+use crate::consumer::local::positions::is_recreated;
 use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupError;
@@ -41,7 +42,7 @@ impl LocalConsumer {
     /// Commits the current positions for a rebalance listener, and waits.
     pub(crate) fn commit_uninterruptibly(&mut self) -> Result<()> {
         let consumed = self.consumed_offsets().for_rebalance_listener();
-        self.commit_and_wait(consumed, self.context.config().get_default_api_timeout())
+        self.commit_and_wait(consumed, self.context.config.get_default_api_timeout())
     }
 
     /// Commits `offsets` and waits for the result. If the application has requested a wake-up, this only starts the
@@ -55,7 +56,7 @@ impl LocalConsumer {
             return Err(woken);
         }
         let started = self.context.now();
-        let committed = self.commit_and_wait(offsets, self.context.config().get_default_api_timeout());
+        let committed = self.commit_and_wait(offsets, self.context.config.get_default_api_timeout());
         self.counters.group.metrics.commit_sync_time += self.context.now().saturating_duration_since(started);
         committed
     }
@@ -102,7 +103,7 @@ impl LocalConsumer {
     /// Makes an automatic commit before partitions are revoked. It is not retried, because the other members are
     /// waiting. An async poll does not wait for its sync: the next owner of a partition does, before it reads the offset.
     pub(super) fn commit_before_rebalance(&mut self) {
-        let committed = if self.poll_wait.is_async() && self.context.engine().linger_timer.has_thread() {
+        let committed = if self.poll_wait.is_async() && self.context.engine.linger_timer.has_thread() {
             self.auto_commit_async().map(drop)
         } else {
             self.auto_commit_sync(Duration::ZERO)
@@ -134,8 +135,20 @@ impl LocalConsumer {
 
 /// Sending commits to the coordinator.
 impl LocalConsumer {
+    /// Returns the current positions as offsets to commit.
+    ///
+    /// If the consumer is a group member, partitions of deleted topics are omitted. Otherwise they would fail every
+    /// commit until the group revokes them. Partitions of a topic that was deleted and recreated are not omitted, so
+    /// commits report an error for them until the next poll.
     fn consumed_offsets(&mut self) -> CommitOffsets {
-        self.commits.consumed_offsets(&self.context, &self.subscription, &mut self.positions)
+        let positions = self.positions.consumed_offsets(self.context.config.get_auto_offset_reset());
+        let consumed = CommitOffsets::from_consumed_positions(positions, self.commits.is_closing());
+        if !self.subscription.is_group_managed() {
+            return consumed;
+        }
+        consumed.filter(&|partition| {
+            partition.check_exists().is_ok() || is_recreated(&self.context.engine.topics, partition)
+        })
     }
 
     /// Commits and waits, retrying for up to `timeout`. Retrying is safe, because no newer commit can be sent while the
@@ -155,7 +168,7 @@ impl LocalConsumer {
             let is_wakeable = !self.commits.is_closing() && !self.callbacks.is_in_callback;
             match committed {
                 Err(error)
-                    if retries.wait_before_retry(self.context.engine(), &mut self.poll_wait, is_wakeable, &error) => {}
+                    if retries.wait_before_retry(&self.context.engine, &mut self.poll_wait, is_wakeable, &error) => {}
                 committed => break committed,
             }
         };
@@ -179,7 +192,7 @@ impl LocalConsumer {
     /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
     fn send_commit(&mut self, offsets: &mut CommitOffsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
         let LocalConsumer { context, subscription, positions, membership, commits, counters, .. } = self;
-        context.engine().check_open().map_err(|error| match error.kind() {
+        context.engine.check_open().map_err(|error| match error.kind() {
             ErrorKind::Closed => error.caused_by(CommitFailureCause::BrokerClosed),
             _ => error,
         })?;
@@ -187,7 +200,7 @@ impl LocalConsumer {
         if offsets.list().is_empty() {
             return Ok(None);
         }
-        let (topics, started) = (&context.engine().topics, context.now());
+        let (topics, started) = (&context.engine.topics, context.now());
         // The coordinator rejects the whole commit if any of its topics was deleted. In that case, remove the deleted
         // topics' offsets and try again. The loop ends because each retry has fewer offsets.
         let sent = loop {

@@ -47,7 +47,7 @@ impl LocalConsumer {
     #[cfg(feature = "async")]
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecords>>> {
         loop {
-            if self.context.engine().check_open().is_err() {
+            if self.context.engine.check_open().is_err() {
                 return Poll::Ready(None);
             }
             if !self.poll_wait.is_waiting()
@@ -57,8 +57,7 @@ impl LocalConsumer {
             }
             match self.advance_poll_async(context, None) {
                 Poll::Ready(Ok(records)) if records.is_empty() => {} // it only skipped transaction markers
-                Poll::Ready(polled) => return Poll::Ready(Some(polled)),
-                Poll::Pending => return Poll::Pending,
+                polled => return polled.map(Some),
             }
         }
     }
@@ -127,7 +126,7 @@ impl LocalConsumer {
     /// and not an error, or the application would never see them. So an error that is found at that point is stored and
     /// returned by the next attempt.
     fn try_poll(&mut self) -> Result<PollStep> {
-        self.context.engine().check_open()?;
+        self.context.engine.check_open()?;
         self.subscription.mode().check_subscribed_or_assigned()?;
         self.check_wakeup()?;
         self.membership.check_not_fenced()?;
@@ -169,7 +168,7 @@ impl LocalConsumer {
 
     /// Resolves all unknown positions. The first failure is deferred, for a poll to return.
     fn resolve_positions(&mut self) {
-        let resolved = self.poll_wait.defer_steps_if_async(&self.context.engine().offload, |_| {
+        let resolved = self.poll_wait.defer_steps_if_async(&self.context.engine.offload, |_| {
             self.positions.resolve_all(&self.context, &self.subscription)
         });
         if resolved.any_position_changed {
@@ -186,7 +185,7 @@ impl LocalConsumer {
     /// Takes up to `max.poll.records` records, fetching first if none are buffered. Returns `Err` if the fetch found
     /// too few bytes, so that the poll has to wait for more.
     fn take_records(&mut self, is_wait_over: bool) -> std::result::Result<ConsumerRecords, FetchBelowMinBytes> {
-        let (config, partitions) = (self.context.config(), self.positions.partitions_mut());
+        let (config, partitions) = (&self.context.config, &mut self.positions.partitions);
         if FetchCollector::needs_fetch(partitions) {
             let is_by_group = self.subscription.is_group_managed();
             let bytes = self.fetcher.fetch(config, partitions, self.poll_wait.waiter(), is_by_group, is_wait_over)?;
@@ -201,17 +200,17 @@ impl LocalConsumer {
     fn register_poll_wakeups(&self, insufficient: &FetchBelowMinBytes, deadline: Option<Instant>) -> PollWakeups {
         let context = &self.context;
         let keep_alive =
-            self.membership.is_started().then(|| context.now() + context.config().get_max_poll_interval() / 2);
+            self.membership.is_started().then(|| context.now() + context.config.get_max_poll_interval() / 2);
         let recheck_unstable =
             self.positions.needs_committed_offsets().then(|| context.now() + PENDING_TXN_OFFSETS_RECHECK_INTERVAL);
         let auto_commit = self.commits.auto_commit.next_commit_deadline();
         let deadlines = [deadline, self.fetcher.fetch_wait_deadline(), auto_commit, keep_alive, recheck_unstable];
         let until = deadlines.into_iter().flatten().min();
-        PollWakeups::new(context.engine(), self.poll_wait.waiter(), &self.subscription, insufficient, until)
+        PollWakeups::new(&context.engine, self.poll_wait.waiter(), &self.subscription, insufficient, until)
     }
 
     pub(crate) fn config_mut(&mut self) -> &mut crate::config::ConsumerConfig {
-        self.context.config_mut()
+        &mut self.context.config
     }
 
     pub(crate) fn defer_error(&mut self, error: Error) {

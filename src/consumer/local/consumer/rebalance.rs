@@ -13,7 +13,7 @@ use crate::types::TopicPartition;
 
 impl LocalConsumer {
     pub(crate) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
-        self.context.engine().check_open()?;
+        self.context.engine.check_open()?;
         if !self.subscription.is_group_managed() {
             return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
@@ -23,7 +23,7 @@ impl LocalConsumer {
     }
 
     pub(crate) fn group_metadata(&self) -> Result<ConsumerGroupMetadata> {
-        self.context.engine().check_open()?;
+        self.context.engine.check_open()?;
         self.membership.metadata(&self.context)
     }
 
@@ -39,9 +39,9 @@ impl LocalConsumer {
             self.subscription.refresh_topics(&self.context)?;
         }
         if self.poll_wait.must_request_offsets_partition()
-            && let Some(group) = self.context.config().get_group_id()
+            && let Some(group) = self.context.config.get_group_id()
         {
-            let engine = self.context.engine();
+            let engine = &self.context.engine;
             self.poll_wait
                 .defer_steps_if_async(&engine.offload, |_| engine.coordinator.defer_offsets_partition_creation(group));
         }
@@ -61,7 +61,7 @@ impl LocalConsumer {
         loop {
             let LocalConsumer { context, subscription, positions, membership, poll_wait: waiting, counters, .. } = self;
             let counters = &mut counters.group;
-            let action = waiting.defer_steps_if_async(&context.engine().offload, |waiter| {
+            let action = waiting.defer_steps_if_async(&context.engine.offload, |waiter| {
                 membership.advance_rebalance(&mut RebalanceContext {
                     context,
                     subscription,
@@ -73,8 +73,8 @@ impl LocalConsumer {
             match action? {
                 RebalanceAction::Reconcile if waiting.has_deferred_steps() => return Ok(()), // the target is not durable yet
                 RebalanceAction::Wait => return Ok(()),
-                RebalanceAction::PrepareJoin { is_first_join: is_first, protocol } => {
-                    self.prepare_join(is_first, protocol)?
+                RebalanceAction::PrepareJoin { is_first_join, protocol } => {
+                    self.prepare_join(is_first_join, protocol)?
                 }
                 RebalanceAction::ApplyAssignment(change) => return self.apply_assignment(change),
                 RebalanceAction::Reconcile => self.reconcile()?,
@@ -126,7 +126,7 @@ impl LocalConsumer {
             return Ok(()); // the consumer was removed from the group
         }
         let Some(target) = self.membership.target_assignment(&self.context, &self.subscription) else { return Ok(()) };
-        let names: SortedSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
+        let names: SortedSet<_> = target.partitions.iter().map(|partition| partition.name().clone()).collect();
         let owned = self.assignment();
         let revoked: Vec<_> = owned.iter().filter(|partition| !names.contains(partition)).cloned().collect();
         if !revoked.is_empty() {
@@ -136,7 +136,7 @@ impl LocalConsumer {
         if self.membership.is_out_of_current_generation() {
             return Ok(()); // the listener took too long
         }
-        self.set_assignment(target.partitions().to_vec());
+        self.set_assignment(target.partitions.clone());
         let is_new = |partition: &TopicPartition| owned.binary_search(partition).is_err();
         let added: Vec<_> = names.into_iter().filter(is_new).collect();
         self.notify_listener(ListenerEvent::Assigned, &added)?;

@@ -21,9 +21,7 @@ use crate::types::TopicPartition;
 /// The state of a member of a classic group.
 #[derive(Debug)]
 pub(super) struct ClassicMembership {
-    member: InProcessMember,
-    /// `client.rack`.
-    rack: Option<String>,
+    pub(super) member: InProcessMember,
     /// The configured assignors, in order of preference.
     assignors: Vec<Arc<dyn PartitionAssignor>>,
     protocol: RebalanceProtocol,
@@ -69,7 +67,6 @@ impl ClassicMembership {
     pub(super) fn new(member: InProcessMember, config: &ConsumerConfig) -> Self {
         ClassicMembership {
             member,
-            rack: config.get_client_rack().map(str::to_owned),
             assignors: config.get_partition_assignment_strategy().iter().map(client_assignor).collect(),
             protocol: config.get_rebalance_protocol().unwrap_or(RebalanceProtocol::Eager),
             phase: JoinPhase::Idle,
@@ -80,10 +77,6 @@ impl ClassicMembership {
             missing_assigned_partitions: Vec::new(),
             metadata_used_as_group_leader: None,
         }
-    }
-
-    pub(super) fn member(&self) -> &InProcessMember {
-        &self.member
     }
 
     /// Returns the generation of the last assignment.
@@ -128,7 +121,7 @@ impl ClassicMembership {
     }
 
     /// Builds the JoinGroup protocols: one encoded subscription per assignor.
-    fn join_group_protocols(&self, owned: &[TopicPartition]) -> Result<Vec<Protocol>> {
+    fn join_group_protocols(&self, config: &ConsumerConfig, owned: &[TopicPartition]) -> Result<Vec<Protocol>> {
         let protocol = |assignor: &Arc<dyn PartitionAssignor>| {
             let user_data = || assignor.user_data(&self.last_assignment, self.generation);
             let failed = |_| Error::new(ErrorKind::CallbackFailed { callback: "PartitionAssignor::user_data" });
@@ -137,7 +130,7 @@ impl ClassicMembership {
                 user_data: catch_unwind(AssertUnwindSafe(user_data)).map_err(failed)?,
                 owned_partitions: owned.to_vec(),
                 generation: self.generation,
-                rack: self.rack.clone(),
+                rack: config.get_client_rack().map(str::to_owned),
             };
             let metadata = subscription
                 .encode()
@@ -210,7 +203,7 @@ impl ClassicMembership {
         if self.topics_at_last_join != rebalance.subscription.topics() {
             self.rejoin_reason.get_or_insert("the subscription has changed");
         }
-        let topics = &rebalance.context.engine().topics;
+        let topics = &rebalance.context.engine.topics;
         if self.metadata_used_as_group_leader.as_mut().is_some_and(|metadata| metadata.is_outdated(topics)) {
             self.rejoin_reason.get_or_insert("partitions were added, or topics were created or deleted");
         }
@@ -225,7 +218,7 @@ impl ClassicMembership {
         let reason = self.rejoin_reason.take().unwrap_or_default();
         tracing::debug!(topics = topics.len(), reason, "joining the group");
         self.topics_at_last_join = topics;
-        let protocols = self.join_group_protocols(&owned)?;
+        let protocols = self.join_group_protocols(&rebalance.context.config, &owned)?;
         rebalance.counters.begin_join(rebalance.context.now());
         self.phase = JoinPhase::Joining(self.member.join(protocols));
         Ok(())
@@ -242,11 +235,11 @@ impl ClassicMembership {
             // poll must rejoin, because the other members are still waiting for their assignments.
             self.rejoin_reason = Some("the assignor failed");
             self.metadata_used_as_group_leader = Some(if join_response.skip_assignment {
-                let group = rebalance.context.engine().coordinator.describe(rebalance.context.group_id_or_empty())?;
+                let group = rebalance.context.engine.coordinator.describe(rebalance.context.group_id_or_empty())?;
                 AssignmentMetadata::from_current_assignment(join_response, &group)?
             } else {
                 let (leader_metadata, encoded) =
-                    AssignmentMetadata::new(&self.assignors, join_response, &rebalance.context.engine().topics)?;
+                    AssignmentMetadata::new(&self.assignors, join_response, &rebalance.context.engine.topics)?;
                 assignments = encoded;
                 leader_metadata
             });
@@ -281,7 +274,7 @@ impl ClassicMembership {
         }
         let (mut existing, mut missing) = (Vec::new(), Vec::new());
         for name in &assigned {
-            match rebalance.context.engine().topics.partition(name) {
+            match rebalance.context.engine.topics.partition(name) {
                 Ok(partition) => existing.push(partition),
                 Err(_) => missing.push(name.clone()),
             }

@@ -19,7 +19,7 @@ use crate::topic::{Partition, Topics};
 /// The state of a member of a group that uses the consumer protocol.
 #[derive(Debug)]
 pub(super) struct Reconciliation {
-    member: InProcessMember,
+    pub(super) member: InProcessMember,
     phase: MemberPhase,
     /// The target assignment from the coordinator.
     target: SortedSet<TopicIdPartition>,
@@ -35,14 +35,8 @@ pub(super) struct Reconciliation {
 /// A snapshot of the target assignment.
 pub(crate) struct TargetAssignment {
     ids: SortedSet<TopicIdPartition>,
-    partitions: Vec<Arc<Partition>>,
-}
-
-impl TargetAssignment {
-    /// Returns the target's partitions that exist and belong to subscribed topics.
-    pub(crate) fn partitions(&self) -> &[Arc<Partition>] {
-        &self.partitions
-    }
+    /// The target's partitions that exist and belong to subscribed topics.
+    pub(crate) partitions: Vec<Arc<Partition>>,
 }
 
 /// The subscription as it is sent to the coordinator: topic names, or a pattern that the coordinator matches.
@@ -86,10 +80,6 @@ impl Reconciliation {
         }
     }
 
-    pub(super) fn member(&self) -> &InProcessMember {
-        &self.member
-    }
-
     /// Updates the member's state after an error from the coordinator. Returns whether the next poll can recover from
     /// it.
     pub(super) fn on_coordinator_error(&mut self, error: &GroupError) -> bool {
@@ -124,7 +114,7 @@ impl Reconciliation {
     /// Advances toward the target assignment, until the member has to wait or needs the consumer to act.
     pub(super) fn advance_rebalance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
         loop {
-            let version = rebalance.context.engine().topics.topic_map_version();
+            let version = rebalance.context.engine.topics.topic_map_version();
             let is_joining = self.phase == MemberPhase::Joining;
             if !is_joining && !self.member.is_in_group() {
                 rebalance.counters.fail_rebalance();
@@ -148,7 +138,7 @@ impl Reconciliation {
 
     /// Sends a heartbeat with the changed subscription and owned partitions, and handles the response.
     fn send_heartbeat(&mut self, rebalance: &RebalanceContext<'_>) -> result::Result<(), GroupError> {
-        let (version, now) = (rebalance.context.engine().topics.topic_map_version(), rebalance.context.now());
+        let (version, now) = (rebalance.context.engine.topics.topic_map_version(), rebalance.context.now());
         let subscription = SentSubscription::of(rebalance.subscription);
         self.member.take_group_change_notification(); // this heartbeat satisfies any pending request for one
         let sent_subscription = self.sent_subscription.take();

@@ -3,6 +3,7 @@
 use super::position::Position;
 use crate::client_types::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, IsolationLevel};
+use crate::consumer::metrics::PartitionMetrics;
 use crate::consumer::records::PartitionRecordsMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::is_placeholder_for_new_partition;
@@ -19,7 +20,7 @@ pub(crate) struct PartitionState {
     isolation_level: IsolationLevel,
     position: Position,
     /// Whether the application has paused the partition.
-    is_paused: bool,
+    pub(crate) is_paused: bool,
     /// Records that were fetched but not returned yet, starting at `position`.
     buffer: FetchBuffer,
     read_ahead: ReadAhead,
@@ -55,17 +56,13 @@ impl PartitionState {
         &self.partition
     }
 
-    pub(super) fn is_paused(&self) -> bool {
-        self.is_paused
-    }
-
-    pub(super) fn pause(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
-    }
-
-    /// Returns the number of records that polls have returned.
-    pub(super) fn records_consumed(&self) -> u64 {
-        self.records_consumed
+    pub(super) fn metrics(&self) -> PartitionMetrics {
+        PartitionMetrics {
+            partition: self.partition.name().clone(),
+            records_consumed_total: self.records_consumed,
+            records_lag: self.lag(),
+            records_lead: self.distance_from_log_start(),
+        }
     }
 
     /// Returns whether the partition was deleted. A group member's polls ignore that until the group revokes it. With
@@ -146,7 +143,7 @@ impl PartitionState {
     }
 
     /// Sets the position, and discards the buffered records.
-    pub(super) fn move_to(&mut self, position: Position) {
+    pub(crate) fn move_to(&mut self, position: Position) {
         self.position = position;
         self.buffer.clear();
         self.publish_read_progress(position.offset());
@@ -241,7 +238,7 @@ impl PartitionState {
 
     /// Returns the number of records between the log start and the position. At 0, retention is about to overtake the
     /// consumer.
-    pub(super) fn distance_from_log_start(&self) -> Option<u64> {
+    fn distance_from_log_start(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         Some(u64::try_from(position - start).unwrap_or(0))
     }

@@ -2,7 +2,6 @@
 
 use crate::client_types::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
-use crate::consumer::records::offset_to_commit;
 use crate::types::Offset;
 
 /// The position of a partition, or how to find it. Only a [resolved](Position::At) position is fetched from and
@@ -36,14 +35,6 @@ impl Position {
     /// Returns whether resolving the position needs the group's committed offset.
     pub(crate) fn needs_committed_offset(self) -> bool {
         matches!(self, Position::Unknown | Position::Former(..))
-    }
-
-    /// Returns the value to commit for this position, if it is resolved.
-    pub(super) fn to_commit_offset(self) -> Option<OffsetAndMetadata> {
-        match self {
-            Position::At(offset, leader_epoch) => Some(offset_to_commit(offset, leader_epoch)),
-            _ => None,
-        }
     }
 }
 

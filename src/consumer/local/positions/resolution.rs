@@ -9,7 +9,8 @@ use crate::collections::HashSet;
 use crate::config::AutoOffsetReset;
 use crate::consumer::local::context::ConsumerContext;
 use crate::consumer::local::subscription::Subscription;
-use crate::error::{Error, ErrorKind, Result};
+use crate::consumer::mode::no_offset_error;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
@@ -51,7 +52,7 @@ impl Positions {
         let committed = committed_offsets(context, std::slice::from_ref(partition))?.pop().flatten();
         let state = self.get_mut(partition)?;
         let is_new = subscription.predates_partition(state.partition());
-        let offset = state.resolve_position(committed, context.config().get_auto_offset_reset(), is_new)?;
+        let offset = state.resolve_position(committed, context.config.get_auto_offset_reset(), is_new)?;
         offset.ok_or_else(|| no_offset_error(vec![partition.clone()]))
     }
 
@@ -70,15 +71,15 @@ impl Positions {
         let is_new = |partition: &Arc<Partition>| subscription.predates_partition(partition);
         let (names, are_new): (Vec<_>, Vec<_>) =
             unresolved.map(|partition| (partition.name().clone(), is_new(partition))).unzip();
-        let must_wait = |group| context.engine().coordinator.defer_wait_for_commits(group, &names);
-        if names.is_empty() || context.config().get_group_id().is_some_and(must_wait) {
+        let must_wait = |group| context.engine.coordinator.defer_wait_for_commits(group, &names);
+        if names.is_empty() || context.config.get_group_id().is_some_and(must_wait) {
             return ResolvedPositions::default();
         }
         let committed = match committed_offsets(context, &names) {
             Ok(committed) => committed,
             Err(error) => return ResolvedPositions { failure: Some(error), ..ResolvedPositions::default() },
         };
-        let (policy, is_by_group) = (context.config().get_auto_offset_reset(), subscription.is_group_managed());
+        let (policy, is_by_group) = (context.config.get_auto_offset_reset(), subscription.is_group_managed());
         let (mut without_offset, mut has_newly_created_partition, mut failure) = (Vec::new(), false, None);
         let unresolved = self.partitions.iter_mut().filter(|state| is_unresolved(state));
         for ((state, committed), is_new) in unresolved.zip(committed).zip(are_new) {
@@ -116,7 +117,7 @@ pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
     partitions: &[TopicPartition],
     check: &dyn Fn() -> Result<()>,
 ) -> Result<()> {
-    let deadline = SystemClock.instant() + context.config().get_default_api_timeout();
+    let deadline = SystemClock.instant() + context.config.get_default_api_timeout();
     while let Some(partition) =
         partitions_with_pending_txn_offsets(context).into_iter().find(|partition| partitions.contains(partition))
     {
@@ -135,20 +136,16 @@ pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
 /// Returns the partitions whose committed offsets an open transaction may change. Starting at those offsets could
 /// process records twice (KIP-447).
 fn partitions_with_pending_txn_offsets(context: &ConsumerContext) -> HashSet<TopicPartition> {
-    let Some(group) = context.config().get_group_id() else { return HashSet::default() };
-    context.engine().coordinator.partitions_with_pending_txn_offsets(group)
+    let Some(group) = context.config.get_group_id() else { return HashSet::default() };
+    context.engine.coordinator.partitions_with_pending_txn_offsets(group)
 }
 
 fn committed_offsets(
     context: &ConsumerContext,
     partitions: &[TopicPartition],
 ) -> Result<Vec<Option<OffsetAndMetadata>>> {
-    match context.config().get_group_id() {
-        Some(group) => context.engine().coordinator.committed_including_start_placeholders(group, partitions),
+    match context.config.get_group_id() {
+        Some(group) => context.engine.coordinator.committed_including_start_placeholders(group, partitions),
         None => Ok(vec![None; partitions.len()]),
     }
-}
-
-fn no_offset_error(partitions: Vec<TopicPartition>) -> Error {
-    Error::new(ErrorKind::NoOffsetForPartition { partitions })
 }
