@@ -43,16 +43,7 @@ impl<'a> ProducerRecord<'a> {
 
     /// Creates a tombstone: a record without a value, which deletes `key` from a compacted topic.
     pub fn tombstone(topic: &'a str, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        let key = Some(key.as_ref());
-        ProducerRecord {
-            topic,
-            partition: None,
-            timestamp: None,
-            key,
-            value: None,
-            headers: Vec::new(),
-            durability: Durability::Os,
-        }
+        ProducerRecord { value: None, ..ProducerRecord::new(topic, "") }.key(key)
     }
 
     /// Creates a record for `topic` with the key, value, headers and timestamp of a consumed record.
@@ -90,6 +81,11 @@ impl<'a> ProducerRecord<'a> {
         let mut record = self.clone();
         record.headers.retain(|(name, _)| !name.starts_with(JOB_HEADER_PREFIX));
         record
+    }
+
+    /// Returns the bytes of the key and the value together.
+    pub(crate) fn payload_len(&self) -> usize {
+        self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len)
     }
 
     /// Sets the key. Records with the same key go to the same partition, as long as the number of partitions does not change. An

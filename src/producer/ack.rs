@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::local::accumulator::DirectAppend;
 use super::local::batch::SentBatch;
-use super::local::callbacks::is_in_callback;
+use super::local::callbacks::{is_in_callback, run_or_defer_callback};
 use crate::client_types::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
@@ -247,25 +247,21 @@ impl Ack {
     /// [`flush`](crate::Producer::flush) and waits for unacknowledged records fail, and [`close`](crate::Producer::close) does
     /// not wait. A panic in a callback is logged.
     pub fn on_complete(self, callback: impl FnOnce(Result<RecordMetadata>) + Send + 'static) {
-        match &self.state {
+        let (queue, send_order) = match &self.state {
+            AckState::BatchedRecord(BatchedRecord { batch, offset_delta, .. }) => {
+                (Arc::clone(&batch.queue), (batch.number, *offset_delta))
+            }
+            AckState::Written(DirectAppend { queue, send_order, .. }, _) => (Arc::clone(queue), *send_order),
             AckState::Rejected(error) => {
                 let error = error.clone();
-                super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(Err(error)));
+                return run_or_defer_callback(move || callback(Err(error)));
             }
-            AckState::BatchedRecord(BatchedRecord { batch, offset_delta: delta, .. }) => {
-                let (queue, send_order) = (Arc::clone(&batch.queue), (batch.number, *delta));
-                queue.callbacks.add(send_order, self, Box::new(callback));
-                queue.callbacks.run(&queue);
+            AckState::Transport(delivery) => {
+                return delivery.on_complete(Box::new(move |outcome| run_or_defer_callback(move || callback(outcome))));
             }
-            AckState::Written(DirectAppend { queue, send_order, .. }, _) => {
-                let (queue, send_order) = (Arc::clone(queue), *send_order);
-                queue.callbacks.add(send_order, self, Box::new(callback));
-                queue.callbacks.run(&queue);
-            }
-            AckState::Transport(delivery) => delivery.on_complete(Box::new(move |outcome| {
-                super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(outcome));
-            })),
-        }
+        };
+        queue.callbacks.add(send_order, self, Box::new(callback));
+        queue.callbacks.run(&queue);
     }
 
     /// Discards the acknowledgement. The record is still written, but you do not receive its error.
@@ -277,8 +273,7 @@ impl Ack {
     fn batched_record_to_await(&self) -> Result<Option<&BatchedRecord>> {
         match &self.state {
             AckState::Rejected(error) => Err(error.clone()),
-            AckState::Written(..) => Ok(None),
-            AckState::Transport(_) => Ok(None),
+            AckState::Written(..) | AckState::Transport(_) => Ok(None),
             AckState::BatchedRecord(sent) if sent.batch.acks == Acks::None => Ok(None),
             AckState::BatchedRecord(sent) => sent.batch.partition.check_not_forked().map(|()| Some(sent)),
         }
@@ -289,7 +284,7 @@ impl Ack {
         match &self.state {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(direct, info) => Ok(direct.metadata(*info)),
-            AckState::BatchedRecord(sent) => sent.metadata()?.ok_or_else(missing_result_error),
+            AckState::BatchedRecord(sent) => sent.metadata(),
             AckState::Transport(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
         }
     }
@@ -427,7 +422,7 @@ impl BatchedRecord {
         })
     }
 
-    fn metadata(&self) -> Result<Option<RecordMetadata>> {
+    fn metadata(&self) -> Result<RecordMetadata> {
         let BatchedRecord {
             batch,
             offset_delta,
@@ -438,13 +433,13 @@ impl BatchedRecord {
         let (offset, timestamp, durability) = match batch.acks {
             Acks::None => (-1, *timestamp, Durability::Os),
             Acks::Leader | Acks::All => {
-                let Some(appended) = batch.record_offset_and_append_info(*offset_delta) else { return Ok(None) };
-                let (offset, appended) = appended?;
+                let (offset, appended) =
+                    batch.record_offset_and_append_info(*offset_delta).ok_or_else(missing_result_error)??;
                 let timestamp = appended.log_append_time.unwrap_or(*timestamp);
                 (offset, timestamp, partition.durability_reached(appended.end_offset, *requested_durability)?)
             }
         };
-        Ok(Some(RecordMetadata {
+        Ok(RecordMetadata {
             partition: partition.name().clone(),
             offset,
             timestamp,
@@ -457,7 +452,7 @@ impl BatchedRecord {
                 |error| if batch.acks == Acks::None { Ok(0) } else { Err(error) },
                 |log| Ok(log.durable_offset()),
             )?,
-        }))
+        })
     }
 }
 

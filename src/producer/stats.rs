@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::local::batch::SentBatch;
+use super::local::batch::{BatchResult, SentBatch};
 use super::transactions::TxnOperation;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 
@@ -95,13 +95,14 @@ impl ProducerCounters {
     /// Counts the successes and failures in a completed batch of `count` records. Called once per batch, by the thread
     /// that removes it from its queue.
     pub(super) fn record_completion(&self, name: impl FnOnce() -> String, batch: &SentBatch, count: i32) {
-        let errors = batch.failed_record_count(count);
+        let errors = batch.result().map_or(0, |result| result.failed_record_count(count));
         add(&self.records, u64::try_from(count - errors).unwrap_or(0));
         if errors > 0 {
             add(&self.errors, u64::try_from(errors).unwrap_or(0));
             if batch.acks == crate::config::Acks::None {
                 // With `acks=0`, this warning is the only report of the failure.
-                let reason = batch.error().map(|error| error.to_string()).unwrap_or_default();
+                let reason =
+                    batch.result().and_then(BatchResult::error).map(|error| error.to_string()).unwrap_or_default();
                 tracing::warn!("{}: {errors} records sent with acks=0 were lost: {reason}", name());
             }
         }
@@ -138,6 +139,7 @@ impl ProducerCounters {
 
     pub(super) fn snapshot(&self, age: Duration, available: usize, limit: usize) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let time = |counter| Duration::from_nanos(get(counter));
         let counted = self.direct_append_counts.lock();
         let add = |(records, bytes), counts: &Arc<DirectAppendCounts>| {
             (records + get(&counts.records), bytes + get(&counts.bytes))
@@ -157,16 +159,16 @@ impl ProducerCounters {
             record_queue_time_avg: Duration::from_nanos(get(&self.queued_ns).checked_div(batches).unwrap_or(0)),
             request_latency_avg: Duration::from_nanos(get(&self.append_ns).checked_div(batches).unwrap_or(0)),
             compression_rate_avg: if uncompressed == 0 { 1.0 } else { compressed as f64 / uncompressed as f64 },
-            bufferpool_wait_time: Duration::from_nanos(get(&self.memory_wait_ns)),
+            bufferpool_wait_time: time(&self.memory_wait_ns),
             buffer_available_bytes: available as u64,
             buffer_total_bytes: limit as u64,
             batch_split_total: get(&self.splits),
-            flush_time: Duration::from_nanos(get(&self.flush_ns)),
-            txn_init_time: Duration::from_nanos(get(&self.txn_init_ns)),
-            txn_begin_time: Duration::from_nanos(get(&self.txn_begin_ns)),
-            txn_send_offsets_time: Duration::from_nanos(get(&self.txn_send_offsets_ns)),
-            txn_commit_time: Duration::from_nanos(get(&self.txn_commit_ns)),
-            txn_abort_time: Duration::from_nanos(get(&self.txn_abort_ns)),
+            flush_time: time(&self.flush_ns),
+            txn_init_time: time(&self.txn_init_ns),
+            txn_begin_time: time(&self.txn_begin_ns),
+            txn_send_offsets_time: time(&self.txn_send_offsets_ns),
+            txn_commit_time: time(&self.txn_commit_ns),
+            txn_abort_time: time(&self.txn_abort_ns),
         }
     }
 }

@@ -16,8 +16,9 @@ pub(crate) enum TxnOperation<'a> {
 }
 
 /// The state of a transactional producer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TxnPhase {
+    #[default]
     Uninitialized,
     Ready,
     Open,

@@ -340,7 +340,7 @@ impl TransportProducer {
         let counters = Arc::clone(&self.counters);
         delivery.on_complete(Box::new(move |outcome| counters.record_delivery(outcome.is_ok())));
         while !self.transport.enqueue(record, choice.partition, &delivery)? {
-            let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
+            let size = record.payload_len() as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
             // Never wait for buffer space inside a delivery callback. Callbacks run on the thread that frees buffer
             // space.
@@ -354,8 +354,7 @@ impl TransportProducer {
             self.check_open()?;
         }
         if choice.is_sticky && topic.partitions > 1 {
-            let size = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
-            topic.sticky.on_append(size, true, topic.partitions, |_| 0);
+            topic.sticky.on_append(record.payload_len(), true, topic.partitions, |_| 0);
         }
         Ok(Ack::from_delivery_report(delivery))
     }

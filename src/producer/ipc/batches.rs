@@ -88,6 +88,12 @@ struct SentBatch {
 /// Batches whose records must be reported once the lock is released.
 type Finished = Vec<(SentBatch, Result<Produced>)>;
 
+impl SentBatch {
+    fn new(partition: &TopicPartition, WaitingBatch { number, records, size, .. }: WaitingBatch) -> Self {
+        SentBatch { number, partition: partition.clone(), records, size }
+    }
+}
+
 impl IpcTransport {
     pub(super) fn client(&self) -> &Client {
         &self.0.client
@@ -103,7 +109,7 @@ impl IpcTransport {
     }
 
     pub(super) fn new(client: &Arc<Client>, config: ProducerConfig, queue: Option<Arc<str>>) -> Self {
-        let transaction = config.get_transactional_id().map(|_| Transaction::new());
+        let transaction = config.get_transactional_id().map(|_| Transaction::default());
         IpcTransport(Arc::new(Sender {
             client: Arc::clone(client),
             config,
@@ -164,12 +170,11 @@ impl Sender {
         let Some(queue) = queues.get_mut(name) else { return };
         while let Some(mut batch) = queue.pop_sendable(transaction.is_some(), all) {
             let submitted = self.submit(name, &mut batch, transaction.as_mut());
-            let WaitingBatch { number, records, size, .. } = batch;
-            let sent = SentBatch { number, partition: name.clone(), records, size };
+            let sent = SentBatch::new(name, batch);
             match submitted {
                 Ok(()) => {
                     queue.in_flight += 1;
-                    in_flight.insert(number, sent);
+                    in_flight.insert(sent.number, sent);
                 }
                 Err(error) => {
                     transaction.iter_mut().for_each(|transaction| transaction.record_failure(&error));
@@ -219,13 +224,17 @@ impl Sender {
         if let (Some(transaction), Err(error)) = (&mut state.transaction, &result) {
             transaction.record_failure(error);
         }
-        let (name, is_unreachable) = (sent.partition.clone(), result.as_ref().is_err_and(Error::is_owner_unreachable));
+        let name = sent.partition.clone();
         let mut finished = Vec::new();
         if let Some(queue) = state.queues.get_mut(&name) {
             queue.in_flight -= 1;
             // Otherwise each group of batches would wait for the owner in turn.
-            if let (true, Err(error)) = (is_unreachable, &result) {
-                finished.extend(queue.waiting.drain(..).map(|batch| fail(&name, batch, unsent_error(error))));
+            if let Err(error) = &result
+                && error.is_owner_unreachable()
+            {
+                finished.extend(
+                    queue.waiting.drain(..).map(|batch| (SentBatch::new(&name, batch), Err(unsent_error(error)))),
+                );
             }
         }
         finished.insert(0, (sent, result));
@@ -261,11 +270,6 @@ fn unsent_error(error: &Error) -> Error {
         ErrorKind::ConnectionLost { directory } => Error::new(ErrorKind::NotRunning { directory: directory.clone() }),
         _ => error.clone(),
     }
-}
-
-fn fail(partition: &TopicPartition, batch: WaitingBatch, error: Error) -> (SentBatch, Result<Produced>) {
-    let WaitingBatch { number, records, size, .. } = batch;
-    (SentBatch { number, partition: partition.clone(), records, size }, Err(error))
 }
 
 impl ProducerTransport for IpcTransport {
@@ -394,7 +398,7 @@ impl ProducerTransport for IpcTransport {
         let (timeout, closed) = (Error::timeout(what), Error::new(ErrorKind::Closed));
         finished.extend(std::mem::take(&mut state.in_flight).into_values().map(|sent| (sent, Err(timeout.clone()))));
         for (name, queue) in &mut state.queues {
-            finished.extend(queue.waiting.drain(..).map(|batch| fail(name, batch, closed.clone())));
+            finished.extend(queue.waiting.drain(..).map(|batch| (SentBatch::new(name, batch), Err(closed.clone()))));
         }
         self.0.report(state, finished);
     }

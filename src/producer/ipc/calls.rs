@@ -158,7 +158,7 @@ impl ScheduleRecord {
             Some((id, write)) => ScheduleAck::new(id, write),
             None => {
                 check_is_not_internal(record.topic)?;
-                make_space(engine, record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len))?;
+                make_space(engine, record.payload_len())?;
                 retry_on_full_disk(engine, || engine.jobs.schedule(&record, record.partition, self.at, Some(stamp)))?
             }
         };

@@ -15,7 +15,7 @@ use crate::producer::transport::ProducerTransport;
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Transaction {
     phase: TxnPhase,
     producer: Option<ProducerIdAndEpoch>,
@@ -27,11 +27,6 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    pub(super) fn new() -> Self {
-        let (phase, sequences) = (TxnPhase::Uninitialized, HashMap::default());
-        Transaction { phase, producer: None, sequences, has_records: false, failure: None }
-    }
-
     /// Returns the phase, unless the producer has failed for good.
     fn phase(&self) -> Result<TxnPhase> {
         self.failure.clone().filter(is_fatal).map_or(Ok(self.phase), Err)
@@ -43,7 +38,7 @@ impl Transaction {
     }
 
     fn start_epoch(&mut self, producer: ProducerIdAndEpoch) {
-        *self = Transaction { phase: TxnPhase::Ready, producer: Some(producer), ..Transaction::new() };
+        *self = Transaction { phase: TxnPhase::Ready, producer: Some(producer), ..Transaction::default() };
     }
 
     fn finish(&mut self) {

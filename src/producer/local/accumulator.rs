@@ -151,7 +151,7 @@ impl PartitionQueue {
         limits: BatchLimits,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| PartitionQueue {
-            core: core.weak_self(),
+            core: Weak::clone(&core.weak_self),
             this: Weak::clone(this),
             partition: Arc::downgrade(&partition),
             ratio: Arc::clone(ratio),

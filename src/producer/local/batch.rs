@@ -58,13 +58,8 @@ impl BatchResult {
     /// Returns how many of the batch's `record_count` records failed.
     pub(in crate::producer) fn failed_record_count(&self, record_count: i32) -> i32 {
         match self {
-            BatchResult::Whole(appended) => {
-                if appended.is_ok() {
-                    0
-                } else {
-                    record_count
-                }
-            }
+            BatchResult::Whole(Ok(_)) => 0,
+            BatchResult::Whole(Err(_)) => record_count,
             BatchResult::Split(parts) => {
                 let ends = parts.iter().skip(1).map(|(from, _)| *from).chain([record_count]);
                 parts
@@ -143,14 +138,9 @@ impl SentBatch {
         })
     }
 
-    /// Returns the first error, if the batch completed and any part of it failed.
-    pub(in crate::producer) fn error(&self) -> Option<&Error> {
-        self.outcome.get()?.error()
-    }
-
-    /// Returns how many of its `record_count` records failed.
-    pub(in crate::producer) fn failed_record_count(&self, record_count: i32) -> i32 {
-        self.outcome.get().map_or(0, |outcome| outcome.failed_record_count(record_count))
+    /// Returns the result, once the batch has completed.
+    pub(in crate::producer) fn result(&self) -> Option<&BatchResult> {
+        self.outcome.get()
     }
 
     /// Returns the end offset of the last part of the batch that was appended, if any.

@@ -78,20 +78,19 @@ pub(in crate::producer) fn is_in_callback() -> bool {
     CALLBACK_DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
-/// Runs an application callback, and then the work that it deferred. A panic is caught and logged under the name
-/// `callback_name`.
-pub(super) fn call(callback_name: &str, work: impl FnOnce()) {
-    call_leaving_deferred_work(callback_name, work);
+/// Runs an application callback, and then the work that it deferred. A panic is caught and logged.
+fn call(work: impl FnOnce()) {
+    call_leaving_deferred_work(work);
     if !is_in_callback() {
         run_deferred();
     }
 }
 
-fn call_leaving_deferred_work(callback_name: &str, work: impl FnOnce()) {
+fn call_leaving_deferred_work(work: impl FnOnce()) {
     // Logging and dropping the panic can run application code too, so they count as part of the callback.
     let _scope = CallbackScope::enter();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
-        tracing::error!("{callback_name} panicked");
+        tracing::error!("a producer callback panicked");
     }
 }
 
@@ -112,11 +111,11 @@ impl Drop for CallbackScope {
 }
 
 /// Like [`call`], but if this thread is already inside a callback, defers `work` until that callback returns.
-pub(in crate::producer) fn run_or_defer_callback(callback_name: &'static str, work: impl FnOnce() + 'static) {
+pub(in crate::producer) fn run_or_defer_callback(work: impl FnOnce() + 'static) {
     if !is_in_callback() {
-        return call(callback_name, work);
+        return call(work);
     }
-    defer(DeferredWork::Call(Box::new(move || call(callback_name, work))));
+    defer(DeferredWork::Call(Box::new(move || call(work))));
 }
 
 fn defer(what: DeferredWork) {
@@ -240,7 +239,7 @@ impl Callbacks {
         };
         let PendingCallback { ack, call: callback, .. } = pending;
         drop(ack);
-        call_leaving_deferred_work("a producer callback", || callback(outcome));
+        call_leaving_deferred_work(|| callback(outcome));
         self.count.fetch_sub(1, Ordering::AcqRel);
         None
     }

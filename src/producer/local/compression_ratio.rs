@@ -30,17 +30,14 @@ impl CompressionRatio {
 
     /// Returns the expected ratio of compressed to uncompressed size. It can be slightly above 1.
     pub(super) fn estimate(&self, codec: Compression) -> f32 {
-        match codec {
-            Compression::None => 1.0,
-            codec => f32::from_bits(self.ratio(codec).load(Ordering::Relaxed)),
-        }
+        f32::from_bits(self.ratio(codec).load(Ordering::Relaxed))
     }
 
-    /// Returns the expected size in bytes, including the header, of a batch with `uncompressed_len` bytes of records.
-    pub(super) fn estimated_size(&self, codec: Compression, header_len: usize, uncompressed_len: usize) -> usize {
+    /// Returns the expected compressed size of `uncompressed_len` bytes of records.
+    pub(super) fn estimated_size(&self, codec: Compression, uncompressed_len: usize) -> usize {
         match codec {
-            Compression::None => header_len + uncompressed_len,
-            codec => header_len + (uncompressed_len as f32 * self.estimate(codec) * SAFETY_FACTOR) as usize,
+            Compression::None => uncompressed_len,
+            codec => (uncompressed_len as f32 * self.estimate(codec) * SAFETY_FACTOR) as usize,
         }
     }
 
@@ -60,12 +57,10 @@ impl CompressionRatio {
         self.set(codec, next);
     }
 
-    /// Resets the estimate to at least 1, after a batch was too large for its topic and had to be split. Follows
+    /// Resets the estimate to 1, after a batch was too large for its topic and had to be split. Follows
     /// Kafka's `RecordAccumulator.splitAndReenqueue`.
-    pub(super) fn reset_after_split(&self, codec: Compression, observed: f32) {
-        if codec != Compression::None && observed.is_finite() {
-            self.set(codec, observed.max(INITIAL_RATIO));
-        }
+    pub(super) fn reset_after_split(&self, codec: Compression) {
+        self.set(codec, INITIAL_RATIO);
     }
 
     fn set(&self, codec: Compression, ratio: f32) {
@@ -120,19 +115,19 @@ mod tests {
     #[test]
     fn estimated_batch_size_includes_safety_margin() {
         let ratio = CompressionRatio::new();
-        assert_eq!(ratio.estimated_size(Compression::None, 61, 1000), 1061);
-        assert_eq!(ratio.estimated_size(Compression::Zstd, 61, 1000), 1111);
+        assert_eq!(ratio.estimated_size(Compression::None, 1000), 1000);
+        assert_eq!(ratio.estimated_size(Compression::Zstd, 1000), 1050);
         ratio.set(Compression::Zstd, 0.5);
-        assert_eq!(ratio.estimated_size(Compression::Zstd, 61, 1000), 61 + 525);
+        assert_eq!(ratio.estimated_size(Compression::Zstd, 1000), 525);
     }
 
     #[test]
     fn splitting_a_batch_resets_the_compression_ratio_estimate() {
         let ratio = CompressionRatio::new();
-        for (observed, expected) in [(0.4, 1.0), (1.2, 1.2)] {
-            ratio.set(Compression::Snappy, 0.2);
-            ratio.reset_after_split(Compression::Snappy, observed);
-            assert!((ratio.estimate(Compression::Snappy) - expected).abs() < 1e-6);
+        for before in [0.2, 1.2] {
+            ratio.set(Compression::Snappy, before);
+            ratio.reset_after_split(Compression::Snappy);
+            assert!((ratio.estimate(Compression::Snappy) - 1.0).abs() < 1e-6);
         }
         ratio.record(Compression::Snappy, f32::NAN);
         assert!(ratio.estimate(Compression::Snappy).is_finite());

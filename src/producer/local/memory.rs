@@ -126,7 +126,7 @@ impl BufferPool {
             state.reusable_builder_bytes += builder.capacity();
             state.reusable_builders.push(builder);
         }
-        GrantedRequests(granted)
+        granted
     }
 
     /// Wakes all waiting senders, so that they check whether the producer was closed.
@@ -135,26 +135,18 @@ impl BufferPool {
         wake(waiting); // a separate statement, so that the lock guard is dropped first
     }
 
-    /// Releases `bytes` that were granted to a request but never taken.
-    fn release_bytes(&self, bytes: usize) {
-        let mut state = self.state.lock();
-        state.available += bytes;
-        self.grant_and_wake(state);
-    }
-
     /// Grants the requests that fit now, and wakes their senders after releasing the lock.
     fn grant_and_wake(&self, mut state: MutexGuard<'_, PoolState>) {
         let granted = self.grant_waiting_requests(&mut state);
         drop(state);
-        wake(granted);
+        granted.wake();
     }
 
     /// Grants memory to waiting requests in FIFO order. The caller must wake the returned requests after unlocking.
-    fn grant_waiting_requests(&self, state: &mut PoolState) -> Vec<Arc<MemoryRequest>> {
+    fn grant_waiting_requests(&self, state: &mut PoolState) -> GrantedRequests {
         let mut granted = Vec::new();
         while let Some(next) = state.queue.front() {
-            let bytes = next.bytes;
-            if !state.try_deduct_available_bytes(bytes) {
+            if !state.try_deduct_available_bytes(next.bytes) {
                 break;
             }
             if let Some(request) = state.queue.pop_front() {
@@ -163,7 +155,7 @@ impl BufferPool {
                 granted.push(request);
             }
         }
-        granted
+        GrantedRequests(granted)
     }
 
     /// Takes a buffer for compressed output from the pool.
@@ -289,7 +281,9 @@ impl Drop for MemoryWait<'_> {
             drop(state);
         }
         if self.request.granted.swap(false, Ordering::AcqRel) {
-            self.memory.release_bytes(self.request.bytes);
+            let mut state = self.memory.state.lock();
+            state.available += self.request.bytes;
+            self.memory.grant_and_wake(state);
         }
     }
 }

@@ -17,7 +17,6 @@ use crate::producer::stats::ProducerStats;
 use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
-use crate::wait::TimerTask;
 
 /// A producer that sends to a broker in this process.
 #[derive(Debug)]
@@ -29,10 +28,8 @@ impl LocalProducer {
     /// Creates a producer and registers it with the broker's timers. `config` must already be validated.
     pub(in crate::producer) fn new(engine: &Arc<Engine>, config: ProducerConfig) -> Self {
         let core = ProducerCore::new(Arc::clone(engine), config);
-        let task: Arc<dyn TimerTask> = Arc::clone(&core) as Arc<dyn TimerTask>;
-        engine.linger_timer.add(Arc::downgrade(&task));
-        let task: Arc<dyn TimerTask> = Arc::clone(&core.expiry) as Arc<dyn TimerTask>;
-        engine.timer.add(Arc::downgrade(&task));
+        engine.linger_timer.add(Arc::downgrade(&core) as _);
+        engine.timer.add(Arc::downgrade(&core.expiry) as _);
         if core.config.get_enable_idempotence()
             && core.config.get_transactional_id().is_none()
             && engine.linger_timer.has_thread()
@@ -45,29 +42,30 @@ impl LocalProducer {
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let core = &*self.core;
         if !core.interceptors.is_empty() {
-            return self.send_intercepted(record);
+            return self.send_intercepted(record, &ProducerCore::send);
         }
         core.send(record)
     }
 
     #[cold]
-    fn send_intercepted(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
+    fn send_intercepted(
+        &self,
+        record: &ProducerRecord<'_>,
+        send: &dyn Fn(&ProducerCore, &ProducerRecord<'_>) -> Result<Ack>,
+    ) -> Result<Ack> {
         let core = &*self.core;
         core.check_open()?;
         let owned = core.interceptors.on_send(record);
-        let sent = core.send(&owned.as_record());
+        let sent = send(core, &owned.as_record());
         core.interceptors.report_result(owned, sent)
     }
 
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let core = &*self.core;
-        core.check_open()?;
-        if core.interceptors.is_empty() {
-            return core.try_send(record);
+        if !self.core.interceptors.is_empty() {
+            return self.send_intercepted(record, &ProducerCore::try_send);
         }
-        let owned = core.interceptors.on_send(record);
-        let result = core.try_send(&owned.as_record());
-        core.interceptors.report_result(owned, result)
+        self.core.check_open()?;
+        self.core.try_send(record)
     }
 
     pub(in crate::producer) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
@@ -85,19 +83,11 @@ impl LocalProducer {
             Ack::rejected(error)
         };
         if !self.core.interceptors.is_empty() {
-            let send = |record: ProducerRecord<'_>| {
-                self.core.check_open()?;
-                let owned = self.core.interceptors.on_send(&record);
-                let (ack, _) = self.core.send_with_records_joining_batch(
-                    &owned.as_record(),
-                    &[],
-                    sent_in,
-                    &mut HashSet::default(),
-                );
-                self.core.interceptors.report_result(owned, ack)
+            let send = |core: &ProducerCore, record: &ProducerRecord<'_>| {
+                core.send_with_records_joining_batch(record, &[], sent_in, &mut HashSet::default()).0
             };
             for record in records {
-                sent.push(send(record).unwrap_or_else(rejected), &[]);
+                sent.push(self.send_intercepted(&record, &send).unwrap_or_else(rejected), &[]);
             }
             return Ok(sent);
         }

@@ -22,7 +22,7 @@ use crate::wait::{DueQueue, TimerTask};
 /// The state of a local producer, shared with its partition queues, futures and timer tasks.
 #[derive(Debug)]
 pub(in crate::producer) struct ProducerCore {
-    weak_self: Weak<ProducerCore>,
+    pub(super) weak_self: Weak<ProducerCore>,
     /// An id that is unique among the producers of this process.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) engine: Arc<Engine>,
@@ -75,10 +75,6 @@ impl ProducerCore {
             engine,
             config,
         })
-    }
-
-    pub(super) fn weak_self(&self) -> Weak<ProducerCore> {
-        Weak::clone(&self.weak_self)
     }
 
     /// Returns the producer's name for log messages.
@@ -198,8 +194,7 @@ impl ProducerCore {
         batch_opened_at: Instant,
         now: Instant,
     ) -> Option<Result<Instant>> {
-        let is_transient =
-            error.is_retriable() && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io { .. });
+        let is_transient = error.is_transient_io() || *error.kind() == ErrorKind::StorageFull;
         if !is_transient || self.config.get_retries() <= attempts || self.is_broker_closing() {
             return None;
         }

@@ -285,7 +285,7 @@ impl ProducerCore {
         if let Err(failure) = &placed
             && let SendFailure::Blocked(NeededResource::StoreSpace(size)) = **failure
         {
-            match self.wait_for_store_space(size, Some(self.engine.clock.instant())) {
+            match ensure_store_space(&self.engine, Some(self.engine.clock.instant()), size) {
                 Ok(()) => placed = self.enqueue(&mut attempt),
                 Err(error) => return self.finish_send(txn, Err(error)),
             }
@@ -490,7 +490,7 @@ impl ProducerCore {
     ) -> Result<Option<BufferReservation>> {
         match need {
             NeededResource::Memory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
-            NeededResource::StoreSpace(size) => self.wait_for_store_space(size, deadline).map(|()| None),
+            NeededResource::StoreSpace(size) => ensure_store_space(&self.engine, deadline, size).map(|()| None),
             NeededResource::Topic(error) => {
                 let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };
@@ -513,16 +513,13 @@ impl ProducerCore {
         }
         let reservation = wait.block(deadline, || self.check_open().is_err());
         self.stats.record_memory_wait(self.engine.clock.instant().saturating_duration_since(started));
-        match (self.check_open(), reservation) {
-            (Ok(()), Some(reservation)) => Ok(reservation),
-            (Ok(()), None) => Err(self.memory.buffer_exhausted_error(bytes)),
-            (Err(closed), reservation) => {
-                if let Some(reservation) = reservation {
-                    self.memory.release(reservation);
-                }
-                Err(closed)
+        if let Err(closed) = self.check_open() {
+            if let Some(reservation) = reservation {
+                self.memory.release(reservation);
             }
+            return Err(closed);
         }
+        reservation.ok_or_else(|| self.memory.buffer_exhausted_error(bytes))
     }
 
     /// Retires all partition queues, and fails their unwritten batches with `Closed`.
@@ -540,10 +537,6 @@ impl ProducerCore {
         for queue in self.queues.all() {
             queue.schedule_flush(self);
         }
-    }
-
-    pub(in crate::producer) fn wait_for_store_space(&self, size: u64, deadline: Option<Instant>) -> Result<()> {
-        ensure_store_space(&self.engine, deadline, size)
     }
 
     /// Blocks until the broker's topic list changes, that is, until its change counter differs from `topic_list_version`. Fails if
@@ -602,18 +595,18 @@ impl ProducerCore {
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }
-        let mut synced = self.engine.topics.flusher().sync_thread.sync_to(&targets);
+        let synced = self.engine.topics.flusher().sync_thread.sync_to(&targets);
         // Ignore sync errors of partitions that were deleted in the meantime.
-        for (synced, (partition, _)) in synced.iter_mut().zip(&targets) {
-            if partition.check_exists().is_err() {
-                *synced = Ok(());
+        for (synced, (partition, _)) in synced.into_iter().zip(&targets) {
+            if partition.check_exists().is_ok() {
+                outcome = outcome.and(synced);
             }
         }
         for queue in queues {
             queue.callbacks.run_and_wait(queue, deadline);
         }
         self.stats.record_flush(self.engine.clock.instant().saturating_duration_since(started));
-        synced.into_iter().fold(outcome, Result::and).map(|()| all_completed)
+        outcome.map(|()| all_completed)
     }
 }
 

@@ -32,9 +32,8 @@ pub(in crate::producer) fn ensure_store_space(engine: &Engine, deadline: Option<
         StoreFullPolicy::Block => {
             let mut until = engine.clock.instant();
             while deadline.is_none_or(|deadline| until < deadline) {
-                until = deadline.map_or(until + DISK_SPACE_RECLAIM_INTERVAL, |deadline| {
-                    deadline.min(until + DISK_SPACE_RECLAIM_INTERVAL)
-                });
+                until += DISK_SPACE_RECLAIM_INTERVAL;
+                until = deadline.map_or(until, |deadline| deadline.min(until));
                 let has_room = usage.wait_for_space(size, Some(until), || engine.check_open().is_err());
                 engine.check_open()?;
                 if has_room || has_reclaimed() {

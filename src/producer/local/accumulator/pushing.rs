@@ -198,7 +198,7 @@ impl PartitionQueue {
         if limits.compression == Compression::None {
             return limits.size;
         }
-        let compressed = self.ratio.estimated_size(limits.compression, 0, limits.size).max(1);
+        let compressed = self.ratio.estimated_size(limits.compression, limits.size).max(1);
         let plain = limits.size.saturating_mul(limits.size) / compressed;
         plain.min(limits.size.saturating_mul(UNCOMPRESSED_BATCH_SIZE_MULTIPLE_MAX)).min(memory / 4).max(limits.size)
     }

@@ -125,7 +125,7 @@ impl PartitionQueue {
         synced_by_caller: bool,
     ) -> WriteAttempt {
         let Some(mut writer) = writer else { return WriteAttempt::WriterBusy };
-        let (pending, attempts) = match writer.retrying.take() {
+        let (mut pending, attempts) = match writer.retrying.take() {
             Some(retrying) if core.engine.clock.instant() < retrying.retry_at && !self.is_shutting_down(core) => {
                 let at = retrying.retry_at;
                 writer.retrying = Some(retrying);
@@ -137,7 +137,6 @@ impl PartitionQueue {
                 None => return WriteAttempt::Empty,
             },
         };
-        let mut pending = pending;
         if pending.batch.is_completed() {
             return self.complete_and_release(core, writer, pending, None, Vec::new()); // it has already expired
         }
@@ -256,11 +255,10 @@ impl PartitionQueue {
         let outcome = match whole {
             Some(Err(error)) if is_too_large(&error) && builder.count() > 1 => {
                 core.stats.record_split();
-                self.ratio.reset_after_split(limits.compression, 1.0);
+                self.ratio.reset_after_split(limits.compression);
                 None
             }
-            Some(appended) => Some(appended?),
-            None => None,
+            whole => whole.transpose()?,
         };
         let Some(appended) = outcome else {
             split(builder, split_progress, &mut |part| append(part, &mut FollowingBatches::default()))?;
@@ -311,14 +309,10 @@ impl PartitionQueue {
                 .compress_and_append(core, builder, limits, append)
                 .inspect(|_| identity.advance(builder.count()));
         }
-        let identity = match writer.sequence_state {
-            None if core.config.get_enable_idempotence() => {
-                let identity = SequenceState { producer_id: core.producer_id()?, epoch: 0, sequence: 0 };
-                Some(*writer.sequence_state.insert(identity))
-            }
-            identity => identity,
-        };
-        if let Some(identity) = identity {
+        if writer.sequence_state.is_none() && core.config.get_enable_idempotence() {
+            writer.sequence_state = Some(SequenceState { producer_id: core.producer_id()?, epoch: 0, sequence: 0 });
+        }
+        if let Some(identity) = writer.sequence_state {
             identity.write_to_batch_header(builder);
         }
         let count = builder.count();
@@ -462,10 +456,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::broker::Broker;
+    use crate::broker::{BackgroundMode, Broker};
     use crate::client_types::ProducerRecord;
     use crate::clock::{Clock, SystemClock};
-    use crate::config::{ProducerConfig, TopicConfig};
+    use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
     use crate::sys::RealDisk;
     use crate::types::Timestamp;
 
@@ -496,10 +490,16 @@ mod tests {
         }
     }
 
+    /// Starts no threads, because a batch that one of them wrote would miss the thread-local panic.
+    fn open_broker(dir: &std::path::Path) -> Broker {
+        let (disk, clock) = (Arc::new(RealDisk::default()), Arc::new(PanickingClock));
+        Broker::open_configured(dir, disk, clock, BrokerConfig::new(), BackgroundMode::Manual).unwrap()
+    }
+
     #[test]
     fn panic_in_an_append_fails_its_batch_and_only_its_partition() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::default()));
-        let broker = Broker::open_with_disk_and_clock(dir.path(), disk, Arc::new(PanickingClock)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let broker = open_broker(dir.path());
         broker.create_topic("t", 2, TopicConfig::new()).unwrap();
         let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
         let send = |number| producer.send(ProducerRecord::new("t", "v").partition(number));
@@ -515,8 +515,8 @@ mod tests {
 
     #[test]
     fn panic_in_an_append_fails_the_partition_while_the_thread_is_unwinding() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::default()));
-        let broker = Broker::open_with_disk_and_clock(dir.path(), disk, Arc::new(PanickingClock)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let broker = open_broker(dir.path());
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         let new_producer = || broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
         let unwound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
