@@ -141,7 +141,7 @@ impl Error {
     }
 
     fn io_source(&self) -> Option<&io::Error> {
-        self.0.source.as_deref().and_then(|source| (source as &dyn StdError).downcast_ref::<io::Error>())
+        self.source()?.downcast_ref()
     }
 
     fn modify_inner(mut self, change: impl FnOnce(&mut ErrorInner)) -> Self {

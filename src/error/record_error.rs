@@ -46,8 +46,7 @@ impl Error {
     /// Returns the records that caused [`append_batch`](crate::Partition::append_batch) to reject their batch: at most
     /// the first hundred, ordered by index. The slice is empty for any other error.
     pub fn record_errors(&self) -> &[RecordError] {
-        let source = self.0.source.as_deref().map(|source| source as &dyn StdError);
-        source.and_then(|source| source.downcast_ref::<RecordErrors>()).map_or(&[], |errors| &errors.0)
+        self.source().and_then(|source| source.downcast_ref::<RecordErrors>()).map_or(&[], |errors| &errors.0)
     }
 }
 

@@ -40,18 +40,14 @@ impl ControlType {
         }
     }
 
-    fn from_id(id: i16) -> Self {
-        match id {
-            0 => ControlType::Abort,
-            1 => ControlType::Commit,
-            other => ControlType::Other(other),
-        }
-    }
-
     /// Reads the key of a control record.
     pub(crate) fn from_key(key: &[u8]) -> Result<Self, Malformed> {
         let id = strip_version_field(key)?.first_chunk().ok_or(Malformed::BadControl)?;
-        Ok(Self::from_id(i16::from_be_bytes(*id)))
+        Ok(match i16::from_be_bytes(*id) {
+            0 => ControlType::Abort,
+            1 => ControlType::Commit,
+            other => ControlType::Other(other),
+        })
     }
 
     /// Encodes the key of a control record of this type.

@@ -67,8 +67,8 @@ impl BatchFilter {
             kept.push(is_retained);
             ControlFlow::<()>::Continue(())
         })?;
-        let retains_all = kept.iter().all(|is_retained| *is_retained);
-        let has_records = kept.iter().any(|is_retained| *is_retained);
+        let retains_all = !kept.contains(&false);
+        let has_records = kept.contains(&true);
         let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { options.empty_batch_max_timestamp };
         let Some(max_timestamp) = max_timestamp else { return Ok(FilteredBatch::Dropped) };
         let needs_horizon =

@@ -80,7 +80,7 @@ impl<'a> Record<'a> {
     /// Returns whether the record's headers are well formed.
     #[inline(always)]
     pub(crate) fn has_valid_headers(&self) -> bool {
-        are_valid_headers(self.headers)
+        self.headers == [0] || are_valid_nonempty_headers(self.headers)
     }
 
     /// Returns the encoded header count and headers.
@@ -107,8 +107,8 @@ impl fmt::Debug for Record<'_> {
         f.debug_struct("Record")
             .field("offset", &self.offset)
             .field("timestamp", &self.timestamp)
-            .field("key", &self.key.map(<[u8]>::escape_ascii).map(EscapedBytes))
-            .field("value", &self.value.map(<[u8]>::escape_ascii).map(EscapedBytes))
+            .field("key", &self.key.map(EscapedBytes))
+            .field("value", &self.value.map(EscapedBytes))
             .field("headers", &self.headers())
             .finish()
     }
@@ -144,7 +144,7 @@ impl<'a> Header<'a> {
 
 impl fmt::Debug for Header<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = self.value.map(<[u8]>::escape_ascii).map(EscapedBytes);
+        let value = self.value.map(EscapedBytes);
         f.debug_struct("Header").field("key", &self.key()).field("value", &value).finish()
     }
 }
@@ -211,11 +211,11 @@ impl fmt::Debug for Headers<'_> {
 }
 
 /// Prints bytes as a string with escapes.
-struct EscapedBytes<'a>(std::slice::EscapeAscii<'a>);
+struct EscapedBytes<'a>(&'a [u8]);
 
 impl fmt::Debug for EscapedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.0)
+        write!(f, "\"{}\"", self.0.escape_ascii())
     }
 }
 
@@ -451,11 +451,6 @@ impl<'a> RawRecord<'a> {
 }
 
 /// Returns whether `bytes` is exactly a header count followed by that many well-formed headers.
-#[inline(always)]
-fn are_valid_headers(bytes: &[u8]) -> bool {
-    bytes == [0] || are_valid_nonempty_headers(bytes)
-}
-
 #[inline(never)]
 fn are_valid_nonempty_headers(bytes: &[u8]) -> bool {
     let Some(mut headers) = Headers::parse(bytes) else { return false };

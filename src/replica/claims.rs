@@ -46,7 +46,7 @@ pub(super) struct Landmark {
 }
 
 /// The newest claim and point of a replica.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Newest {
     /// The last epoch that was claimed, or 0 in an empty replica.
     pub(super) epoch: Epoch,
@@ -68,8 +68,7 @@ impl Newest {
         let claims = Vec::from_iter(objects.list(Kind::Claim, 0, None)?.objects.iter().map(|(id, _)| id.epoch));
         let claimed = claims.last().copied().unwrap_or(0);
         let claim = if claimed == 0 { None } else { read_claim(objects, claimed)? };
-        let mut newest =
-            Newest { epoch: claimed, claim, chain: None, orphan: None, occupied: Vec::new(), is_known: false };
+        let mut newest = Newest { epoch: claimed, claim, ..Newest::default() };
         let parent = newest.claim.and_then(|claim| claim.parent);
         let last_listed = epochs.iter().copied().rfind(|epoch| *epoch <= claimed);
         epochs.extend(claims.into_iter().filter(|epoch| last_listed < Some(*epoch)).chain(parent.map(|it| it.epoch)));
@@ -130,14 +129,7 @@ impl Newest {
             };
             (claim, claims.iter().rev().map(find).find_map(Result::transpose).transpose()?)
         };
-        Ok(Some(Newest {
-            epoch,
-            claim,
-            chain: chain.or(landmark.chain),
-            orphan: None,
-            occupied: Vec::new(),
-            is_known: true,
-        }))
+        Ok(Some(Newest { epoch, claim, chain: chain.or(landmark.chain), is_known: true, ..Newest::default() }))
     }
 
     /// Returns the writer of the last epoch. Its manifest names it too, in case the claim is lost.

@@ -9,9 +9,10 @@ use super::format::{Epoch, Extent, Kind, ObjectId};
 use super::history::{Point, describe_time};
 use super::knowledge::{Base, Note, Snapshot};
 use super::notes::NoteFile;
+use super::open::open_without_replica;
 use super::reader::Replica;
 use super::{ReplicaFailure, failure_of, replica_error};
-use crate::broker::{BackgroundMode, BackupTarget, Broker, LOCK_RETRY_INTERVAL, finish_restore};
+use crate::broker::{BackgroundMode, BackupTarget, LOCK_RETRY_INTERVAL, finish_restore};
 use crate::clock::{Clock, SystemClock};
 use crate::collections::SortedMap;
 use crate::config::BrokerConfig;
@@ -242,7 +243,8 @@ impl Replica {
             }
         })?;
         let paused_queues = if options.pauses_queues { self.pause_queues(dir)? } else { Vec::new() };
-        if let Some((knowledge, path)) = knowledge.map(|it| (it, dir.join(REPLICA_STATE_FILE))) {
+        if let Some(knowledge) = knowledge {
+            let path = dir.join(REPLICA_STATE_FILE);
             NoteFile::create(&**disk, &path, &knowledge).map_err(|error| Error::io("write", &path, error))?;
         }
         let point = Point::new(chain.last, info.time, info.gap_records, true);
@@ -319,8 +321,7 @@ impl Replica {
 
     /// Opens the directory without background work, so that nothing expires and no scheduled record is sent.
     fn pause_queues(&self, dir: &Path) -> Result<Vec<String>> {
-        let (disk, clock) = ((self.host.new_disk)(), Arc::clone(&self.host.clock));
-        let broker = Broker::open_configured(dir, disk, clock, BrokerConfig::for_restore(), BackgroundMode::Manual)?;
+        let broker = open_without_replica(dir, &self.host, BrokerConfig::for_restore(), BackgroundMode::Manual)?;
         let paused = broker.engine().jobs.pause_all()?;
         broker.close().map(|()| paused)
     }

@@ -71,7 +71,6 @@ pub(super) struct Housekeeping {
 pub(super) struct Findings {
     /// The objects that are missing or damaged.
     pub(super) lost: SortedSet<ObjectId>,
-    pub(super) has_finished_round: bool,
     /// The outcome of a sweep, which is `None` if that has failed.
     pub(super) sweep: Option<Option<SweepOutcome>>,
 }
@@ -193,7 +192,8 @@ impl Housekeeping {
     }
 
     /// Takes the results of the work that has ended. No point may be pending, because it would not have the moved bytes.
-    pub(super) fn collect(&mut self, shared: &Shared, state: &mut State, findings: &mut Findings) {
+    pub(super) fn collect(&mut self, shared: &Shared, state: &mut State) -> Findings {
+        let mut findings = Findings::default();
         if let Some(result) = self.check.as_mut().and_then(Job::finish) {
             (self.check, self.needs_check, self.check_error) = (None, result.is_err(), result.clone().err());
             match result {
@@ -221,6 +221,7 @@ impl Housekeeping {
             findings.lost.extend(result.iter().flat_map(|outcome| &outcome.lost).copied());
             findings.sweep = Some(result.ok());
         }
+        findings
     }
 
     /// Starts the sweep whose limits are published, if there is one.
@@ -234,23 +235,24 @@ impl Housekeeping {
     }
 
     /// Starts the next pack of a round, if one is due. While `is_link_full`, it leaves nearly all of the link to the points.
+    ///
+    /// Returns whether a round that an earlier call began has finished.
     pub(super) fn pack(
         &mut self,
         shared: &Arc<Shared>,
         (state, uploads, names): (&mut State, &Uploads, &mut PackNames),
         is_link_full: bool,
-        findings: &mut Findings,
-    ) {
+    ) -> bool {
         let now = shared.clock().instant();
         if self.pack.is_some() || self.is_paused(shared) || is_link_full && now < self.last_pack_at + PAUSE {
-            return;
+            return false;
         }
         let is_new = self.round.is_none();
         if is_new && is_round_due(shared, state.knowledge(), self.claim.0) {
             state.change_marks(shared, |marks| marks.round_due = Some(0));
             self.round = Some(sources_to_empty(state.knowledge(), shared.objects.pack_bytes() as u64));
         }
-        let (Some(sources), mut reading) = (&mut self.round, None) else { return };
+        let (Some(sources), mut reading) = (&mut self.round, None) else { return false };
         let mut read =
             |image: &_| read_moved_bytes(shared, (state.knowledge(), uploads, names), image, sources, &mut reading);
         match if sources.is_empty() { Ok(None) } else { with_image(&shared.topics, &mut read) } {
@@ -262,13 +264,15 @@ impl Housekeeping {
             Ok(None) => {
                 let due = self.claim.0.saturating_add(EPOCHS_PER_ROUND.get());
                 state.change_marks(shared, |marks| marks.round_due = Some(due));
-                (self.round, findings.has_finished_round) = (None, findings.has_finished_round || !is_new);
+                self.round = None;
+                return !is_new;
             }
             Err(error) => {
                 sources.retain(|source| Some(*source) != reading); // the replica keeps these bytes where they are
                 self.fail(shared, "merge the objects of the replica", &error);
             }
         }
+        false
     }
 
     /// Waits for the threads, which end soon after the requests have been stopped.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::housekeeping::{Findings, Housekeeping, MANIFEST_INTERVAL};
+use super::housekeeping::{Housekeeping, MANIFEST_INTERVAL};
 use super::packing::{MovedBytes, PackNames, read_moved_bytes, upload_new_bytes};
 use super::shared::{Position, Shared};
 use super::start::Start;
@@ -157,19 +157,18 @@ impl Session {
             return false;
         }
         self.collect(shared, state);
-        let mut findings = Findings::default();
         if self.mark.is_some() && state.knowledge().lost().is_empty() {
             let parts = (state, &self.uploads, &mut self.pack_names);
-            self.housekeeping.pack(shared, parts, self.is_link_full, &mut findings);
+            if self.housekeeping.pack(shared, parts, self.is_link_full) {
+                self.needs_manifest = true;
+                self.has_moved_bytes = true;
+            }
         }
-        self.needs_manifest |= findings.has_finished_round;
-        self.has_moved_bytes |= findings.has_finished_round;
         self.housekeeping.running_pack().is_some()
     }
 
     fn collect(&mut self, shared: &Shared, state: &mut State) {
-        let mut findings = Findings::default();
-        self.housekeeping.collect(shared, state, &mut findings);
+        let mut findings = self.housekeeping.collect(shared, state);
         if let Some(outcome) = findings.sweep {
             let next = outcome.as_ref().map_or(Some(SteadyTime::MIN), |outcome| outcome.next_expiry);
             self.sweep_wanted_at = self.sweep_wanted_at.into_iter().chain(next).min();

@@ -21,18 +21,21 @@ pub(super) struct Failure {
 }
 
 impl Failure {
+    /// Creates a transient failure of a request that the store has not answered.
+    fn without_response(text: String) -> Self {
+        Failure { kind: io::ErrorKind::Other, text, is_response: false }
+    }
+
     pub(super) fn may_pass(&self) -> bool {
         self.kind == io::ErrorKind::Other
     }
 
     pub(super) fn of_network(cause: impl fmt::Display) -> Self {
-        let text = format!("{cause}; check the network and the endpoint's URL");
-        Failure { kind: io::ErrorKind::Other, text, is_response: false }
+        Failure::without_response(format!("{cause}; check the network and the endpoint's URL"))
     }
 
     pub(super) fn of_provider(error: &io::Error) -> Self {
-        let text = format!("the provider of credentials has failed: {error}");
-        Failure { kind: io::ErrorKind::Other, text, is_response: false }
+        Failure::without_response(format!("the provider of credentials has failed: {error}"))
     }
 
     /// Returns the failure that a response reports, if any. A deletion of several objects reports it with the status 200.
@@ -55,7 +58,7 @@ impl Failure {
                 false => sent.contains_key(RANGE) || body.to_ascii_lowercase().contains("<html"),
             };
             let text = "the response is not that of an S3 store: check the endpoint's URL, and any proxy".to_owned();
-            return is_foreign.then_some(Failure { kind: io::ErrorKind::Other, text, is_response: false });
+            return is_foreign.then_some(Failure::without_response(text));
         }
         let is_name = |name: &&str| name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
         let (status, code) = (status.as_u16(), element(&body, "Code").filter(is_name).unwrap_or_default());
