@@ -35,7 +35,7 @@ pub struct Finding {
 }
 
 /// The start of the description of a file that could not be read.
-pub(super) const READ_FAILURE: &str = "could not read";
+const READ_FAILURE: &str = "could not read";
 
 impl Finding {
     /// Creates a finding without a partition or position, for a tool that adds its own checks to a

@@ -24,7 +24,10 @@ use super::recovery::quarantine::copy_file;
 use crate::cap::Cap;
 use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{ExpectedOffsets, Segment, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
+use crate::segment::{
+    ExpectedOffsets, Segment, SegmentFile, open_segment_file, scan_valid_prefix, scannable_len, segment_bases,
+    segment_path,
+};
 use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint, if_exists};
 use crate::types::FilePos;
 
@@ -99,8 +102,8 @@ impl Log {
         for (index, base) in
             bases.iter().copied().enumerate().skip(classifier.count_segments_below_log_start(bases.iter().copied()))
         {
-            let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(io_error)?;
-            let len = FilePos::try_from(file.len().map_err(io_error)?).unwrap_or(FilePos::MAX);
+            let file = open_segment_file(disk, dir, base).map_err(io_error)?;
+            let len = scannable_len(&*file).map_err(io_error)?;
             let offsets = ExpectedOffsets::new(base, classifier.offset_gaps_allowed_below());
             let scan = scan_valid_prefix(&*file, 0..len, offsets, &mut |_, _| {}).map_err(io_error)?;
             let (offset, next) =

@@ -242,8 +242,7 @@ impl Log {
                     Ok(content) => Some((*offset, content)),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => full_replay(),
                     Err(error) => {
-                        let error = Error::io("read the producer snapshot", &self.context.dir, error);
-                        return Err(error.in_partition(self.partition()));
+                        return Err(self.context.io_error("read the producer snapshot", &self.context.dir, error));
                     }
                 }
             }

@@ -1,80 +1,20 @@
 //! The methods through which higher layers reach the components of a [`Log`].
 //!
-//! Each one forwards to the component that owns the state, where the full contract is documented.
-
-use std::ops::Range;
+//! Each one forwards to the component that owns the state, where the full contract is documented. An operation that
+//! needs several components is a method of [`Log`] in the file of its subject.
 
 use super::clean::{Cleaner, CleanerOptions, CleanerOutcome, UnfinishedJobOffsets};
-use super::flush::group_commit::SyncLeader;
 use super::log::Log;
 use super::producer::state::{ProducerBatch, ProducerState};
-use super::retention::delete_segments::{OldestSegment, RetentionStats};
 use crate::error::Result;
 use crate::record::BatchStamp;
 use crate::types::{Offset, Timestamp};
 
 impl Log {
-    /// Blocks until every record below `target` is durable.
-    ///
-    /// See [`GroupCommit::sync_to`](super::flush::group_commit::GroupCommit::sync_to) for the errors.
-    pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
-        self.group_commit.sync_to(self, target)
-    }
-
-    /// Waits for the next fsync of the log, which all waiting threads share (group commit). The calling thread may be
-    /// the one that performs it.
-    ///
-    /// See [`GroupCommit::join_and_wait_for_sync`](super::flush::group_commit::GroupCommit::join_and_wait_for_sync).
-    pub(crate) fn join_group_commit(
-        &self,
-        target: Option<Offset>,
-        write: impl FnOnce(),
-        try_hand_off_next_sync: impl FnOnce() -> bool,
-    ) -> Result<()> {
-        self.group_commit.join_and_wait_for_sync(self, target, write, try_hand_off_next_sync)
-    }
-
-    /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
-    /// run, or if the log has failed.
-    pub(crate) fn try_become_sync_leader(&self) -> Option<SyncLeader<'_>> {
-        self.group_commit.try_become_sync_leader(self)
-    }
-
-    /// Acquires the exclusive right to perform the fsync that other threads are waiting for. Call this only after the
-    /// previous sync leader has handed that fsync off, because it does not check for a running fsync. Returns `None` if
-    /// no thread is waiting for the next fsync.
-    pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
-        self.group_commit.take_over_as_sync_leader(self)
-    }
-
     /// Returns whether a group of threads is waiting for the next fsync to start.
     #[cfg(test)]
     pub(crate) fn has_threads_waiting_for_sync(&self) -> bool {
         self.group_commit.has_threads_waiting_for_sync()
-    }
-
-    /// Syncs the logs of all `leaders` concurrently, and returns one result for each, in the same order.
-    pub(crate) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
-        SyncLeader::sync_concurrently(leaders)
-    }
-
-    /// Syncs and indexes the rolled segments, and advances the recovery point.
-    ///
-    /// See [`Checkpointer::seal_rolled_segments`](super::flush::seal::Checkpointer::seal_rolled_segments) for the errors.
-    pub(crate) fn seal_rolled_segments(&self) -> Result<()> {
-        self.checkpointer.seal_rolled_segments(self)
-    }
-
-    /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
-    pub(crate) fn has_unsealed_rolled_segments(&self) -> bool {
-        self.checkpointer.has_unsealed_rolled_segments(self)
-    }
-
-    /// Syncs the log and writes a checkpoint if enough was appended since the last one.
-    ///
-    /// See [`Checkpointer::checkpoint_if_due`](super::flush::seal::Checkpointer::checkpoint_if_due).
-    pub(crate) fn checkpoint_if_due(&self) -> Result<()> {
-        self.checkpointer.checkpoint_if_due(self)
     }
 
     /// Returns whether the log has data that an earlier process wrote before it was killed, and that has not yet been
@@ -87,35 +27,6 @@ impl Log {
     /// can take seconds.
     pub(crate) fn is_verifying_tail(&self) -> bool {
         self.unverified_tail.is_verifying()
-    }
-
-    /// Durably advances the log start offset to `before`, and returns the log start offset.
-    ///
-    /// See [`Retention::delete_records`](super::retention::delete_segments::Retention::delete_records).
-    pub(crate) fn delete_records(&self, before: Offset, now: Timestamp) -> Result<Offset> {
-        self.retention.delete_records(self, before, now)
-    }
-
-    /// Deletes the segments that exceed `retention.bytes` or, if `expire_by_age` is set, `retention.ms`.
-    pub(crate) fn enforce_retention(&self, now: Timestamp, expire_by_age: bool) -> Result<RetentionStats> {
-        self.retention.enforce_retention(self, now, expire_by_age)
-    }
-
-    /// Returns the oldest segment, if the topic's settings allow deleting it to free disk space.
-    ///
-    /// See [`Retention::oldest_evictable_segment`](super::retention::delete_segments::Retention::oldest_evictable_segment).
-    pub(crate) fn oldest_evictable_segment(&self, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
-        self.retention.oldest_evictable_segment(self, is_active, now)
-    }
-
-    /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since.
-    pub(crate) fn remove_oldest_segment(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
-        self.retention.remove_oldest_segment(self, oldest, now)
-    }
-
-    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
-    pub(crate) fn roll_now(&self) -> Result<Offset> {
-        self.retention.roll_now(self)
     }
 
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
@@ -220,22 +131,5 @@ impl Log {
     /// Returns the offset after the last batch that this process has appended to the producer's open transaction.
     pub(crate) fn open_transaction_end_offset(&self, producer_id: i64) -> Option<Offset> {
         self.open_transactions.open_transaction_end_offset(producer_id)
-    }
-
-    /// Shows a durably committed transaction to readers before its marker, at offset `marker`, is durable.
-    ///
-    /// See [`OpenTransactions::publish_commit`](super::producer::ongoing_txns::OpenTransactions::publish_commit).
-    pub(crate) fn publish_commit(&self, marker: Offset) {
-        self.open_transactions.publish_commit(self, marker);
-    }
-
-    /// Returns the producers whose transactions hold back the last stable offset.
-    pub(crate) fn producers_holding_back_lso(&self) -> Vec<i64> {
-        self.open_transactions.producers_holding_back_lso(self)
-    }
-
-    /// Returns whether no record of the producer's open transaction is missing or corrupt within `offsets`.
-    pub(crate) fn is_open_transaction_intact(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
-        self.open_transactions.is_open_transaction_intact(self, producer_id, offsets)
     }
 }

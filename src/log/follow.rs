@@ -27,7 +27,9 @@ use super::view::SegmentList;
 use crate::collections::SharedSort;
 use crate::entries::{CLEAN_SHUTDOWN, PARTITION_METADATA_FILE};
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix};
+use crate::segment::{
+    SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, file_names, scan_valid_prefix, with_suffix,
+};
 use crate::sync::{Arc, Mutex};
 use crate::sys::{OpenMode, SyncPoint, check_reached_device, if_exists, read_head};
 use crate::types::{Durability, FilePos, Offset};
@@ -83,7 +85,7 @@ impl Log {
             return Err(Error::illegal_state("internal error: the read-only log has no active segment to follow")
                 .in_partition(&context.partition));
         };
-        let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
+        let sealed = view.rolled().to_vec();
         let active = Arc::clone(view.active());
         let damaged_ranges = find_missing_ranges(&context, &view, checkpoint)?;
         let mut log = Log::new(context, sealed, active, RecoveredState { damaged_ranges, ..RecoveredState::empty() }); // `refresh_from_disk` loads the rest
@@ -126,7 +128,7 @@ impl Log {
         self.refresh_from_disk()?;
         let follower = &mut follower_state.lock().active_segment_follower;
         let is_damaged = follower.ends_in_corrupt_batch(exposes_only_durable_records(&self.context));
-        let is_damaged = is_damaged.map_err(|error| read_error(&self.context, follower.segment().base(), error))?;
+        let is_damaged = is_damaged.map_err(|error| self.context.read_error(follower.segment().base(), error))?;
         let offset = self.view.load().log_end();
         let reason = if is_damaged {
             "the batch at this offset is invalid, and more data follows it".to_owned()
@@ -135,7 +137,7 @@ impl Log {
         } else {
             return Ok(());
         };
-        let path = self.context.segment_context(follower.segment().base()).path(SegmentFile::Log);
+        let path = self.context.segment_path(follower.segment().base());
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
@@ -208,7 +210,7 @@ impl Log {
             writer.follow(view.active());
             self.view.replace(&writer, view);
         }
-        let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
+        let first_base = self.view.load().first_base();
         let first_base = self.view.damaged_ranges().iter().map(|missing| missing.from).fold(first_base, Offset::min);
         let log_start = checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));
         self.view.raise_log_start(log_start.min(self.high_watermark()));
@@ -329,7 +331,7 @@ impl DirectoryScan<'_> {
         let capacity = self.context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
         let mut follower = SegmentFollower::new(self.context.segment_context(last.id.base), capacity, durable_below)
-            .map_err(|error| read_error(self.context, last.id.base, error))?;
+            .map_err(|error| self.context.read_error(last.id.base, error))?;
         catch_up_with_writer(self.context, &mut follower, self.checkpoint)?;
         Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
@@ -339,7 +341,7 @@ impl DirectoryScan<'_> {
     fn open_sealed_segment(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
         let SegmentFileId { base, inode, has_swap_suffix } = listed.id;
         let segment_context = self.context.segment_context(base);
-        let (disk, path) = (&self.context.disk, segment_context.path(SegmentFile::Log));
+        let (disk, path) = (&self.context.disk, segment_context.log_path());
         let path = if has_swap_suffix { with_suffix(&path, SWAP_SUFFIX) } else { path };
         let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_segment_base_offset);
         let measure = || -> io::Result<FilePos> {
@@ -368,7 +370,7 @@ impl DirectoryScan<'_> {
             }
             Ok(end)
         };
-        let measured = if_exists(measure()).map_err(|error| read_error(self.context, base, error))?;
+        let measured = if_exists(measure()).map_err(|error| self.context.read_error(base, error))?;
         let file_pos = measured.unwrap_or(listed.len); // deleted meanwhile, so reads will fail
         // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
         // records.
@@ -392,16 +394,11 @@ fn catch_up_with_writer(
     follower.set_durable_end(checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base)));
     follower
         .catch_up_with_writer(exposes_only_durable_records(context))
-        .map_err(|error| read_error(context, base, error))
+        .map_err(|error| context.read_error(base, error))
 }
 
 fn exposes_only_durable_records(context: &LogContext) -> bool {
     context.config.get_durability() == Durability::Fsync
-}
-
-fn read_error(context: &LogContext, base: Offset, error: io::Error) -> Error {
-    let path = context.segment_context(base).path(SegmentFile::Log);
-    context.io_error("read the segment", &path, error)
 }
 
 fn read_checkpoint(context: &LogContext) -> Result<Option<Checkpoint>> {
@@ -430,7 +427,7 @@ fn find_missing_ranges(
         let (_, again) = find().map_err(|error| directory_error(context, error))?; // a listing can miss a renamed file
         missing.retain(|segment| again.contains(segment));
     }
-    let first_base = view.segments().first().map_or(0, |first| first.base());
+    let first_base = view.first_base();
     let log_start = later.filter(Checkpoint::has_file_positions).map_or(first_base, |checkpoint| checkpoint.log_start);
     if log_start < first_base {
         missing.push(MissingSegment { path: dir.to_path_buf(), base: log_start, end: Some(first_base) });
@@ -506,7 +503,7 @@ fn without_replaced_segments(
         return without_discarded_segments(context, listed, checkpoint).map(Some);
     }
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
-    let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
+    let names = file_names(&entries);
     // `names` comes from a second directory listing, and determines which segments count as replaced. Check that it
     // still contains every file of the first listing, `listed`.
     let is_listed = |file: &ListedSegment| {

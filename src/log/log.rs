@@ -1,7 +1,7 @@
 //! The [`Log`] type, which ties the components of one partition's log together.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::clean::CleanerState;
 use super::counts::LogCounts;
@@ -16,13 +16,13 @@ use super::reader_view::ReaderView;
 use super::recovery::unverified_tail::UnverifiedLogTail;
 use super::retention::delete_segments::Retention;
 use super::retention::usage::DiskUsage;
-use super::view::SegmentList;
+use super::view::{SegmentList, total_bytes};
 use super::writer::LogWriter;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{Segment, SegmentContext, SegmentEnd};
 use crate::sync::{Arc, ArcSwap, LockRank, Mutex, OnceLock, RankedMutex};
-use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, is_out_of_handles};
+use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, SyncPoint, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
 /// The smallest `index.interval.bytes` that takes effect under a `store.max.bytes`. It keeps the indexes below 0.5 % of
@@ -247,7 +247,7 @@ impl Log {
 
     /// Returns the total size of the record batches in all segments, in bytes.
     pub(crate) fn size(&self) -> u64 {
-        self.view.load().segments().iter().map(|segment| u64::from(segment.written_end().file_pos)).sum()
+        total_bytes(self.view.load().segments())
     }
 
     /// Returns the error with which this log rejects appends, if it has failed.
@@ -258,6 +258,11 @@ impl Log {
     /// Returns the error of the first range of offsets that recovery found unreadable, if there is one.
     pub(crate) fn check_not_damaged(&self) -> Result<()> {
         self.view.damaged_ranges().first().map_or(Ok(()), |damaged| Err(damaged.error.clone()))
+    }
+
+    /// Returns whether the log's files may be changed: it has not failed, and has no damaged range.
+    pub(super) fn is_writable(&self) -> bool {
+        self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty()
     }
 
     /// Returns whether `offset` lies between the batches of two segments, as it does if its segment file is missing or empty.
@@ -314,7 +319,7 @@ impl Log {
         LogCounts {
             segments: segments.len(),
             open_segments: segments.iter().filter(|segment| segment.is_open_for_reading()).count(),
-            bytes: segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum(),
+            bytes: total_bytes(segments),
             log_end_offset: view.log_end(),
             is_read_only: self.fatal_error.get().is_some(),
         }
@@ -340,6 +345,21 @@ impl LogContext {
     #[cold]
     pub(crate) fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
         Error::io(operation, path, error).in_partition(&self.partition)
+    }
+
+    /// Returns the error for a failed read of the segment with base offset `base`.
+    pub(super) fn read_error(&self, base: Offset, error: io::Error) -> Error {
+        self.io_error("read the segment", &self.segment_path(base), error)
+    }
+
+    /// Syncs the partition's directory.
+    pub(super) fn sync_dir(&self, point: SyncPoint) -> Result<()> {
+        self.disk.sync_dir(&self.dir, point).map_err(|error| self.io_error("sync the directory", &self.dir, error))
+    }
+
+    /// Returns the path of the `.log` file of the segment with base offset `base`.
+    pub(super) fn segment_path(&self, base: Offset) -> PathBuf {
+        self.segment_context(base).log_path()
     }
 
     /// Returns the location and settings of the segment with base offset `base`.

@@ -93,7 +93,7 @@ pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot};
 pub(crate) use producer::state::ProducerBatch;
-pub(crate) use producer::txn_index::txn_index_path;
+pub(crate) use producer::txn_index::{TxnIndexEntry, txn_index_path};
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind, DamageLocation};
 pub use recovery::losses::PossibleLoss;
 pub(crate) use recovery::losses::{EMPTIED_LOG_MESSAGE, LossRecorder, append_loss_line};

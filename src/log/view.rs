@@ -65,6 +65,22 @@ impl SegmentList {
         &self.segments
     }
 
+    /// Returns all segments but the active one.
+    pub(super) fn rolled(&self) -> &[Arc<Segment>] {
+        self.segments.split_last().map_or(&[], |(_, rolled)| rolled)
+    }
+
+    /// Returns the base offset of the oldest segment.
+    #[inline]
+    pub(super) fn first_base(&self) -> Offset {
+        self.segments.first().map_or(0, |first| first.base())
+    }
+
+    /// Returns whether the list has this very segment, and not just one with the same base offset.
+    pub(super) fn contains(&self, segment: &Arc<Segment>) -> bool {
+        self.segments.iter().any(|known| Arc::ptr_eq(known, segment))
+    }
+
     pub(super) fn active(&self) -> &Arc<Segment> {
         &self.active
     }
@@ -97,4 +113,10 @@ impl SegmentList {
             .find(|(_, end)| end.file_pos > 0)
             .unwrap_or_else(|| self.segments.first().map_or_else(|| visible_end(&self.active), visible_end))
     }
+}
+
+/// Returns the size of all batches in `segments`.
+#[inline]
+pub(super) fn total_bytes(segments: &[Arc<Segment>]) -> u64 {
+    segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum()
 }

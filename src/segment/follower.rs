@@ -8,7 +8,7 @@ use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::OffsetIndex;
 use super::reader::{SegmentReader, has_expected_base_offset};
-use super::scan::{has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
+use super::scan::{has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix, scannable_len};
 use super::segment::{Segment, SegmentContext};
 use crate::sync::Arc;
 use crate::sys::{FollowedFile, SyncPoint, check_reached_device, is_sync_denied, read_up_to};
@@ -39,12 +39,7 @@ impl SegmentFollower {
     /// batch is visible until `catch_up_with_writer` is called. The writing process has made the records below
     /// `durable_offset` durable.
     pub(crate) fn new(context: SegmentContext, capacity: FilePos, durable_offset: Offset) -> io::Result<Self> {
-        let file = FollowedFile::open(
-            &*context.disk,
-            &context.path(SegmentFile::Log),
-            capacity,
-            context.open_files.read_mode,
-        )?;
+        let file = FollowedFile::open(&*context.disk, &context.log_path(), capacity, context.open_files.read_mode)?;
         let end = SegmentEnd { offset: context.base, file_pos: 0 };
         let indexer = Indexer::new(context.index_interval);
         let mut segment = Segment::open(context.clone(), end);
@@ -88,7 +83,7 @@ impl SegmentFollower {
     /// is still being written. An invalid batch counts as corrupt if valid batches follow it.
     pub(crate) fn ends_in_corrupt_batch(&mut self, durable: bool) -> io::Result<bool> {
         let (end, base, file) = (self.segment.written_end(), self.segment.base(), self.file.file());
-        let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
+        let len = scannable_len(file)?.min(self.file.bytes().capacity());
         if len <= end.file_pos
             || !has_nonzero_header(file, end.file_pos)?
             || !has_valid_batch_after_damage(file, end.file_pos..len, base, end.offset)?
@@ -103,7 +98,7 @@ impl SegmentFollower {
     pub(crate) fn catch_up_with_writer(&mut self, sync_first: bool) -> io::Result<()> {
         let (from, context) = (self.segment.written_end(), &self.segment.context);
         let file = self.file.file();
-        let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
+        let len = scannable_len(file)?.min(self.file.bytes().capacity());
         let durable_end = self.durable_end.filter(|end| from.file_pos < end.file_pos && end.file_pos <= len);
         if len <= from.file_pos || (durable_end.is_none() && !has_nonzero_header(file, from.file_pos)?) {
             return Ok(());
@@ -134,7 +129,7 @@ impl SegmentFollower {
             }
         }
         self.file.publish_up_to(scanned.valid_end)?;
-        let end = SegmentEnd { offset: scanned.next_offset, file_pos: scanned.valid_end };
+        let end = scanned.end();
         // Update the indexes only after syncing has succeeded, so that an earlier error leaves them unchanged. If
         // indexing itself fails, the next call continues where it stopped.
         self.index_up_to(end)?;

@@ -10,7 +10,7 @@ use std::path::Path;
 use super::end::SegmentEnd;
 use super::headers::{HeaderReader, treat_corruption_as_none};
 use super::indexes::{Indexer, Indexes};
-use super::names::{SegmentFile, segment_path};
+use super::names::{SegmentFile, open_segment_file, segment_path};
 use super::offset_index::{self, OffsetIndex};
 use super::reader::has_expected_base_offset;
 use super::segment::SegmentContext;
@@ -23,10 +23,10 @@ use crate::types::{FilePos, Offset, ReadMode};
 /// Tracks how much of the in-memory indexes has been written to the index files.
 #[derive(Debug)]
 pub(super) struct IndexFiles {
-    /// The number of entries in the index files after the last write. It can be larger than `in_memory`, the number of
-    /// entries in the in-memory indexes at that time, because recovery loads only the end of each file.
-    in_files: EntryCounts,
-    in_memory: EntryCounts,
+    /// The number of entries in the files that precede those in memory, because recovery loads only the end of each file.
+    unloaded: EntryCounts,
+    /// The number of entries in memory that the files have.
+    written: EntryCounts,
     /// The segment size in bytes at which the next write is due.
     next_write_segment_len: FilePos,
 }
@@ -49,8 +49,8 @@ impl Default for IndexFiles {
     /// Returns a state in which the index files count as empty, so that the first write recreates them.
     fn default() -> Self {
         IndexFiles {
-            in_files: EntryCounts::default(),
-            in_memory: EntryCounts::default(),
+            unloaded: EntryCounts::default(),
+            written: EntryCounts::default(),
             next_write_segment_len: WRITE_INTERVAL_BYTES.get(),
         }
     }
@@ -67,15 +67,10 @@ impl IndexFiles {
     /// the files are only a cache: the next call then rewrites them.
     #[cold]
     pub(super) fn write(&mut self, context: &SegmentContext, indexes: &Indexes, len: FilePos) {
-        let IndexFiles { in_files, in_memory, .. } = std::mem::take(self);
+        let IndexFiles { unloaded, written, .. } = std::mem::take(self);
         let now = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
-        if append_missing_entries(context, indexes, in_memory, in_files).is_ok() {
-            let add = |in_files, in_memory, now| in_files + (now - in_memory);
-            self.in_files = EntryCounts {
-                offset_index: add(in_files.offset_index, in_memory.offset_index, now.offset_index),
-                time_index: add(in_files.time_index, in_memory.time_index, now.time_index),
-            };
-            self.in_memory = now;
+        if append_missing_entries(context, indexes, unloaded, written).is_ok() {
+            (self.unloaded, self.written) = (unloaded, now);
         }
         self.next_write_segment_len = len.saturating_add(WRITE_INTERVAL_BYTES.get());
     }
@@ -84,15 +79,17 @@ impl IndexFiles {
 fn append_missing_entries(
     context: &SegmentContext,
     indexes: &Indexes,
-    in_memory: EntryCounts,
-    in_files: EntryCounts,
+    unloaded: EntryCounts,
+    written: EntryCounts,
 ) -> io::Result<()> {
     // Write the time index first, so that it always covers every entry of the offset index.
-    let times =
-        (indexes.times.serialize_entries_from(in_memory.time_index), in_files.time_index * time_index::ENTRY_LEN);
+    let times = (
+        indexes.times.serialize_entries_from(written.time_index),
+        (unloaded.time_index + written.time_index) * time_index::ENTRY_LEN,
+    );
     let offsets = (
-        indexes.offsets.serialize_entries_from(in_memory.offset_index),
-        in_files.offset_index * offset_index::ENTRY_LEN,
+        indexes.offsets.serialize_entries_from(written.offset_index),
+        (unloaded.offset_index + written.offset_index) * offset_index::ENTRY_LEN,
     );
     for (file, (bytes, position)) in [(SegmentFile::TimeIndex, times), (SegmentFile::OffsetIndex, offsets)] {
         let mode = if position == 0 { OpenMode::Create } else { OpenMode::Write };
@@ -133,23 +130,20 @@ pub(super) fn resume_from_last_indexed_batch(
     }
     let Some(from) = headers.verify_index_entry(context.base, Some(last))? else { return Ok(None) };
     let indexer = Indexer::resume(context.index_interval, &indexes, last.file_pos);
-    let in_memory = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
-    let in_files = EntryCounts {
-        offset_index: offsets_before + in_memory.offset_index,
-        time_index: times_before + in_memory.time_index,
-    };
+    let written = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
+    let unloaded = EntryCounts { offset_index: offsets_before, time_index: times_before };
     Ok(Some((
         from,
         indexer,
         indexes,
-        IndexFiles { in_files, in_memory, next_write_segment_len: last.file_pos.saturating_add(1) },
+        IndexFiles { unloaded, written, next_write_segment_len: last.file_pos.saturating_add(1) },
     )))
 }
 
 /// Returns the offset after the last batch of the segment at `base`, or `None` if its headers are corrupt. Reads only the
 /// headers after the last index entry, and verifies no checksum.
 pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<Option<Offset>> {
-    let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
+    let file = open_segment_file(disk, dir, base)?;
     let Ok(len) = FilePos::try_from(file.len()?) else { return Ok(None) };
     let bytes = FileBytes::with_fixed_len(ReadMode::Pread, file, len)?;
     let mut headers = HeaderReader::new(&bytes, SegmentEnd { offset: base, file_pos: len });

@@ -54,12 +54,14 @@ pub(crate) use header_scan::{HeaderScan, scan_headers};
 pub(crate) use headers::{LocatedCorruption, ReadFailure};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
-pub(crate) use names::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, segment_bases, segment_path, with_suffix};
+pub(crate) use names::{
+    CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, file_names, open_segment_file, segment_bases, segment_path, with_suffix,
+};
 pub(crate) use reader::{ReaderLivenessToken, SegmentReader, bad_offsets_error, has_expected_base_offset};
 pub(crate) use replacement::ReplacementSegment;
 pub(crate) use scan::{
     Damage, ExpectedOffsets, MAPPED_APPEND_BYTES_MAX, ScanResult, declared_batch_size, find_valid_batch,
     find_valid_batch_after_damage, has_nonzero_header, has_valid_batch_after_damage, nonzero_data_end, scan,
-    scan_bytes, scan_until, scan_valid_prefix,
+    scan_bytes, scan_until, scan_valid_prefix, scannable_len,
 };
 pub(crate) use segment::{AppendOptions, Segment, SegmentContext, SegmentWriter};

@@ -1,8 +1,11 @@
 //! Names of the files of a segment.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::entries::{OFFSET_DIGITS, leading_offset};
+use crate::sync::Arc;
+use crate::sys::{Disk, DiskEntry, DiskFile, OpenMode};
 use crate::types::Offset;
 
 /// The files of a segment, identified by their extension.
@@ -50,9 +53,19 @@ pub(crate) fn segment_path(dir: &Path, base: Offset, file: SegmentFile) -> PathB
     dir.join(format!("{base:020}.{}", file.extension()))
 }
 
+/// Opens the `.log` file of the segment with base offset `base` for reading.
+pub(crate) fn open_segment_file(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<Arc<dyn DiskFile>> {
+    disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)
+}
+
 /// Returns the base offsets of the segments among `names`, in the order of the names.
 pub(crate) fn segment_bases(names: &[String]) -> Vec<Offset> {
     names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect()
+}
+
+/// Returns the names of the entries that are not directories.
+pub(crate) fn file_names(entries: &[DiskEntry]) -> Vec<String> {
+    entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect()
 }
 
 #[cfg(test)]

@@ -579,7 +579,7 @@ impl SegmentReader {
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
         self.expect_access(AccessPattern::Sequential);
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
-        let (mut next, mut headers) = (SegmentEnd { offset: self.base(), file_pos: 0 }, self.headers(self.end));
+        let (mut next, mut headers) = (self.start_boundary(), self.headers(self.end));
         let stored_index = LazyCell::new(|| self.read_offset_index().unwrap_or_default());
         loop {
             let mut last_start = next.file_pos;
@@ -589,7 +589,7 @@ impl SegmentReader {
                 }
                 indexer.index_batch(self.base(), next.file_pos, batch, &indexes);
                 last_start = next.file_pos;
-                next = SegmentEnd { offset: batch.next_offset(), file_pos: last_start + batch.size() as FilePos };
+                next = SegmentEnd::after(last_start, batch);
             }
             if self.end.file_pos <= next.file_pos {
                 break;

@@ -7,7 +7,7 @@ use std::io;
 
 use super::end::SegmentEnd;
 use super::indexes::{Indexer, Indexes};
-use super::names::{CLEANED_SUFFIX, SegmentFile, with_suffix};
+use super::names::{CLEANED_SUFFIX, with_suffix};
 use super::reader::{ReaderLivenessToken, SegmentReader};
 use super::segment::{Segment, SegmentContext};
 use crate::record::Batch;
@@ -41,7 +41,7 @@ pub(crate) struct ReplacementSegment {
 impl ReplacementSegment {
     /// Creates an empty replacement segment. Discards any file left by an earlier attempt.
     pub(crate) fn create(context: SegmentContext, reserve: &Arc<DiskSpaceReserve>) -> io::Result<Self> {
-        let path = with_suffix(&context.path(SegmentFile::Log), CLEANED_SUFFIX);
+        let path = with_suffix(&context.log_path(), CLEANED_SUFFIX);
         let file = reserve.retry_io_releasing_up_to_half(|| create_temporary(&*context.disk, &path))?;
         let indexer = Indexer::new(context.index_interval);
         let (buffer, indexes) = (Vec::with_capacity(BUFFER_LEN), Indexes::default());
@@ -75,10 +75,7 @@ impl ReplacementSegment {
     /// Appends a batch, which must [fit](ReplacementSegment::fits).
     pub(crate) fn push(&mut self, batch: &Batch<'_>) -> io::Result<()> {
         self.indexer.index_batch(self.base(), self.len(), batch, &self.indexes);
-        self.push_bytes(batch.bytes())
-    }
-
-    fn push_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let bytes = batch.bytes();
         if self.buffer.len() + bytes.len() > BUFFER_LEN {
             self.flush_buffer()?;
         }
@@ -124,7 +121,7 @@ impl ReplacementSegment {
     /// Deletes the unfinished `.cleaned` file of this segment. The segments that it was meant to replace are not
     /// affected.
     pub(crate) fn discard(self) {
-        let path = with_suffix(&self.context.path(SegmentFile::Log), CLEANED_SUFFIX);
+        let path = with_suffix(&self.context.log_path(), CLEANED_SUFFIX);
         let _ = self.context.disk.remove_file(&path); // on failure, the next open deletes it
     }
 

@@ -34,6 +34,13 @@ pub(crate) struct ScanResult {
     pub(crate) nonzero_data_end: FilePos,
 }
 
+impl ScanResult {
+    /// Returns the end of the valid batches.
+    pub(crate) fn end(&self) -> SegmentEnd {
+        SegmentEnd { offset: self.next_offset, file_pos: self.valid_end }
+    }
+}
+
 /// The offsets that the batches of a scanned segment may have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedOffsets {
@@ -333,6 +340,11 @@ pub(crate) fn has_nonzero_header(file: &dyn DiskFile, position: FilePos) -> io::
     let mut chunk = Vec::new();
     read_chunk(file, position, HEADER_LEN as FilePos, &mut chunk)?;
     Ok(chunk.iter().any(|byte| *byte != 0))
+}
+
+/// Returns the length of `file`, or the largest file position if it is longer.
+pub(crate) fn scannable_len(file: &dyn DiskFile) -> io::Result<FilePos> {
+    Ok(FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX))
 }
 
 /// Returns the position after the last nonzero byte in `from..end`, or `from` if there is none. Reads backward from the

@@ -144,7 +144,7 @@ impl Segment {
     /// If creation fails, the file is deleted again. An error of kind [`io::ErrorKind::Other`] means that deleting it
     /// failed too.
     pub(crate) fn create(context: SegmentContext, options: AppendOptions) -> io::Result<(Arc<Self>, SegmentWriter)> {
-        let path = context.path(SegmentFile::Log);
+        let path = context.log_path();
         let disk = Arc::clone(&context.disk);
         let file = disk.open(&path, OpenMode::Create)?;
         let (end, retired) = (SegmentEnd { offset: context.base, file_pos: 0 }, Arc::default());
@@ -214,7 +214,7 @@ impl Segment {
 
     /// Returns the current path of the `.log` file.
     pub(crate) fn path(&self) -> PathBuf {
-        let path = self.context.path(SegmentFile::Log);
+        let path = self.context.log_path();
         if self.has_swap_suffix() { with_suffix(&path, SWAP_SUFFIX) } else { path }
     }
 
@@ -230,7 +230,7 @@ impl Segment {
     pub(crate) fn finish_swap(self: &Arc<Self>) -> io::Result<()> {
         let files = self.files.lock();
         if self.has_swap_suffix() && !files.removed {
-            self.context.disk.rename(&self.path(), &self.context.path(SegmentFile::Log))?;
+            self.context.disk.rename(&self.path(), &self.context.log_path())?;
             self.has_swap_suffix.store(false, Ordering::Release);
         }
         drop(files);
@@ -837,6 +837,11 @@ impl SegmentWriter {
 }
 
 impl SegmentContext {
+    /// Returns the path of the `.log` file.
+    pub(crate) fn log_path(&self) -> PathBuf {
+        self.path(SegmentFile::Log)
+    }
+
     /// Returns the path of one of the segment's files.
     pub(crate) fn path(&self, file: SegmentFile) -> PathBuf {
         segment_path(&self.dir, self.base, file)

@@ -36,8 +36,8 @@ pub(super) fn dump_txn_index(bytes: &[u8], base: Offset, out: &mut dyn Write) ->
     for entry in entries {
         writeln!(
             out,
-            "version: {} producerId: {} firstOffset: {} lastOffset: {} lastStableOffset: {}",
-            entry.version, entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset
+            "version: 0 producerId: {} firstOffset: {} lastOffset: {} lastStableOffset: {}",
+            entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset
         )?;
     }
     damage.map_or(Ok(()), |(file_pos, what)| writeln!(out, "damage at position: {file_pos} {what}"))

@@ -5,7 +5,9 @@ use std::ops::ControlFlow;
 
 use super::file::{DisplayBytes, DumpOptions};
 use crate::record::{Batch, ControlType, Decompressor, EndTransaction, HEADER_LEN, Record};
-use crate::segment::{declared_batch_size, find_valid_batch_after_damage, has_nonzero_header, nonzero_data_end};
+use crate::segment::{
+    declared_batch_size, find_valid_batch_after_damage, has_nonzero_header, nonzero_data_end, scannable_len,
+};
 use crate::sys::{DiskFile, read_into};
 use crate::types::{FilePos, Offset};
 
@@ -28,8 +30,8 @@ pub(super) fn dump_log(
         bytes: Vec::new(),
         decompressor: Decompressor::default(),
     };
-    let len = match file.len() {
-        Ok(len) => FilePos::try_from(len).unwrap_or(FilePos::MAX).min(i32::MAX as FilePos),
+    let len = match scannable_len(file) {
+        Ok(len) => len.min(i32::MAX as FilePos),
         Err(error) => return dump.print_corruption(0, &format!("could not read: {error}")),
     };
     let mut file_pos = 0;

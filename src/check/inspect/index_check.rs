@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::check::finding::{Finding, READ_FAILURE, Severity};
+use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::read_file;
 use crate::log::{SECTOR_BYTES, is_blank, is_noise};
 use crate::record::Batch;
@@ -112,8 +112,8 @@ struct IndexFileCheck {
     first_mismatch: Option<(u64, String)>,
     /// Number of index entries whose offset lies inside the right batch, but is not the last offset of that batch.
     mid_batch_entries: usize,
-    /// The severity, byte position and description of the problem that stopped the parsing of the file.
-    parse_error: Option<(Severity, Option<u64>, String)>,
+    /// The problem that stopped the parsing of the file.
+    parse_error: Option<Finding>,
     is_missing: bool,
     /// Whether a sector seems unwritten. Indexes are never synced, so a power cut can leave one like that until its next use.
     has_unwritten_sector: bool,
@@ -126,15 +126,15 @@ impl IndexFileCheck {
         let mut loaded = IndexFileCheck { path, entry_len: index_entry_len(index) as u64, ..Self::default() };
         match read_file(disk, &loaded.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => loaded.is_missing = true,
-            Err(error) => loaded.parse_error = Some((Severity::Error, None, format!("{READ_FAILURE}: {error}"))),
+            Err(error) => loaded.parse_error = Some(Finding::read_failure(&loaded.path, error)),
             Ok(bytes) => {
                 loaded.has_unwritten_sector =
                     bytes.chunks(SECTOR_BYTES as usize).any(|sector| is_blank(sector) || is_noise(sector));
                 loaded.may_end_unwritten = bytes.last() == Some(&0);
                 if let Err(what) = loaded.store_leading_valid_entries(index, &bytes, log_len) {
                     let file_pos = loaded.entries.len() as u64 * loaded.entry_len;
-                    loaded.parse_error =
-                        Some((Severity::Warning, Some(file_pos), what + "; the index will be rebuilt"));
+                    let finding = Finding::new(Severity::Warning, &loaded.path, what + "; the index will be rebuilt");
+                    loaded.parse_error = Some(finding.with_location(Some(file_pos), None));
                 }
             }
         }
@@ -191,14 +191,12 @@ impl IndexFileCheck {
                 entry.position_or_timestamp
             )));
         }
+        findings.extend(self.parse_error.take());
         let mut push = |severity, file_pos, what: String| {
             findings.push(Finding::new(severity, &self.path, what).with_location(file_pos, None));
         };
         if self.is_missing && is_sealed {
             push(Severity::Note, None, "the index is missing; it will be rebuilt on demand".to_owned());
-        }
-        if let Some((severity, file_pos, what)) = self.parse_error.take() {
-            push(severity, file_pos, what);
         }
         if let Some((file_pos, what)) = self.first_mismatch.take() {
             let what = format!("{} entries do not match the log; first mismatch: {what}", self.mismatches);

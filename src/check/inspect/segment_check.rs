@@ -51,11 +51,12 @@ pub(in crate::check) fn check_segment(
 ) -> io::Result<SegmentCheckResult> {
     let mut indexes = IndexCheck::load(context.disk, context.dir, context.base, context.len);
     let path = segment_path(context.dir, context.base, SegmentFile::Log);
-    let mut batches = BatchCheck::new(path, context);
+    let mut batches = BatchCheck { path, ..BatchCheck::default() };
     let offsets = ExpectedOffsets::new(context.base, context.gaps_below);
     let scanned = scan(file, 0..context.len, offsets, &mut |file_pos, batch| {
         indexes.on_batch(file_pos, batch);
-        batches.on_batch(file_pos, batch);
+        batches.check_leader_epoch(context.epochs, file_pos, batch);
+        batches.check_records(file_pos, batch);
     })?;
     let index_findings = indexes.finish(scanned.damage.is_none(), context.is_sealed);
     let (records, undecoded_batches) = (batches.records, batches.unsupported_codec_count_and_error.0);
@@ -69,8 +70,8 @@ pub(in crate::check) fn check_segment(
 }
 
 /// Checks the records and the leader epoch of batches whose checksum is valid.
-struct BatchCheck<'a> {
-    context: &'a SegmentCheckContext<'a>,
+#[derive(Default)]
+struct BatchCheck {
     path: PathBuf,
     decompressor: Decompressor,
     records: u64,
@@ -82,21 +83,8 @@ struct BatchCheck<'a> {
     wrong_epoch_count_and_finding: (u64, Option<Finding>),
 }
 
-impl<'a> BatchCheck<'a> {
-    fn new(path: PathBuf, context: &'a SegmentCheckContext<'a>) -> Self {
-        BatchCheck {
-            context,
-            path,
-            decompressor: Decompressor::default(),
-            records: 0,
-            findings: Vec::new(),
-            unsupported_codec_count_and_error: (0, String::new()),
-            wrong_epoch_count_and_finding: (0, None),
-        }
-    }
-
-    fn on_batch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
-        self.check_leader_epoch(file_pos, batch);
+impl BatchCheck {
+    fn check_records(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         match batch.for_each_record(&mut self.decompressor, |_| ControlFlow::<()>::Continue(())) {
             Ok(_) => self.records += u64::try_from(batch.record_count()).unwrap_or(0),
             Err(reason @ Malformed::UnsupportedCompression(_)) => {
@@ -104,9 +92,9 @@ impl<'a> BatchCheck<'a> {
                     (self.unsupported_codec_count_and_error.0 + 1, reason.to_string());
             }
             Err(reason) if self.findings.len() < FINDINGS_MAX => {
-                let location = (Some(u64::from(file_pos)), Some(batch.base_offset()));
                 self.findings.push(
-                    Finding::new(Severity::Error, &self.path, reason.to_string()).with_location(location.0, location.1),
+                    Finding::new(Severity::Error, &self.path, reason.to_string())
+                        .with_location(Some(file_pos.into()), Some(batch.base_offset())),
                 );
             }
             Err(_) => {}
@@ -116,8 +104,8 @@ impl<'a> BatchCheck<'a> {
     /// Compares the batch's leader epoch with the epoch that `leader-epoch-checkpoint` gives for its offset. The batch
     /// checksum does not cover this field. A lower epoch than expected only gets `Severity::Note`, because a writer may
     /// still use the old epoch after a repair has started a new one.
-    fn check_leader_epoch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
-        let Some(expected) = self.context.epochs.epoch_at(batch.base_offset()) else { return };
+    fn check_leader_epoch(&mut self, epochs: &LeaderEpochs, file_pos: FilePos, batch: &Batch<'_>) {
+        let Some(expected) = epochs.epoch_at(batch.base_offset()) else { return };
         let epoch = batch.leader_epoch();
         if epoch == expected {
             return;
@@ -126,9 +114,10 @@ impl<'a> BatchCheck<'a> {
         let severity = if (0..expected).contains(&epoch) { Severity::Note } else { Severity::Warning };
         if self.wrong_epoch_count_and_finding.1.as_ref().is_none_or(|first| first.severity < severity) {
             let what = format!("the batch has leader epoch {epoch}, but leader-epoch-checkpoint expects {expected}");
-            let location = (Some(u64::from(file_pos)), Some(batch.base_offset()));
-            self.wrong_epoch_count_and_finding.1 =
-                Some(Finding::new(severity, &self.path, what).with_location(location.0, location.1));
+            self.wrong_epoch_count_and_finding.1 = Some(
+                Finding::new(severity, &self.path, what)
+                    .with_location(Some(file_pos.into()), Some(batch.base_offset())),
+            );
         }
     }
 

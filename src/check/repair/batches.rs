@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 use std::io;
-use std::path::PathBuf;
 
 use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
@@ -13,8 +12,8 @@ use crate::check::inspect::index_check::index_entries;
 use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamageClassifier, is_explained_by_power_cut};
-use crate::segment::{SegmentEnd, SegmentFile, nonzero_data_end, segment_path};
-use crate::sys::{DiskFile, OpenMode};
+use crate::segment::{SegmentEnd, SegmentFile, nonzero_data_end, open_segment_file, segment_path};
+use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The planned rewrites of the corrupt segments of one log.
@@ -45,7 +44,7 @@ impl<'a> CorruptBatchRepair<'a> {
         policy: RewritePolicy,
     ) -> io::Result<Option<SegmentEnd>> {
         let Some((base, _)) = self.segments.get(index) else { return Ok(None) };
-        let file = self.log.disk.open(&self.path(*base), OpenMode::Read)?;
+        let file = open_segment_file(self.log.disk, self.log.dir, *base)?;
         let planned = SegmentRepair::plan(&self.salvage(index, &*file)?, DamageClassifier(self.checkpoint), policy)?;
         let end = planned.as_ref().map(|planned| planned.end);
         self.planned_rewrites.extend(planned);
@@ -55,7 +54,7 @@ impl<'a> CorruptBatchRepair<'a> {
     /// Returns the offset after the last record of a damaged log, and whether it is exact instead of an upper bound.
     pub(super) fn estimate_log_end(&self, may_be_power_cut: bool) -> io::Result<(Offset, bool)> {
         let Some((base, _)) = self.segments.last() else { return Ok((0, true)) };
-        let file = self.log.disk.open(&self.path(*base), OpenMode::Read)?;
+        let file = open_segment_file(self.log.disk, self.log.dir, *base)?;
         let salvage = self.salvage(self.segments.len() - 1, &*file)?;
         if let Some(end) = salvage.known_end_offset {
             return Ok((end, true));
@@ -113,7 +112,7 @@ impl<'a> CorruptBatchRepair<'a> {
             return Ok(false);
         }
         for repair in &self.planned_rewrites {
-            let (path, mut executes) = (self.path(repair.base), false);
+            let (path, mut executes) = (segment_path(self.log.dir, repair.base, SegmentFile::Log), false);
             let mut lost_below = repair.base;
             for hole in &repair.unreadable_ranges {
                 let lost = self.lost_records(hole);
@@ -195,9 +194,5 @@ impl<'a> CorruptBatchRepair<'a> {
             what.push_str("; this topic holds the broker's internal state, so records and jobs may be delivered again");
         }
         what
-    }
-
-    fn path(&self, base: Offset) -> PathBuf {
-        segment_path(self.log.dir, base, SegmentFile::Log)
     }
 }

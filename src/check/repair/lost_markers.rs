@@ -19,16 +19,16 @@ use std::io;
 
 use super::log_dir::LogDir;
 use super::segment::{SegmentRepair, UnreadableSegmentRange};
-use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
+use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::collections::SortedMap;
-use crate::log::txn_index_path;
+use crate::log::{TxnIndexEntry, txn_index_path};
 use crate::record::{
     Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN,
     ProducerIdAndEpoch, RecordIter,
 };
-use crate::segment::{ExpectedOffsets, SegmentFile, scan_valid_prefix, segment_path};
-use crate::sys::{DiskFile, OpenMode, SyncPoint, if_exists, write_atomically};
+use crate::segment::{ExpectedOffsets, open_segment_file, scan_valid_prefix};
+use crate::sys::{DiskFile, SyncPoint, if_exists, write_atomically};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Size in bytes of a control batch with one transaction marker.
@@ -64,7 +64,7 @@ impl RestoredMarker {
 
 /// The content of a segment's `.txnindex`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AbortedTransactionIndex(Vec<AbortedTransaction>);
+pub(super) struct AbortedTransactionIndex(Vec<TxnIndexEntry>);
 
 impl AbortedTransactionIndex {
     /// Reads the index. Returns `None` if it is missing or malformed.
@@ -76,12 +76,7 @@ impl AbortedTransactionIndex {
 
     /// Atomically replaces the `.txnindex` file. The new file is durable when this returns.
     pub(super) fn store(&self, log: LogDir<'_>, base: Offset) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        for entry in &self.0 {
-            bytes.extend(entry.version.to_be_bytes());
-            let fields = [entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset];
-            bytes.extend(fields.map(i64::to_be_bytes).as_flattened());
-        }
+        let bytes: Vec<_> = self.0.iter().flat_map(|entry| entry.to_bytes()).collect();
         let path = txn_index_path(log.dir, base);
         write_atomically(log.disk, &path, &bytes, [SyncPoint::Repair, SyncPoint::RepairName])
     }
@@ -151,7 +146,7 @@ pub(super) fn restore_transaction_markers(
         replay.read_segment(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;
     }
     for repair in repairs {
-        let file = log.disk.open(&segment_path(log.dir, repair.base, SegmentFile::Log), OpenMode::Read)?;
+        let file = open_segment_file(log.disk, log.dir, repair.base)?;
         for hole in &mut repair.unreadable_ranges {
             replay.advance_to(hole.offsets.start);
             let Some(markers) = replay.markers_for_unreadable_range(&*file, repair.base, hole)? else {
@@ -169,10 +164,7 @@ pub(super) fn restore_transaction_markers(
                 if let Err(index) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
                     let (producer_id, first_offset, last_offset) =
                         (marker.producer.id, open.first_offset, marker.offset);
-                    entries.insert(
-                        index,
-                        AbortedTransaction { version: 0, producer_id, first_offset, last_offset, last_stable_offset },
-                    );
+                    entries.insert(index, TxnIndexEntry { producer_id, first_offset, last_offset, last_stable_offset });
                 }
             }
             hole.transaction_markers = markers;
@@ -190,7 +182,7 @@ impl TransactionReplay {
         len: FilePos,
         repair: Option<&SegmentRepair>,
     ) -> io::Result<()> {
-        let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
+        let file = open_segment_file(log.disk, log.dir, base)?;
         let offsets = ExpectedOffsets::new(base, Offset::MAX);
         let holes = repair.iter().flat_map(|repair| &repair.unreadable_ranges).map(|hole| hole.bytes.clone());
         let mut from = 0;
@@ -267,7 +259,7 @@ impl TransactionReplay {
         Ok(Some(markers.into_values().collect()))
     }
 
-    fn aborted_transactions(&self) -> impl Iterator<Item = &AbortedTransaction> {
+    fn aborted_transactions(&self) -> impl Iterator<Item = &TxnIndexEntry> {
         self.aborted_indexes_by_segment.values().flat_map(|index| &index.0)
     }
 

@@ -18,8 +18,11 @@ use crate::error::{Error, Result};
 use crate::log::{
     Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan, is_explained_by_power_cut,
 };
-use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
-use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
+use crate::segment::{
+    ExpectedOffsets, SegmentEnd, SegmentFile, file_names, has_valid_batch_after_damage, open_segment_file, scan,
+    segment_path,
+};
+use crate::sys::{Disk, DiskEntry, SyncPoint};
 use crate::topic::{TopicState, is_partially_created_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
@@ -55,8 +58,14 @@ enum RepairPlan {
 impl<'r, 'a> PartitionRepair<'r, 'a> {
     pub(super) fn new(context: &'r mut RepairContext<'a>, name: TopicPartition) -> Self {
         let dir = context.directory.path.join(name.to_string());
-        let (segments, checkpoint_corruption_reason) = (Vec::new(), None);
-        PartitionRepair { context, name, dir, checkpoint: None, checkpoint_corruption_reason, segments }
+        PartitionRepair {
+            context,
+            name,
+            dir,
+            checkpoint: None,
+            checkpoint_corruption_reason: None,
+            segments: Vec::new(),
+        }
     }
 
     pub(super) fn run(mut self) -> Result<()> {
@@ -100,7 +109,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// Returns whether an open must complete an interrupted segment replacement before the log can be repaired. Reports that,
     /// unless the log needs no repair.
     fn defers_to_segment_swap(&mut self, entries: &[DiskEntry]) -> bool {
-        let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
+        let files = file_names(entries);
         let checkpoint = Checkpoint::load(self.disk(), &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
         let plan = SwapRecoveryPlan::from_directory(self.disk(), &self.dir, &files, checkpoint).unwrap_or_default();
         let superseded = plan.superseded_base_offsets.first().map(|base| format!("{base:020}.log"));
@@ -214,7 +223,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 }
             };
             let next = self.segments.get(index + 1).map(|(next, _)| *next);
-            let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
+            let end = checked.scan.end();
             // The last argument tells `classify` whether intact batches follow the corruption. The repair does not need
             // that distinction here, so it passes `false` without searching.
             let Ok(found) = self.damage_classifier().classify(
@@ -281,8 +290,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             // Recovery truncates the log here. That is right for an interrupted write, but would remove the intact batches
             // after a corrupt one. A batch with a corrupt length field looks torn, except that intact batches follow it.
             Some(found) => {
-                let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
-                let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
+                let file = open_segment_file(self.disk(), &self.dir, base)?;
+                let end = checked.scan.end();
                 let range = end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
                 let has_later_batch = has_valid_batch_after_damage(&*file, range, base, end.offset)?;
                 if may_be_power_cut && is_explained_by_power_cut(&*file, end)? {
@@ -319,8 +328,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// from the page cache. After an earlier failed fsync, cached pages can differ from the data on disk.
     fn scan_segment(&self, base: Offset, len: FilePos) -> io::Result<SegmentCheckResult> {
         let disk = self.disk();
-        let path = segment_path(&self.dir, base, SegmentFile::Log);
-        let file = disk.open(&path, OpenMode::Read)?;
+        let file = open_segment_file(disk, &self.dir, base)?;
         if !self.context.options.dry_run {
             file.sync(SyncPoint::Repair)?;
             file.drop_cache()?;
@@ -343,7 +351,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Returns whether recovery would scan the segment at `index` on the next open.
     fn is_scanned_by_recovery(&self, index: usize) -> bool {
-        self.damage_classifier().first_segment_index_to_scan(self.segments.iter().map(|(base, _)| *base)) <= index
+        self.damage_classifier().first_segment_index_to_scan(&self.segments) <= index
     }
 
     fn remove_invalid_indexes(&mut self, base: Offset, checked: &SegmentCheckResult) -> Result<()> {
@@ -436,7 +444,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// before any corruption.
     fn start_of_batch_containing(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
-        let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
+        let file = open_segment_file(self.disk(), &self.dir, base)?;
         let offsets = ExpectedOffsets::new(base, self.damage_classifier().offset_gaps_allowed_below());
         let mut end = SegmentEnd { offset: base, file_pos: 0 };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
@@ -458,7 +466,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         truncated: bool,
     ) -> Option<RepairPlan> {
         let Some(checkpoint) = self.checkpoint else { return Some(plan) };
-        let first_base = self.segments.first().map_or(0, |(base, _)| *base);
+        let first_base = self.base_of(0);
         let accepts = self.context.options.accept_loss;
         let (end, may_end_early) = match &plan {
             RepairPlan::Keep => (log_scan.end.offset, accepts || truncated || self.context.options.cut_damage),
@@ -528,7 +536,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// If the log had no checkpoint, it counts as imported, and compaction may have left offset gaps anywhere in it.
     /// The new checkpoint then allows gaps up to `end`, as a broker does when it opens an imported log.
     fn new_checkpoint(&self, segment: usize, end: SegmentEnd) -> Checkpoint {
-        let first_base = self.segments.first().map_or(0, |(base, _)| *base);
+        let first_base = self.base_of(0);
         let log_start = self.checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));
         Checkpoint {
             recovery_point: end.offset,
@@ -536,7 +544,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             cleaner_offset: self.checkpoint.map_or(0, |checkpoint| checkpoint.cleaner_offset.min(end.offset)),
             offset_gaps_allowed_below: self.damage_classifier().offset_gaps_allowed_below().min(end.offset),
             log_end: end.offset,
-            active_segment_base_offset: self.segments.get(segment).map_or(0, |(base, _)| *base),
+            active_segment_base_offset: self.base_of(segment),
             active_segment_size: end.file_pos,
         }
     }
@@ -610,8 +618,11 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     fn segment_path(&self, segment: usize) -> PathBuf {
-        let base = self.segments.get(segment).map_or(0, |(base, _)| *base);
-        segment_path(&self.dir, base, SegmentFile::Log)
+        segment_path(&self.dir, self.base_of(segment), SegmentFile::Log)
+    }
+
+    fn base_of(&self, segment: usize) -> Offset {
+        self.segments.get(segment).map_or(0, |(base, _)| *base)
     }
 
     fn log_dir(&self) -> LogDir<'_> {

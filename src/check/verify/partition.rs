@@ -24,7 +24,7 @@ use crate::log::{
     declared_batch_size, is_explained_by_power_cut, is_segment_swap_temp_file, parse_snapshot,
 };
 use crate::segment::{
-    Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,
+    Damage, ExpectedOffsets, ScanResult, SegmentFile, file_names, find_valid_batch_after_damage, scan_until,
     segment_path,
 };
 use crate::sync::Arc;
@@ -287,7 +287,7 @@ impl PartitionCheck<'_> {
     /// will. Returns the resulting entries of the directory.
     fn complete_segment_swaps(&mut self, entries: Vec<DiskEntry>) -> io::Result<Vec<DiskEntry>> {
         let dir = &self.context.dir;
-        let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
+        let files = file_names(&entries);
         let mut leftovers: Vec<_> = files.iter().filter(|name| is_segment_swap_or_delete_file(name)).cloned().collect();
         let may_have_discarded =
             !self.context.is_live && SwapRecoveryPlan::may_find_discarded_segment(&files, self.checkpoint);
@@ -341,8 +341,7 @@ impl PartitionCheck<'_> {
     /// read.
     fn check_segments(&mut self, segments: &[(Offset, u64)]) -> Option<ScannedLogEnd> {
         self.verification.segments += segments.len();
-        let first_scanned =
-            self.damage_classifier().first_segment_index_to_scan(segments.iter().map(|(base, _)| *base));
+        let first_scanned = self.damage_classifier().first_segment_index_to_scan(segments);
         let mut end = None;
         let (mut is_intact, mut follows_truncation) = (true, false);
         for (index, (base, len)) in segments.iter().enumerate() {
@@ -457,8 +456,7 @@ impl PartitionCheck<'_> {
                 format!("{bytes} bytes are preallocated after the last batch; the next open releases them"),
             ),
             (Some(damage), _) => {
-                let is_unwritten = may_be_power_cut
-                    && is_explained_by_power_cut(file, SegmentEnd { offset: end, file_pos: scan.valid_end })?;
+                let is_unwritten = may_be_power_cut && is_explained_by_power_cut(file, scan.end())?;
                 let is_corrupt = !is_truncated || found == Some(DamageKind::Damaged) && !is_unwritten;
                 self.verification.has_unreadable_batches |= is_corrupt;
                 let mut what = if is_unwritten {

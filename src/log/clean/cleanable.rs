@@ -45,8 +45,7 @@ impl Log {
     ///
     /// An I/O error if a segment cannot be opened to read its timestamps.
     pub(crate) fn cleanable_range(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
-        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
-        if !self.config().get_cleanup_policy().compacts() || !is_writable || self.cleaner_state.is_stopped() {
+        if !self.config().get_cleanup_policy().compacts() || !self.is_writable() || self.cleaner_state.is_stopped() {
             return Ok(None);
         }
         let view = self.view.load_full();

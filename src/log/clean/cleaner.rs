@@ -288,7 +288,7 @@ impl<'a> Cleaner<'a> {
     /// Converts an I/O error from reading `segment` into the reason for stopping compaction. If the segment has been
     /// deleted meanwhile, the result is `Cancelled`, which is not reported as an error.
     pub(super) fn abort_from_read_error(&self, segment: &Arc<Segment>, error: io::Error) -> CleanerAbort {
-        let is_deleted = !self.log.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
+        let is_deleted = !self.log.view.load().contains(segment);
         if is_deleted {
             CleanerAbort::Cancelled
         } else {

@@ -58,11 +58,6 @@ struct PositionedBatch<'a> {
 }
 
 impl CompactionRecordFilter {
-    /// Returns the end (exclusive) of the offsets whose keys the first pass of compaction has scanned.
-    pub(super) fn key_scan_end_offset(&self) -> Offset {
-        self.key_scan.end_offset
-    }
-
     /// Prepares the filter for the rest of an interrupted run, whose tombstones expire from `tombstones_expire_at` on.
     pub(super) fn continue_earlier_run(&mut self, tombstones_expire_at: Timestamp) {
         (self.keeps_all_markers, self.earliest_delete_horizon) = (true, tombstones_expire_at);
@@ -176,7 +171,6 @@ impl Cleaner<'_> {
         let delete_horizon = now.saturating_add(whole_millis(self.log.config().get_delete_retention()));
         let producers =
             self.log.writer.lock().producers().with_loaded_states(self.log, now, ProducerStates::last_batches)?;
-        let (producers_in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
         Ok(CompactionRecordFilter {
             key_scan,
             unfinished_job_offsets: None,
@@ -187,11 +181,11 @@ impl Cleaner<'_> {
             tombstone_expiry_time: self.log.context.disk_usage.retention_clock_time(now),
             delete_horizon,
             last_batch_by_producer: producers,
-            producers_in_transaction,
+            producers_in_transaction: HashSet::default(),
             keeps_all_markers: false,
             merges_segments: true,
             earliest_delete_horizon: Timestamp::MAX,
-            batch_filter: thinner,
+            batch_filter: BatchFilter::default(),
         })
     }
 
@@ -278,7 +272,7 @@ impl Cleaner<'_> {
                     && self.expire_together(first, next, filter.now)
                     && !is_time_over()
             });
-            self.clean_segment(segment, next.is_none(), filter, &mut output, stats, throttle)?;
+            self.clean_segment(segment, next.is_none(), filter, &mut output, stats)?;
             if next.is_none() {
                 break;
             }
@@ -312,7 +306,7 @@ impl Cleaner<'_> {
                 output.drop_batch()?; // only a single segment can be left unchanged
             }
             let is_last = Arc::ptr_eq(segment, last);
-            self.clean_segment(segment, is_last, filter, &mut output, &mut CleanerStats::default(), is_current)?;
+            self.clean_segment(segment, is_last, filter, &mut output, &mut CleanerStats::default())?;
         }
         let replacements = output.finish(last)?;
         if replacements.is_empty() {
@@ -329,11 +323,10 @@ impl Cleaner<'_> {
         filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,
-        throttle: &CleanerThrottle<'_>,
     ) -> Result<(), CleanerAbort> {
         if filter.key_scan.first_dirty_offset <= segment.base() {
             output.should_drop_from_page_cache = false;
-            return self.filter_dirty_segment(segment, is_last, filter, output, stats, throttle);
+            return self.filter_dirty_segment(segment, is_last, filter, output, stats);
         }
         if let Some(superseded) = &filter.key_scan.superseded {
             filter.next_record_ordinal = superseded.record_ordinals_of_segment(segment.base()).start;
@@ -341,7 +334,7 @@ impl Cleaner<'_> {
         let (end, file) = (segment.written_end().file_pos, self.open_for_cleaning(segment)?);
         let is_cold = file.is_mostly_uncached();
         output.should_drop_from_page_cache &= is_cold;
-        self.for_each_segment_batch(segment, &*file, throttle, &mut |file_pos, batch| {
+        self.for_each_segment_batch(segment, &*file, output.throttle, &mut |file_pos, batch| {
             stats.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
             self.filter_batch(
@@ -369,7 +362,6 @@ impl Cleaner<'_> {
         filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,
-        throttle: &CleanerThrottle<'_>,
     ) -> Result<(), CleanerAbort> {
         let (reader, end) = segment.reader_to_end().map_err(|error| self.abort_from_read_error(segment, error))?;
         let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
@@ -388,7 +380,7 @@ impl Cleaner<'_> {
                 file_pos = next;
                 continue;
             }
-            if !self.should_continue(throttle, header.size()) || self.is_deleted(segment) {
+            if !self.should_continue(output.throttle, header.size()) || self.is_deleted(segment) {
                 return Err(CleanerAbort::Cancelled);
             }
             stats.bytes_read += header.size() as u64;
@@ -426,7 +418,7 @@ impl Cleaner<'_> {
         // transaction index, so a Kafka broker could not tell that they were aborted.
         if disposition == BatchCompactionDisposition::Undecided
             || (disposition == BatchCompactionDisposition::Committed
-                && filter.key_scan_end_offset() <= batch.base_offset())
+                && filter.key_scan.end_offset <= batch.base_offset())
         {
             return output.retain_batch(file_pos, batch);
         }
@@ -449,7 +441,7 @@ impl Cleaner<'_> {
             },
             // Set a delete horizon only on batches whose keys compaction has scanned. For later batches, it is not yet
             // known which tombstones are retained.
-            delete_horizon: (batch.last_offset() < filter.key_scan_end_offset()
+            delete_horizon: (batch.last_offset() < filter.key_scan.end_offset
                 && (filter.unfinished_job_offsets.is_none() || batch.is_control()))
             .then_some(filter.delete_horizon),
             is_obsolete_txn_marker: is_obsolete_marker,
@@ -461,14 +453,14 @@ impl Cleaner<'_> {
             let is_retained = match disposition {
                 _ if batch.is_control() => !(is_obsolete_marker && is_due),
                 BatchCompactionDisposition::Aborted => false,
-                _ if filter.key_scan_end_offset() <= record.offset() => true,
+                _ if filter.key_scan.end_offset <= record.offset() => true,
                 _ if filter.unfinished_job_offsets.is_some() => {
                     filter.is_any_retained(record.offset(), record.offset())
                 }
                 _ => filter.is_latest_for_key(record, number) && (record.value().is_some() || !is_due),
             };
             count += u64::from(!is_retained);
-            has_tombstone |= is_retained && record.value().is_none() && record.offset() < filter.key_scan_end_offset();
+            has_tombstone |= is_retained && record.value().is_none() && record.offset() < filter.key_scan.end_offset;
             is_retained
         });
         if let Some(horizon) =

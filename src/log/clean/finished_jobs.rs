@@ -155,11 +155,10 @@ impl Log {
         urgency: SpaceReclaimUrgency,
         now: Timestamp,
     ) -> Result<u64> {
-        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
         let offsets = self.log_start()..self.log_end();
         let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
         let is_allowed = self.is_job_queue() || unfinished.is_for_internal_log;
-        if !is_allowed || self.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+        if !is_allowed || self.config().get_cleanup_policy().compacts() || !self.is_writable() || !has_finished {
             return Ok(0);
         }
         // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.

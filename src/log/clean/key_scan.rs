@@ -8,7 +8,7 @@ use super::offset_map::{OffsetMap, OffsetMapFull};
 use super::spilled_keys::{SpilledKeys, SupersededRecords};
 use crate::log::producer::aborted_txns::BatchCompactionDisposition;
 use crate::record::{Batch, Decompressor, Record};
-use crate::segment::{CLEANED_SUFFIX, Segment, SegmentFile, with_suffix};
+use crate::segment::{CLEANED_SUFFIX, Segment, with_suffix};
 use crate::sync::Arc;
 use crate::sys::DiskFile;
 use crate::types::Offset;
@@ -127,7 +127,7 @@ impl Cleaner<'_> {
         let Some(first) = view.segments().first() else { return Ok(None) };
         // Give the temporary key file the `.cleaned` suffix, so that recovery deletes it if a crash leaves it behind.
         // The name is free, because compaction has not written any segment yet.
-        let path = with_suffix(&self.log.context.segment_context(first.base()).path(SegmentFile::Log), CLEANED_SUFFIX);
+        let path = with_suffix(&self.log.context.segment_path(first.base()), CLEANED_SUFFIX);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
         let (mut end, mut bytes, mut decompressor) = (dirty_end, 0, Decompressor::default());
         let mut written = Ok(());

@@ -6,7 +6,7 @@ use std::io;
 use super::cleaner::{Cleaner, CleanerAbort, CleanerThrottle};
 use crate::log::log::Log;
 use crate::record::Batch;
-use crate::segment::{ReplacementSegment, Segment, SegmentFile};
+use crate::segment::{ReplacementSegment, Segment};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
@@ -14,7 +14,7 @@ use crate::types::{FilePos, Offset};
 /// become too large.
 pub(super) struct CleanerOutput<'a> {
     cleaner: &'a Cleaner<'a>,
-    throttle: &'a CleanerThrottle<'a>,
+    pub(super) throttle: &'a CleanerThrottle<'a>,
     /// The first of the old segments that are being compacted.
     first_input_segment: &'a Arc<Segment>,
     /// Length in bytes of the prefix of the first input segment that compaction has left unchanged so far. That prefix
@@ -136,6 +136,6 @@ impl Drop for CleanerOutput<'_> {
 }
 
 fn write_error(log: &Log, base: Offset, error: io::Error) -> CleanerAbort {
-    let path = log.context.segment_context(base).path(SegmentFile::Log);
+    let path = log.context.segment_path(base);
     CleanerAbort::Failed(log.context.io_error("write the compacted copy", &path, error))
 }

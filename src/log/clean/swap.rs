@@ -23,9 +23,8 @@ use crate::log::log::Log;
 use crate::log::recovery::swap_files::{
     is_segment_swap_temp_file, roll_back_segment_replacement, segment_files_in_ranges,
 };
-use crate::segment::{
-    CLEANED_SUFFIX, ReplacementSegment, SWAP_SUFFIX, Segment, SegmentFile, segment_path, with_suffix,
-};
+use crate::log::view::total_bytes;
+use crate::segment::{CLEANED_SUFFIX, ReplacementSegment, SWAP_SUFFIX, Segment, with_suffix};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint, remove_file_paced};
 use crate::types::{Offset, Timestamp};
@@ -72,9 +71,7 @@ impl Cleaner<'_> {
                 return Err(segment_replacement_error(self.log, error).into());
             }
         };
-        let bytes =
-            |segments: &[Arc<Segment>]| segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum();
-        let (before, after) = (bytes(&group.segments), bytes(&segments));
+        let (before, after) = (total_bytes(&group.segments), total_bytes(&segments));
         self.publish_replacement(group, segments, before, after);
         self.log.retire_segments(&group.segments, now);
         complete_segment_swaps(self.log)?;
@@ -83,7 +80,7 @@ impl Cleaner<'_> {
 
     fn contains_segments(&self, group: &[Arc<Segment>]) -> bool {
         let view = self.log.view.load();
-        group.iter().all(|segment| view.segments().iter().any(|known| Arc::ptr_eq(known, segment)))
+        group.iter().all(|segment| view.contains(segment))
     }
 
     /// Commits a segment replacement by renaming its new files from `.cleaned` to `.swap`. Renaming the file with the
@@ -99,7 +96,7 @@ impl Cleaner<'_> {
             if bases.first() == Some(base) && bases.len() > 1 {
                 sync()?;
             }
-            let path = segment_path(&self.log.context.dir, *base, SegmentFile::Log);
+            let path = self.log.context.segment_path(*base);
             self.log.context.disk_space_reserve.retry_io_releasing_space(|| {
                 disk.rename(&with_suffix(&path, CLEANED_SUFFIX), &with_suffix(&path, SWAP_SUFFIX))
             })?;
@@ -119,7 +116,7 @@ impl Cleaner<'_> {
         let mut writer = self.log.writer.lock();
         self.log.save_for_cuts(&mut writer);
         let view = self.log.view.load_full();
-        let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed);
+        let sealed = view.rolled();
         let is_replaced = |segment: &&Arc<Segment>| group.segments.iter().any(|old| Arc::ptr_eq(old, segment));
         let index = sealed.iter().take_while(|segment| !is_replaced(segment)).count();
         let (front, rest) = sealed.split_at(index);

@@ -45,8 +45,7 @@ impl Log {
         let first = Arc::clone(self.view.load().segments().first()?);
         let (mut start, trimmed_below) = (self.log_start(), self.cleaner_state.trimmed_below().max(first.base()));
         let excess = if applies_size_limit { self.excess_bytes() } else { 0 };
-        let is_writable = self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty();
-        if excess == 0 && start <= trimmed_below || !is_writable || self.config().get_retention_share_hold() {
+        if excess == 0 && start <= trimmed_below || !self.is_writable() || self.config().get_retention_share_hold() {
             return None;
         }
         let (end, reader) = (first.visible_end(), first.reader().ok()?);

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::read::Fetched;
 use super::slice::{SegmentSlice, SliceSource};
-use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::FilePos;
@@ -21,7 +20,7 @@ impl FileRegion {
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "other systems send from the memory map"))]
     pub(crate) fn open(&self) -> Option<(Arc<dyn DiskFile>, Range<FilePos>)> {
         let SliceSource::Mapped(segment) = &self.0.segment else { return None };
-        let file = segment.context().disk.open(&segment.context().path(SegmentFile::Log), OpenMode::Read).ok()?;
+        let file = segment.context().disk.open(&segment.context().log_path(), OpenMode::Read).ok()?;
         segment.is_map_of(&*file).then(|| (file, self.0.range.clone()))
     }
 }

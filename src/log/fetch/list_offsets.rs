@@ -67,8 +67,7 @@ impl Log {
         let (end_base, end) = view.high_watermark_segment_and_end();
         let log_start = self.log_start();
         for segment in view.segments_from(log_start).iter().take_while(|segment| segment.base() <= end_base) {
-            let largest =
-                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
+            let largest = self.largest_timestamp_of(segment)?;
             if largest.is_none_or(|(largest, _)| largest < timestamp) {
                 continue;
             }
@@ -91,8 +90,7 @@ impl Log {
         let mut newest: Option<TimestampOffset> = None;
         for segment in view.segments_from(log_start) {
             let end = segment.written_end();
-            let largest =
-                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
+            let largest = self.largest_timestamp_of(segment)?;
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
             let Some((largest, _)) = largest.filter(|(largest, _)| known < *largest) else { continue };
             // The record with the segment's largest timestamp may be below the log start offset or beyond `end`. In
@@ -113,8 +111,7 @@ impl Log {
     pub(crate) fn timestamp_upper_bound(&self) -> Result<Timestamp> {
         let mut bound = Timestamp::MIN;
         for segment in self.view.load().segments_from(self.log_start()) {
-            let largest =
-                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
+            let largest = self.largest_timestamp_of(segment)?;
             bound = largest.map_or(bound, |(largest, _)| largest.max(bound));
         }
         Ok(bound)
@@ -175,7 +172,7 @@ impl Log {
         visit: &dyn Fn(TimestampOffset) -> ControlFlow<TimestampOffset>,
     ) -> Result<Option<TimestampOffset>> {
         let failed =
-            |offset, failure: ReadFailure| self.lookup_error(segment, SegmentReadError::from_failure(failure, offset));
+            |offset, failure: ReadFailure| self.read_error(segment, 0, SegmentReadError::from_failure(failure, offset));
         let corrupt = |offset, file_pos, malformed| failed(offset, LocatedCorruption { file_pos, malformed }.into());
         let reader = segment.reader().map_err(|error| failed(segment.base(), error.into()))?;
         let mut decompressor = Decompressor::default();
@@ -214,8 +211,7 @@ impl Log {
         Ok(None)
     }
 
-    #[cold]
-    fn lookup_error(&self, segment: &Segment, failure: SegmentReadError) -> Error {
-        self.read_error(segment, 0, failure)
+    fn largest_timestamp_of(&self, segment: &Arc<Segment>) -> Result<Option<(Timestamp, Offset)>> {
+        segment.largest_timestamp().map_err(|error| self.read_error(segment, 0, SegmentReadError::Io(error)))
     }
 }

@@ -59,15 +59,12 @@ pub(crate) struct FetchBudget {
     pub(crate) may_cross_segments: bool,
 }
 
-#[cfg(test)]
 impl FetchBudget {
     /// Creates a budget of `bytes_max` bytes that spans segments and allows at least one batch.
     pub(crate) fn new(bytes_max: usize) -> Self {
         FetchBudget { bytes_max, at_least_one_batch: true, may_cross_segments: true }
     }
-}
 
-impl FetchBudget {
     /// A fetch that is limited to this many bytes returns at most one batch, because no batch is smaller.
     pub(crate) const SINGLE_BATCH_BYTES_MAX: usize = HEADER_LEN;
 }
@@ -489,8 +486,7 @@ impl Log {
 
     /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
     pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
-        let budget =
-            FetchBudget { bytes_max: SCAN_FETCH_BYTES.get(), at_least_one_batch: true, may_cross_segments: true };
+        let budget = FetchBudget::new(SCAN_FETCH_BYTES.get());
         let mut offset = offsets.start;
         while offset < offsets.end {
             let fetched = self.fetch(offset, budget)?;
@@ -533,7 +529,7 @@ impl Log {
     /// Fetches committed records without stopping at the last stable offset, so it also returns those that follow a
     /// still open transaction. Intended for replaying an internal topic once to rebuild its state.
     pub(crate) fn fetch_committed_ignoring_lso(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
-        let budget = FetchBudget { bytes_max, at_least_one_batch: true, may_cross_segments: true };
+        let budget = FetchBudget::new(bytes_max);
         self.fetch_with_retry(|view| {
             self.apply_read_committed(self.fetch_from_segment_list(view, offset, budget)?, view)
         })

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use crate::segment::{SegmentContext, SegmentFile, SegmentReader};
+use crate::segment::{SegmentContext, SegmentReader};
 use crate::sync::Arc;
 use crate::types::FilePos;
 
@@ -50,8 +50,8 @@ impl SliceSource {
     #[cold]
     pub(in crate::log) fn path(&self) -> PathBuf {
         match self {
-            SliceSource::Mapped(segment) => segment.context().path(SegmentFile::Log),
-            SliceSource::CopiedRange(copied) => copied.context.path(SegmentFile::Log),
+            SliceSource::Mapped(segment) => segment.context().log_path(),
+            SliceSource::CopiedRange(copied) => copied.context.log_path(),
             SliceSource::InMemory(_) => PathBuf::new(),
         }
     }

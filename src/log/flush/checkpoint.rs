@@ -110,16 +110,6 @@ impl Checkpoint {
         self.recovery_point_position().filter(|_| self.active_segment_base_offset == base)
     }
 
-    /// Returns the index in `bases` of the first segment that may have changed since this checkpoint was written. That
-    /// is the segment that was active at the time.
-    ///
-    /// The recovery point can be in a later segment. The returned segment then has no new batches, but it may still end
-    /// in preallocated zeros.
-    pub(crate) fn first_unsealed_segment_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
-        let active_segment_base_offset = self.active_segment_base_offset.min(self.recovery_point);
-        bases.take_while(|base| *base <= active_segment_base_offset).count().saturating_sub(1)
-    }
-
     /// Writes the checkpoint file and then its redundant copy. The checkpoint is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? }

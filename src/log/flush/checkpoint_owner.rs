@@ -10,9 +10,9 @@ use std::path::Path;
 use super::checkpoint::Checkpoint;
 use crate::entries::{PARTITION_METADATA_FILE, topic_file_name};
 use crate::segment::{
-    ExpectedOffsets, SegmentEnd, SegmentFile, end_offset, find_valid_batch, segment_bases, segment_path,
+    ExpectedOffsets, SegmentEnd, end_offset, find_valid_batch, open_segment_file, scannable_len, segment_bases,
 };
-use crate::sys::{Disk, OpenMode, if_exists, read_head};
+use crate::sys::{Disk, if_exists, read_head};
 use crate::types::{FilePos, Offset};
 
 /// Length of a topic id in Kafka's base64 form.
@@ -100,7 +100,7 @@ pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn D
 
 fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let base = checkpoint.active_segment_base_offset;
-    let Some(file) = if_exists(disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read))? else {
+    let Some(file) = if_exists(open_segment_file(disk, dir, base))? else {
         // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
         // which contradicts the checkpoint.
         let bases = segment_bases(&disk.names(dir)?).into_iter();
@@ -110,7 +110,7 @@ fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Pa
     let Some(position) = checkpoint.recovery_point_position().filter(|position| position.file_pos > 0) else {
         return Ok(false);
     };
-    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let len = scannable_len(&*file)?;
     let mut next_base_offset = [0; 8];
     let is_confirmed = if len == position.file_pos {
         end_offset(disk, dir, base)? == Some(position.offset)

@@ -58,69 +58,6 @@ impl GroupCommit {
         self.durable_offset.fetch_max(log_start, Ordering::Release);
     }
 
-    /// Blocks until every record below `target` is durable and, with durability `fsync`, visible.
-    ///
-    /// # Errors
-    ///
-    /// `Storage` if this sync or an earlier one failed. A failed sync is never retried, because the kernel may have
-    /// dropped the dirty pages, and a second fsync would report success for lost data. `Io` if file descriptors ran
-    /// out; the records are then still in the log, and can become durable later.
-    pub(in crate::log) fn sync_to(&self, log: &Log, target: Offset) -> Result<()> {
-        let target = target.min(log.view.load().log_end()); // only appended records can be synced
-        while self.durable_offset() < target {
-            self.join_and_wait_for_sync(log, Some(target), || {}, || false)?;
-        }
-        Ok(())
-    }
-
-    /// Waits for an fsync that starts after this call. All threads that arrive before it starts share that fsync. One
-    /// of them performs it, unless it is handed off to the sync thread. Afterwards, the caller checks the log's durable
-    /// offset to see which records are durable.
-    ///
-    /// If `target` is given and the fsync that is already running covers that offset, this waits only for the running
-    /// fsync.
-    ///
-    /// The two callbacks are used only if this thread performs the fsync. It calls `write` just before the fsync, so
-    /// that the fsync also covers what `write` appends. After the fsync, if other threads are already waiting for the
-    /// next one, it calls `try_hand_off_next_sync`. That callback returns whether a different thread will perform the
-    /// next fsync.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`sync_to`](Log::sync_to).
-    pub(in crate::log) fn join_and_wait_for_sync(
-        &self,
-        log: &Log,
-        target: Option<Offset>,
-        write: impl FnOnce(),
-        try_hand_off_next_sync: impl FnOnce() -> bool,
-    ) -> Result<()> {
-        log.check_not_failed()?;
-        let leader = match self.groups.join(target) {
-            SyncTurn::Lead(group) => SyncLeader { log, group },
-            SyncTurn::Done(outcome) => return outcome,
-        };
-        write();
-        let outcome = leader.sync();
-        leader.finish(&outcome, try_hand_off_next_sync);
-        outcome
-    }
-
-    /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
-    /// run, or if the log has failed.
-    pub(in crate::log) fn try_become_sync_leader<'a>(&'a self, log: &'a Log) -> Option<SyncLeader<'a>> {
-        if log.fatal_error.get().is_some() {
-            return None;
-        }
-        self.groups.try_lead().map(|group| SyncLeader { log, group })
-    }
-
-    /// Makes the caller the sync leader of the group of threads that is waiting for the next fsync. Used when the
-    /// previous leader has handed that fsync over to the caller.
-    pub(in crate::log) fn take_over_as_sync_leader<'a>(&'a self, log: &'a Log) -> Option<SyncLeader<'a>> {
-        self.groups.take_over().map(|group| SyncLeader { log, group })
-    }
-
     /// Returns whether any thread is waiting for the next fsync to start.
     #[cfg(test)]
     pub(in crate::log) fn has_threads_waiting_for_sync(&self) -> bool {
@@ -209,6 +146,70 @@ impl GroupCommit {
         // records immediately, and they must be visible by then.
         segment.advance_visible_end(end);
         self.durable_offset.fetch_max(end.offset, Ordering::Release);
+    }
+}
+
+impl Log {
+    /// Blocks until every record below `target` is durable and, with durability `fsync`, visible.
+    ///
+    /// # Errors
+    ///
+    /// `Storage` if this sync or an earlier one failed. A failed sync is never retried, because the kernel may have
+    /// dropped the dirty pages, and a second fsync would report success for lost data. `Io` if file descriptors ran
+    /// out; the records are then still in the log, and can become durable later.
+    pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
+        let target = target.min(self.view.load().log_end()); // only appended records can be synced
+        while self.durable_offset() < target {
+            self.join_group_commit(Some(target), || {}, || false)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for an fsync that starts after this call. All threads that arrive before it starts share that fsync. One
+    /// of them performs it, unless it is handed off to the sync thread. Afterwards, the caller checks the log's durable
+    /// offset to see which records are durable.
+    ///
+    /// If `target` is given and the fsync that is already running covers that offset, this waits only for the running
+    /// fsync.
+    ///
+    /// The two callbacks are used only if this thread performs the fsync. It calls `write` just before the fsync, so
+    /// that the fsync also covers what `write` appends. After the fsync, if other threads are already waiting for the
+    /// next one, it calls `try_hand_off_next_sync`. That callback returns whether a different thread will perform the
+    /// next fsync.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`sync_to`](Log::sync_to).
+    pub(crate) fn join_group_commit(
+        &self,
+        target: Option<Offset>,
+        write: impl FnOnce(),
+        try_hand_off_next_sync: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        self.check_not_failed()?;
+        let leader = match self.group_commit.groups.join(target) {
+            SyncTurn::Lead(group) => SyncLeader { log: self, group },
+            SyncTurn::Done(outcome) => return outcome,
+        };
+        write();
+        let outcome = leader.sync();
+        leader.finish(&outcome, try_hand_off_next_sync);
+        outcome
+    }
+
+    /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
+    /// run, or if the log has failed.
+    pub(crate) fn try_become_sync_leader(&self) -> Option<SyncLeader<'_>> {
+        if self.fatal_error.get().is_some() {
+            return None;
+        }
+        self.group_commit.groups.try_lead().map(|group| SyncLeader { log: self, group })
+    }
+
+    /// Makes the caller the sync leader of the group of threads that is waiting for the next fsync, if there is one. Call
+    /// this only after the previous leader has handed that fsync off, because it does not check for a running fsync.
+    pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
+        self.group_commit.groups.take_over().map(|group| SyncLeader { log: self, group })
     }
 }
 

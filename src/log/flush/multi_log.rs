@@ -2,14 +2,15 @@
 
 use super::group_commit::SyncLeader;
 use crate::error::Result;
+use crate::log::log::Log;
 use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::sys::SyncPoint;
 
-impl SyncLeader<'_> {
+impl Log {
     /// Does [`SyncLeader::sync`] for each of `leaders`, with the fsyncs running concurrently. Returns one result per leader,
     /// in the same order.
-    pub(in crate::log) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
+    pub(crate) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
         for leader in leaders {
             leader.mark_sync_started();
         }

@@ -49,6 +49,47 @@ impl Log {
     fn is_worth_a_checkpoint(&self, bytes: FilePos) -> bool {
         self.context.open_files.pacer.scaled(CHECKPOINT_INTERVAL_BYTES) <= u64::from(bytes)
     }
+
+    /// Syncs the rolled segments, writes their index files, and moves the recovery point to the base offset of the
+    /// active segment.
+    ///
+    /// # Errors
+    ///
+    /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
+    /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
+    pub(crate) fn seal_rolled_segments(&self) -> Result<()> {
+        let is_behind = self.view.load().segments().iter().rev().nth(2).is_some_and(|older| !older.is_sealed());
+        let _hurry = is_behind.then(|| self.context.open_files.pacer.hurry());
+        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Rolled)
+    }
+
+    /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
+    pub(crate) fn has_unsealed_rolled_segments(&self) -> bool {
+        self.fatal_error.get().is_none() && !self.checkpointer.are_rolled_segments_sealed(&self.view.load())
+    }
+
+    /// Bounds the recovery scan after a crash. If enough has been appended since the last checkpoint, syncs the log and
+    /// writes a new checkpoint, regardless of the topic's durability. Called periodically.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`seal_rolled_segments`](Log::seal_rolled_segments).
+    pub(crate) fn checkpoint_if_due(&self) -> Result<()> {
+        if self.is_verifying_tail() {
+            return Ok(()); // do not wait for that; the background verification calls this again when it is done
+        }
+        let active = self.view.load().active().clone();
+        let bytes_since_checkpoint = {
+            let sealed = self.checkpointer.lock_for_sealing();
+            let from =
+                sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
+            active.written_end().file_pos.saturating_sub(from)
+        };
+        if !self.is_worth_a_checkpoint(bytes_since_checkpoint) || self.fatal_error.get().is_some() || self.is_closed() {
+            return Ok(());
+        }
+        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
+    }
 }
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
@@ -96,24 +137,6 @@ impl Checkpointer {
         self.recovery_point.store(recovery_point, Ordering::Release);
     }
 
-    /// Syncs the rolled segments, writes their index files, and moves the recovery point to the base offset of the
-    /// active segment.
-    ///
-    /// # Errors
-    ///
-    /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
-    /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
-    pub(in crate::log) fn seal_rolled_segments(&self, log: &Log) -> Result<()> {
-        let is_behind = log.view.load().segments().iter().rev().nth(2).is_some_and(|older| !older.is_sealed());
-        let _hurry = is_behind.then(|| log.context.open_files.pacer.hurry());
-        self.seal_and_checkpoint(log, SegmentSealScope::Rolled)
-    }
-
-    /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
-    pub(in crate::log) fn has_unsealed_rolled_segments(&self, log: &Log) -> bool {
-        log.fatal_error.get().is_none() && !self.are_rolled_segments_sealed(&log.view.load())
-    }
-
     /// Returns whether all segments before the active one are sealed.
     ///
     /// It is not enough to check that the recovery point has reached the active segment. After a clean close, the
@@ -122,29 +145,6 @@ impl Checkpointer {
     pub(super) fn are_rolled_segments_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
-    }
-
-    /// Bounds the recovery scan after a crash. If enough has been appended since the last checkpoint, syncs the log and
-    /// writes a new checkpoint, regardless of the topic's durability. Called periodically.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`seal_rolled_segments`](Log::seal_rolled_segments).
-    pub(in crate::log) fn checkpoint_if_due(&self, log: &Log) -> Result<()> {
-        if log.is_verifying_tail() {
-            return Ok(()); // do not wait for that; the background verification calls this again when it is done
-        }
-        let active = log.view.load().active().clone();
-        let bytes_since_checkpoint = {
-            let sealed = self.lock_for_sealing();
-            let from =
-                sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
-            active.written_end().file_pos.saturating_sub(from)
-        };
-        if !log.is_worth_a_checkpoint(bytes_since_checkpoint) || log.fatal_error.get().is_some() || log.is_closed() {
-            return Ok(());
-        }
-        self.seal_and_checkpoint(log, SegmentSealScope::Synced)
     }
 
     /// Seals the segments in `scope`, and writes the checkpoint.
@@ -166,7 +166,7 @@ impl Checkpointer {
         log.check_not_failed()?;
         let moves_start = log.log_start() < log_start;
         let view = log.view.load_full();
-        let (active, segments) = (view.active(), view.segments());
+        let active = view.active();
         if scope == SegmentSealScope::Rolled && !moves_start && self.are_rolled_segments_sealed(&view) {
             return Ok(()); // another thread or a close has already sealed them
         }
@@ -178,8 +178,8 @@ impl Checkpointer {
         if scope == SegmentSealScope::All {
             log.writer.lock().release_file(); // a later append would reopen the segment
         }
-        let seal_count = if scope == SegmentSealScope::All { segments.len() } else { segments.len().saturating_sub(1) };
-        for segment in segments.iter().take(seal_count).filter(|segment| !segment.is_sealed()) {
+        let segments = if scope == SegmentSealScope::All { view.segments() } else { view.rolled() };
+        for segment in segments.iter().filter(|segment| !segment.is_sealed()) {
             trim_preallocated_tail(log, segment)?;
             segment.seal().map_err(|error| log.on_sync_error(segment, error))?;
             if scope != SegmentSealScope::All {

@@ -180,7 +180,7 @@ impl JournalContent {
         let unneeded: Vec<_> = self.files.iter().filter(is_unneeded).map(|file| file.number).collect();
         if !unneeded.is_empty() && directory.remove_from_inventory(&|number| unneeded.contains(&number)).is_ok() {
             for number in unneeded {
-                let _ = directory.disk().remove_file(&directory.file_path(number));
+                let _ = directory.disk.remove_file(&directory.file_path(number));
             }
         }
     }

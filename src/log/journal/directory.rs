@@ -94,10 +94,6 @@ impl JournalDirectory {
         &self.path
     }
 
-    pub(super) fn disk(&self) -> &dyn Disk {
-        &*self.disk
-    }
-
     pub(super) fn file_path(&self, number: u32) -> PathBuf {
         self.path.join(number.to_string())
     }

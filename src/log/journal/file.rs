@@ -38,11 +38,11 @@ impl JournalFile {
 
     fn read_blocks(&mut self, directory: &JournalDirectory) -> io::Result<()> {
         let path = directory.file_path(self.number);
-        let len = directory.disk().entry(&path)?.len.min(FILE_BYTES_MAX) as usize;
+        let len = directory.disk.entry(&path)?.len.min(FILE_BYTES_MAX) as usize;
         if len == 0 {
             return Ok(()); // a FIFO has the length 0, and opening it would block
         }
-        let file = directory.disk().open(&path, OpenMode::Read)?;
+        let file = directory.disk.open(&path, OpenMode::Read)?;
         self.bytes = vec![0; len];
         if let Ok(len) = file.read_at(&mut self.bytes, 0) {
             self.bytes.truncate(len);

@@ -8,7 +8,9 @@ use super::format::{Entry, end_of_valid_batches};
 use crate::collections::SharedSort;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::recovery::device_cache::open_with_cache_matching_device;
-use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, scan_valid_prefix, segment_bases, segment_path};
+use crate::segment::{
+    ExpectedOffsets, SegmentEnd, SegmentFile, scan_valid_prefix, scannable_len, segment_bases, segment_path,
+};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::{FilePos, Offset};
@@ -175,7 +177,7 @@ impl SegmentReplay<'_> {
 
     /// Writes the batches that continue the valid batches of `file`, without syncing them.
     fn restore(&self, file: &dyn DiskFile) -> io::Result<ReplayOutcome> {
-        let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+        let len = scannable_len(file)?;
         let mut valid_end = self.checkpointed_end.filter(|end| end.file_pos <= len).unwrap_or(self.beginning());
         let (mut outcome, mut existing) = (ReplayOutcome::default(), Vec::new());
         valid_end = self.scan(file, valid_end, len)?;
@@ -211,7 +213,7 @@ impl SegmentReplay<'_> {
         let gaps_below = self.entries.first().map_or(0, |entry| entry.location.start.offset);
         let offsets = ExpectedOffsets::new(self.base, gaps_below).starting_at(from.offset);
         let found = scan_valid_prefix(file, from.file_pos..len.max(from.file_pos), offsets, &mut |_, _| {})?;
-        Ok(SegmentEnd { offset: found.next_offset, file_pos: found.valid_end })
+        Ok(found.end())
     }
 }
 

@@ -295,7 +295,7 @@ impl<O: LogOwner> JournalWriter<O> {
             let together = chunk.iter().filter(|_| !is_one_by_one);
             let segments: Vec<_> = together.map(|(_, covered)| Arc::clone(&covered.segment)).collect();
             let mut results =
-                Segment::sync_concurrently(self.directory.disk(), &segments, SyncPoint::JournaledSegment).into_iter();
+                Segment::sync_concurrently(&*self.directory.disk, &segments, SyncPoint::JournaledSegment).into_iter();
             for (_, covered) in chunk {
                 let result =
                     results.next().flatten().unwrap_or_else(|| covered.segment.sync(SyncPoint::JournaledSegment));

@@ -204,7 +204,7 @@ impl TransactionScan {
         gaps_below: Offset,
         damaged: &[DamagedRange],
     ) -> std::result::Result<(), (Arc<Segment>, io::Error)> {
-        let first_base = view.segments().first().map_or(0, |segment| segment.base());
+        let first_base = view.first_base();
         let (last_base, last_end) = view.high_watermark_segment_and_end();
         let is_overtaken = self.scanned_end_offset < gaps_below
             && self.offset_gaps_allowed_below < Offset::MAX

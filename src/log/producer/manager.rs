@@ -205,7 +205,7 @@ impl ProducerStateManager {
     #[cold]
     fn load_producers(&mut self, log: &Log, now: Timestamp) -> Result<()> {
         let view = log.view.load_full();
-        let first_base = view.segments().first().map_or(0, |first| first.base());
+        let first_base = view.first_base();
         let mut found = None;
         while let Some(offset) = self.snapshot_offsets.last().copied().filter(|_| found.is_none()) {
             if offset < first_base {
@@ -346,7 +346,7 @@ pub(in crate::log) fn list_snapshots(names: &[String]) -> Vec<Offset> {
 impl Log {
     /// Returns whether an open that trusts a clean close would overlook producers, and with them their open transactions.
     pub(crate) fn lacks_producer_snapshot(&self) -> bool {
-        let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
+        let first_base = self.view.load().first_base();
         first_base < self.log_end() && self.writer.lock().producers().lacks_snapshot(first_base)
     }
 }
@@ -391,7 +391,7 @@ impl LogContext {
             Err(error) => {
                 let reason = error.to_string();
                 let path = self.dir.join(snapshot_name(offset));
-                let error = Error::io("read the producer snapshot", &path, error).in_partition(&self.partition);
+                let error = self.io_error("read the producer snapshot", &path, error);
                 if error.is_retriable() { Err(error) } else { Ok(Err(reason)) }
             }
         }
@@ -541,7 +541,7 @@ pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
 /// lock from `Checkpointer::lock_for_sealing`. A failure is only logged.
 pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     let view = log.view.load_full();
-    let first_base = view.segments().first().map_or(0, |first| first.base());
+    let first_base = view.first_base();
     let snapshot = {
         let mut writer = log.writer.lock();
         match scope {

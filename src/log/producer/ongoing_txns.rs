@@ -1,7 +1,7 @@
 //! The open transactions of a log, which determine its last stable offset.
 //!
 //! A transaction blocks `read_committed` readers from its first batch until its commit or abort marker is below the
-//! high watermark, or until its commit is [published](OpenTransactions::publish_commit). A published marker that is not
+//! high watermark, or until its commit is [published](Log::publish_commit). A published marker that is not
 //! visible yet has a sync pending. Waking readers when the high watermark advances is thus enough.
 
 use std::ops::Range;
@@ -96,22 +96,6 @@ impl OpenTransactions {
         list.first().map_or(high_watermark, |oldest| oldest.first_offset.min(high_watermark))
     }
 
-    /// Shows a transaction to `read_committed` readers before its commit marker, at offset `marker`, is durable. The commit
-    /// itself must be durable, so that recovery rewrites a lost marker.
-    ///
-    /// The marker becomes visible too, unless other batches next to it are waiting for a sync.
-    pub(in crate::log) fn publish_commit(&self, log: &Log, marker: Offset) {
-        if let Some(open) = self.list.lock().iter_mut().find(|open| open.end_marker_offset == Some(marker)) {
-            open.is_commit_published = true;
-        }
-        log.require_sync_before_close();
-        let view = log.view.load();
-        let end = view.active().written_end();
-        if end.offset == marker + 1 && view.high_watermark_segment_and_end().1.offset == marker {
-            view.active().advance_visible_end(end);
-        }
-    }
-
     /// Returns the producer id and the offsets of each published commit whose marker may not be visible.
     pub(in crate::log) fn published_commits(&self) -> Vec<(i64, Range<Offset>)> {
         if !self.has_any() {
@@ -176,10 +160,30 @@ impl OpenTransactions {
         let list = self.list.lock();
         list.iter().find(|open| open.producer_id == producer_id && open.end_marker_offset.is_none())?.end_offset
     }
+}
+
+impl Log {
+    /// Shows a transaction to `read_committed` readers before its commit marker, at offset `marker`, is durable. The commit
+    /// itself must be durable, so that recovery rewrites a lost marker.
+    ///
+    /// The marker becomes visible too, unless other batches next to it are waiting for a sync.
+    pub(crate) fn publish_commit(&self, marker: Offset) {
+        if let Some(open) =
+            self.open_transactions.list.lock().iter_mut().find(|open| open.end_marker_offset == Some(marker))
+        {
+            open.is_commit_published = true;
+        }
+        self.require_sync_before_close();
+        let view = self.view.load();
+        let end = view.active().written_end();
+        if end.offset == marker + 1 && view.high_watermark_segment_and_end().1.offset == marker {
+            view.active().advance_visible_end(end);
+        }
+    }
 
     /// Returns the producers whose transactions hold back the last stable offset.
-    pub(in crate::log) fn producers_holding_back_lso(&self, log: &Log) -> Vec<i64> {
-        let (list, high_watermark) = (self.list.lock(), log.high_watermark());
+    pub(crate) fn producers_holding_back_lso(&self) -> Vec<i64> {
+        let (list, high_watermark) = (self.open_transactions.list.lock(), self.high_watermark());
         list.iter().filter(|open| open.holds_back_readers(high_watermark)).map(|open| open.producer_id).collect()
     }
 
@@ -189,13 +193,8 @@ impl OpenTransactions {
     ///
     /// Any missing offset in the range makes the result `false`. Compaction stops before an open transaction, so the
     /// gap means that a record was lost, and that record may have belonged to this transaction.
-    pub(in crate::log) fn is_open_transaction_intact(
-        &self,
-        log: &Log,
-        producer_id: i64,
-        offsets: Range<Offset>,
-    ) -> Result<bool> {
-        let from = offsets.start.max(log.log_start());
+    pub(crate) fn is_open_transaction_intact(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
+        let from = offsets.start.max(self.log_start());
         if offsets.end <= from {
             return Ok(true);
         }
@@ -203,7 +202,7 @@ impl OpenTransactions {
             .open_transaction_first_offset(producer_id)
             .is_some_and(|start| (offsets.start..=from).contains(&start));
         let (mut next, mut own_end) = (from, from);
-        log.for_each_batch(from..offsets.end, |batch| {
+        self.for_each_batch(from..offsets.end, |batch| {
             is_intact &= batch.base_offset() <= next;
             is_intact &= i64::from(batch.record_count()) == batch.next_offset() - batch.base_offset();
             next = batch.next_offset();
@@ -225,8 +224,8 @@ fn remove_completed(list: &mut Vec<OpenTransaction>, log: &Log) {
 /// Returns the transaction index entry for an abort marker, or `None` if the producer has no open transaction.
 fn aborted_index_entry(list: &[OpenTransaction], producer_id: i64, marker: Offset) -> Option<TxnIndexEntry> {
     let mut ongoing = list.iter().filter(|open| open.end_marker_offset.is_none());
-    let first = ongoing.clone().find(|open| open.producer_id == producer_id)?.first_offset;
-    let last_stable =
+    let first_offset = ongoing.clone().find(|open| open.producer_id == producer_id)?.first_offset;
+    let last_stable_offset =
         ongoing.find(|open| open.producer_id != producer_id).map_or(marker + 1, |other| other.first_offset);
-    Some(TxnIndexEntry { producer_id, first, last_stable })
+    Some(TxnIndexEntry { producer_id, first_offset, last_offset: marker, last_stable_offset })
 }

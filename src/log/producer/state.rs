@@ -6,8 +6,6 @@
 //!
 //! Follows Kafka's `ProducerStateManager`, `ProducerAppendInfo` and `ProducerStateEntry`.
 
-use std::collections::hash_map::Entry;
-
 use crate::collections::{FastState, HashMap, SharedSort};
 use crate::error::ErrorKind;
 use crate::record::{BatchHeader, BatchStamp};
@@ -233,9 +231,7 @@ impl ProducerStates {
 
     /// Inserts a producer's state from a snapshot, unless the producer is already known.
     pub(crate) fn restore(&mut self, producer_id: i64, state: ProducerState) {
-        if let Entry::Vacant(vacant) = self.by_id.entry(producer_id) {
-            vacant.insert(state);
-        }
+        self.by_id.entry(producer_id).or_insert(state);
     }
 
     /// Drops the producers that have been idle for at least `idle_ms` milliseconds at `now` and have no open transaction.

@@ -25,11 +25,22 @@ const ENTRY_LEN: u64 = 34;
 /// Byte position, within a transaction index entry, of the field that holds the offset of the abort marker.
 const MARKER_OFFSET_FIELD_POSITION: u64 = 18;
 
-/// One aborted transaction in a `.txnindex` file. The offset of its abort marker is passed separately.
-pub(in crate::log) struct TxnIndexEntry {
-    pub(in crate::log) producer_id: i64,
-    pub(in crate::log) first: Offset,
-    pub(in crate::log) last_stable: Offset,
+/// One aborted transaction in a `.txnindex` file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TxnIndexEntry {
+    pub(crate) producer_id: i64,
+    pub(crate) first_offset: Offset,
+    /// The offset of the transaction's abort marker.
+    pub(crate) last_offset: Offset,
+    pub(crate) last_stable_offset: Offset,
+}
+
+impl TxnIndexEntry {
+    /// Encodes the entry in version 0, the only one.
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        let fields = [self.producer_id, self.first_offset, self.last_offset, self.last_stable_offset];
+        [&[0, 0], fields.map(i64::to_be_bytes).as_flattened()].concat()
+    }
 }
 
 /// Appends `entry`, if any, to the transaction index of the segment with base offset `base`. `marker` is the offset of
@@ -51,9 +62,8 @@ pub(in crate::log) fn append_txn_index_entry(
             file => file?,
         };
         let len = truncate_entries(&*file, marker)?;
-        if let Some(TxnIndexEntry { producer_id, first, last_stable }) = entry {
-            let fields = [producer_id, first, marker, last_stable].map(i64::to_be_bytes);
-            file.write_at(&[&[0, 0], fields.as_flattened()].concat(), len)?;
+        if let Some(entry) = entry {
+            file.write_at(&entry.to_bytes(), len)?;
         }
         file.sync(SyncPoint::AbortedIndex)?;
         if len == 0 { disk.sync_dir(&context.dir, SyncPoint::AbortedIndex) } else { Ok(()) }

@@ -12,8 +12,7 @@ use super::report::Cut;
 use super::unverified_tail::UnverifiedRange;
 use crate::error::Result;
 use crate::segment::{
-    Damage, HeaderScan, Segment, SegmentContext, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
-    scan_headers,
+    Damage, HeaderScan, Segment, SegmentContext, SegmentEnd, has_valid_batch_after_damage, scan, scan_headers,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
@@ -46,8 +45,7 @@ impl LogRecovery<'_> {
         if !self.context.disk.is_on_mount_of_parent(&self.context.dir) {
             return Ok(None); // only the data directory's mount is known to be unchanged
         }
-        let (sealed, rest) =
-            segments.split_at(checkpoint.first_unsealed_segment_index(segments.iter().map(|(base, _)| *base)));
+        let (sealed, rest) = segments.split_at(self.classifier().first_segment_index_to_scan(segments));
         let mut segments = self.open_segments_without_scan(sealed, rest.first().map_or(0, |(base, _)| *base));
         let (mut unverified, mut header_scans, scanned_before) = (Vec::new(), Vec::new(), self.recovery.scanned_bytes);
         for (index, (base, len)) in rest.iter().enumerate() {
@@ -83,9 +81,8 @@ impl LogRecovery<'_> {
             // scans this part of the log again.
             let truncated =
                 file.map_or(Ok(()), |file| self.context.disk_space_reserve.truncate(&*file, u64::from(len)));
-            truncated.map_err(|error| {
-                self.context.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)
-            })?;
+            truncated
+                .map_err(|error| self.context.io_error("truncate the segment", &segment_context.log_path(), error))?;
             skim.write_indexes(&segment_context, len);
         }
         self.was_closed_cleanly = false;
@@ -98,7 +95,7 @@ impl LogRecovery<'_> {
         len: FilePos,
         next_base: Option<Offset>,
     ) -> Result<Option<HeaderScannedSegment>> {
-        let path = segment_context.path(SegmentFile::Log);
+        let path = segment_context.log_path();
         let io_error = |error| self.context.io_error("read the segment", &path, error);
         let from = self
             .recovery_point_position(segment_context.base)
@@ -114,7 +111,7 @@ impl LogRecovery<'_> {
             skim.index_batch(segment_context, file_pos, batch)
         })
         .map_err(io_error)?;
-        let end = SegmentEnd { offset: found.next_offset, file_pos: found.valid_end };
+        let end = found.end();
         let is_torn = found.damage == Some(Damage::Torn);
         let is_explained_by_kill = match (found.damage, next_base) {
             (None | Some(Damage::Zeros), Some(next)) => self.classifier().is_valid_next_segment_base(end.offset, next),

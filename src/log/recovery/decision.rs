@@ -134,9 +134,15 @@ impl DamageClassifier {
         self.0.map_or(0, |checkpoint| bases.skip(1).take_while(|next| *next <= checkpoint.log_start).count())
     }
 
-    /// Returns the index in `bases` of the first segment that recovery scans. Earlier segments were sealed and synced.
-    pub(crate) fn first_segment_index_to_scan(self, bases: impl Iterator<Item = Offset>) -> usize {
-        self.0.map_or(0, |checkpoint| checkpoint.first_unsealed_segment_index(bases))
+    /// Returns the index of the first segment that recovery scans: the one that was active when the checkpoint was
+    /// written. Earlier segments were sealed and synced.
+    ///
+    /// The recovery point can be in a later segment. The returned segment then has no new batches, but it may still end
+    /// in preallocated zeros.
+    pub(crate) fn first_segment_index_to_scan<Len>(self, segments: &[(Offset, Len)]) -> usize {
+        let Some(checkpoint) = self.0 else { return 0 };
+        let unsealed_from = checkpoint.active_segment_base_offset.min(checkpoint.recovery_point);
+        segments.iter().take_while(|(base, _)| *base <= unsealed_from).count().saturating_sub(1)
     }
 
     /// Returns where damage at offset `end` lies relative to the checkpoint's log start offset and recovery point. The
@@ -214,7 +220,7 @@ mod tests {
         let classify =
             |damage, end, next, is_scanned| classifier().classify(damage, end, next, is_scanned, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);
-        assert_eq!(classifier().first_segment_index_to_scan([10, 30, 50].into_iter()), 2);
+        assert_eq!(classifier().first_segment_index_to_scan(&[(10, 1), (30, 1), (50, 1)]), 2);
         assert_eq!(classify(zeros, 60, None, true), None);
         assert_eq!(classify(zeros, 49, None, true), Some(DamageKind::Torn), "the checkpoint guarantees more records");
         assert_eq!(

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::recover::LogRecovery;
-use crate::segment::{ScanResult, Segment, SegmentContext, SegmentEnd, SegmentFile, nonzero_data_end};
+use crate::segment::{ScanResult, Segment, SegmentContext, SegmentEnd, nonzero_data_end};
 use crate::sync::Arc;
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset};
@@ -17,7 +17,7 @@ impl LogRecovery<'_> {
     /// Returns the length of the segment at `base` without its preallocated tail, which is 0 if it has only zeros.
     /// Returns `len` if the file cannot be read.
     pub(in crate::log) fn segment_len_without_preallocated_tail(&self, base: Offset, len: FilePos) -> FilePos {
-        let file = self.context.disk.open(&self.context.segment_context(base).path(SegmentFile::Log), OpenMode::Read);
+        let file = self.context.disk.open(&self.context.segment_path(base), OpenMode::Read);
         let data_end = file.and_then(|file| nonzero_data_end(&*file, 0, len));
         data_end.map_or(len, |data_end| len_without_preallocated_tail(0, data_end, len))
     }

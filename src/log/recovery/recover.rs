@@ -65,9 +65,11 @@ use crate::log::leader_epochs::{EMPTY_FILE_MESSAGE as EMPTY_EPOCHS, LeaderEpochs
 use crate::log::log::{DamagedRange, Log, LogContext, RecoveredState};
 use crate::log::producer::manager::{ProducerStateManager, list_snapshots};
 use crate::log::producer::snapshot::snapshot_name;
-use crate::segment::{AppendOptions, Damage, Indexes, ReadFailure, Segment, SegmentContext, SegmentEnd, SegmentFile};
+use crate::segment::{
+    AppendOptions, Damage, Indexes, ReadFailure, Segment, SegmentContext, SegmentEnd, SegmentFile, open_segment_file,
+};
 use crate::sync::Arc;
-use crate::sys::{OpenMode, SyncPoint, describe_unparsable_file};
+use crate::sys::{SyncPoint, describe_unparsable_file};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
@@ -102,24 +104,24 @@ impl Log {
         imported: &mut dyn FnMut() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
         let io_error = |what, error| context.io_error(what, &context.dir, error);
-        let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
+        let list = || context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error));
+        let mut names = list()?;
         let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy_format(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the checkpoint", error))?;
         let leftovers = recover_interrupted_segment_swaps(&context, &names, checkpoint, last_shutdown, losses)?;
         if leftovers.count > 0 {
-            names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
+            names = list()?;
         }
         let was_closed = last_shutdown == LastShutdown::Close;
         let mut missing = MissingSegment::find_all(&*context.disk, &context.dir, &names, checkpoint, was_closed)
             .map_err(|error| io_error("look for missing segments", error))?;
         let accepted = apply_policy_to_missing_segments(&context, checkpoint, &mut missing, losses)?;
         if !accepted.is_empty() {
-            names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
+            names = list()?;
         }
         let (epochs, damaged_epochs) = LeaderEpochs::load(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the leader epochs", error))?;
-        context.offset_gaps_allowed_below =
-            checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
+        context.offset_gaps_allowed_below = DamageClassifier(checkpoint).offset_gaps_allowed_below();
         let mut found = list_segments(&context, &names)?;
         let mut strays = take_stray_files(&context, &names, &mut found, checkpoint, damage.is_some());
         let mut recovery = PartitionRecovery::new(&context.partition, found.len().max(1));
@@ -172,7 +174,7 @@ impl Log {
         let is_damaged = !start.damaged_ranges.is_empty();
         // A power cut can empty the segment that the checkpoint names. Without its file, the next open would report it as missing.
         let named = checkpoint.filter(|_| is_checkpoint_stale).map(|it| it.active_segment_base_offset);
-        let named = named.map(|base| context.segment_context(base).path(SegmentFile::Log));
+        let named = named.map(|base| context.segment_path(base));
         let named_stray = strays.extract_if(.., |stray| Some(&*stray) == named.as_ref()).last();
         if !is_damaged {
             if own.is_some() {
@@ -279,7 +281,7 @@ fn take_stray_files(
     is_checkpoint_damaged: bool,
 ) -> Vec<PathBuf> {
     let empty = take_empty_segments(found).into_iter();
-    let mut strays: Vec<_> = empty.map(|base| context.segment_context(base).path(SegmentFile::Log)).collect();
+    let mut strays: Vec<_> = empty.map(|base| context.segment_path(base)).collect();
     strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
     if checkpoint.is_none() || is_checkpoint_damaged {
         // Such a log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
@@ -408,12 +410,10 @@ impl LogRecovery<'_> {
         next_base: Offset,
     ) -> Vec<Arc<Segment>> {
         let next_bases = segments.iter().skip(1).map(|(base, _)| *base).chain([next_base]);
-        let ends = next_bases.zip(segments).map(|(offset, (_, len))| SegmentEnd { offset, file_pos: *len });
-        segments
-            .iter()
-            .zip(ends)
-            .map(|((base, _), end)| Arc::new(Segment::open(self.context.segment_context(*base), end)))
-            .collect()
+        let open = |(&(base, file_pos), offset)| {
+            Arc::new(Segment::open(self.context.segment_context(base), SegmentEnd { offset, file_pos }))
+        };
+        segments.iter().zip(next_bases).map(open).collect()
     }
 
     /// Scans everything from the recovery point on, and handles any damage. Returns the sealed segments and the active
@@ -422,7 +422,7 @@ impl LogRecovery<'_> {
         &mut self,
         all_segments: &[(Offset, FilePos)],
     ) -> Result<(Vec<Arc<Segment>>, Arc<Segment>)> {
-        let first = self.classifier().first_segment_index_to_scan(all_segments.iter().map(|(base, _)| *base));
+        let first = self.classifier().first_segment_index_to_scan(all_segments);
         let (unscanned, to_scan) = all_segments.split_at(first);
         let first_base = to_scan.first().map_or(0, |(base, _)| *base);
         let mut segments = self.open_segments_without_scan(unscanned, first_base);
@@ -431,7 +431,7 @@ impl LogRecovery<'_> {
             let scanned = self.scan_file(self.context.segment_context(*base), *len)?;
             let next_base = following.first().map(|(base, _)| *base);
             let found = self.classify_damage(&scanned, next_base)?;
-            let mut end = scanned.end();
+            let mut end = scanned.scan.end();
             let may_be_preallocated = found.is_none() && self.context.config.get_preallocate();
             if scanned.scan.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_preallocated {
                 // The whole file is zeros, and preallocation does not explain that. Report it, because the zeros may be
@@ -440,12 +440,10 @@ impl LogRecovery<'_> {
                     "all of its {} bytes are zeros, so any records that this segment file contained are lost",
                     scanned.file_len
                 );
-                self.recovery
-                    .damaged_files
-                    .push(DamagedFile::new(scanned.segment_context.path(SegmentFile::Log), what));
+                self.recovery.damaged_files.push(DamagedFile::new(scanned.segment_context.log_path(), what));
             }
             if found.is_none() && end.file_pos < scanned.file_len {
-                self.truncate_in_place(&scanned.segment_context.path(SegmentFile::Log), end)?;
+                self.truncate_in_place(&scanned.segment_context.log_path(), end)?;
             }
             if found.is_none() {
                 // After compaction, the next segment may start later than this one ends.
@@ -467,7 +465,7 @@ impl LogRecovery<'_> {
             }
         }
         self.was_closed_cleanly = false;
-        self.sync_dir(SyncPoint::RecoveredNames)?;
+        self.context.sync_dir(SyncPoint::RecoveredNames)?;
         let active = segments.pop().ok_or_else(|| Error::storage("no segment was found"))?; // `all_segments` is not empty
         Ok((segments, active))
     }
@@ -483,7 +481,7 @@ impl LogRecovery<'_> {
             removed.map_err(|error| self.context.io_error("remove a producer snapshot", &self.context.dir, error))?;
         }
         self.was_closed_cleanly = false;
-        self.sync_dir(SyncPoint::RecoveredNames)
+        self.context.sync_dir(SyncPoint::RecoveredNames)
     }
 
     /// Deletes the producer snapshots that are damaged or below the first segment, and returns the offsets of the
@@ -517,13 +515,13 @@ impl LogRecovery<'_> {
         let Some(((base, len), others)) = following.split_last() else { return Ok(Vec::new()) };
         let mut segments = self.open_segments_without_scan(others, *base);
         let last = self.scan_file(self.context.segment_context(*base), *len)?;
-        segments.push(Arc::new(Segment::open(last.segment_context.clone(), last.end())));
+        segments.push(Arc::new(Segment::open(last.segment_context.clone(), last.scan.end())));
         Ok(segments)
     }
 
     /// Classifies the damage at the end of a segment's valid batches, if there is any.
     fn classify_damage(&self, scanned: &ScannedSegment, next_base: Option<Offset>) -> Result<Option<DamageKind>> {
-        self.classifier().classify(scanned.scan.damage, scanned.end().offset, next_base, true, || {
+        self.classifier().classify(scanned.scan.damage, scanned.scan.end().offset, next_base, true, || {
             self.has_valid_batch_after_damage(scanned)
         })
     }
@@ -541,7 +539,7 @@ impl LogRecovery<'_> {
         scanned: &ScannedSegment,
         following: &[(Offset, FilePos)],
     ) -> Result<bool> {
-        let end = scanned.end();
+        let end = scanned.scan.end();
         let location = self.classifier().locate_damage(end.offset, following.is_empty());
         let next_base = following.first().map(|(base, _)| *base);
         let reason = match (scanned.scan.damage, next_base) {
@@ -552,13 +550,7 @@ impl LogRecovery<'_> {
         let keep = match decide_recovery_action(found, location, self.context.config.get_on_corruption()) {
             RecoveryAction::Reject | RecoveryAction::MoveStart => {
                 let to = next_base.unwrap_or(self.classifier().checkpointed_end_offset());
-                self.record_damage(
-                    end.offset,
-                    to,
-                    &scanned.segment_context.path(SegmentFile::Log),
-                    end.file_pos,
-                    &reason,
-                );
+                self.record_damage(end.offset, to, &scanned.segment_context.log_path(), end.file_pos, &reason);
                 return Ok(false);
             }
             RecoveryAction::TruncateAndQuarantine => QuarantineScope::Everything,
@@ -575,7 +567,7 @@ impl LogRecovery<'_> {
         if !is_crash {
             let what =
                 format!("{reason}; the log was truncated, so the records from offset {} on are lost", end.offset);
-            self.record_loss(&scanned.segment_context.path(SegmentFile::Log), &what)?;
+            self.record_loss(&scanned.segment_context.log_path(), &what)?;
         }
         let never_acknowledged = location == DamageLocation::AfterRecoveryPoint
             && found == DamageKind::Torn
@@ -593,10 +585,10 @@ impl LogRecovery<'_> {
 
     /// Returns whether an interrupted write can explain the first invalid batch of `scanned`.
     fn may_end_in_torn_write(&self, scanned: &ScannedSegment) -> Result<bool> {
-        let path = scanned.segment_context.path(SegmentFile::Log);
-        let file = self.context.disk.open(&path, OpenMode::Read);
-        file.and_then(|file| is_explained_by_power_cut(&*file, scanned.end()))
-            .map_err(|error| self.context.io_error("read the segment", &path, error))
+        let base = scanned.segment_context.base;
+        open_segment_file(&*self.context.disk, &self.context.dir, base)
+            .and_then(|file| is_explained_by_power_cut(&*file, scanned.scan.end()))
+            .map_err(|error| self.context.read_error(base, error))
     }
 
     fn record_loss(&self, file: &Path, what: &str) -> Result<()> {
@@ -693,11 +685,6 @@ impl LogRecovery<'_> {
     /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
     pub(in crate::log) fn recovery_point_position(&self, base: Offset) -> Option<SegmentEnd> {
         self.checkpoint?.recovery_point_position_in(base)
-    }
-
-    pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {
-        let LogContext { disk, dir, .. } = self.context;
-        disk.sync_dir(dir, point).map_err(|error| self.context.io_error("sync the directory", dir, error))
     }
 }
 

@@ -8,7 +8,7 @@ use super::preallocated_tail::is_batch_boundary;
 use super::recover::{LastShutdown, LogRecovery};
 use crate::error::Result;
 use crate::segment::{
-    Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
+    Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode, SyncPoint};
@@ -28,19 +28,12 @@ pub(in crate::log) struct ScannedSegment {
     pub(super) indexes: Option<Indexes>,
 }
 
-impl ScannedSegment {
-    /// Returns the end of the valid batches.
-    pub(in crate::log) fn end(&self) -> SegmentEnd {
-        SegmentEnd { offset: self.scan.next_offset, file_pos: self.scan.valid_end }
-    }
-}
-
 impl LogRecovery<'_> {
     /// Validates the batches of a segment file, as they are on the device and not merely in the page cache. The scan
     /// starts at the recovery point if the checkpoint records its file position. Otherwise it starts at the beginning
     /// of the file, and also rebuilds the indexes.
     pub(super) fn scan_file(&mut self, context: SegmentContext, len: FilePos) -> Result<ScannedSegment> {
-        let path = context.path(SegmentFile::Log);
+        let path = context.log_path();
         let file = self
             .open_with_cache_matching_disk(&context, &path, len)
             .map_err(|error| self.context.io_error("verify the on-disk content of", &path, error))?;
@@ -93,7 +86,7 @@ impl LogRecovery<'_> {
         let found = scan(file, from.file_pos..len, offsets, &mut |file_pos, batch| {
             indexer.index_batch(context.base, file_pos, batch, &indexes);
         })
-        .map_err(|error| self.context.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+        .map_err(|error| self.context.read_error(context.base, error))?;
         indexer.add_time_entry(&indexes);
         self.recovery.scanned_bytes += u64::from(self.len_without_preallocated_tail(&found, len) - from.file_pos);
         Ok((found, (from.file_pos == 0).then_some(indexes)))
@@ -111,7 +104,7 @@ impl LogRecovery<'_> {
             // No batch follows the checkpoint's file position, so confirm the position by checking that a valid batch
             // ends there.
             let holds = is_batch_boundary(context, recovery_position)
-                .map_err(|error| self.context.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+                .map_err(|error| self.context.read_error(context.base, error))?;
             return Ok(holds.then_some(recovery_position));
         }
         Ok((recovery_position.file_pos <= len).then_some(recovery_position))
@@ -122,7 +115,7 @@ impl LogRecovery<'_> {
         &self,
         ScannedSegment { segment_context: context, file_len, scan: found, .. }: &ScannedSegment,
     ) -> Result<bool> {
-        let path = context.path(SegmentFile::Log);
+        let path = context.log_path();
         let io_error = |error| self.context.io_error("read the segment", &path, error);
         let file = context.disk.open(&path, OpenMode::Read).map_err(io_error)?;
         has_valid_batch_after_damage(&*file, found.valid_end..*file_len, context.base, found.next_offset)

@@ -11,7 +11,6 @@ use std::path::Path;
 use crate::entries::{TXN_INDEX_FILE, offset_in_name};
 use crate::log::log::LogContext;
 use crate::log::producer::txn_index::truncate_txn_index;
-use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, is_disk_full_error};
 use crate::types::Offset;
 
@@ -51,7 +50,7 @@ pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn Dis
 ///
 /// A failure is only logged, because the log must stay readable.
 pub(in crate::log) fn erase_stale_bytes_left_by_old_release(context: &LogContext, base: Offset) {
-    let (disk, path) = (&*context.disk, context.segment_context(base).path(SegmentFile::Log));
+    let (disk, path) = (&*context.disk, context.segment_path(base));
     let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
         erase_stale_bytes_past_eof(disk, &*file, &path)?;
         file.sync(SyncPoint::RecoveredSegment)

@@ -45,7 +45,7 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
     let offsets = ExpectedOffsets::new(start.offset, 0);
     let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
-    let damage = scan_until(file, range, offsets, &mut |_, _| ControlFlow::Break(()))?.damage;
+    let damage = scan_until(file, range.clone(), offsets, &mut |_, _| ControlFlow::Break(()))?.damage;
     let (suspect, is_one_byte) = match damage {
         Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => {
             let batch = first..first + size;
@@ -83,10 +83,9 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         _ => 2,
     };
     let unwritten = suspect.start.max(suspect.end.saturating_sub(unwritten_len))..(first + size).min(len);
-    let rest = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     Ok(!unwritten.is_empty()
         && is_blank_range(file, unwritten)?
-        && !has_valid_batch_after_damage(file, rest, start.offset, start.offset.saturating_add(1))?)
+        && !has_valid_batch_after_damage(file, range, start.offset, start.offset.saturating_add(1))?)
 }
 
 fn is_blank_range(file: &dyn DiskFile, range: Range<u64>) -> io::Result<bool> {

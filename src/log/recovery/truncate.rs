@@ -8,7 +8,7 @@ use super::report::Cut;
 use super::segment_scan::ScannedSegment;
 use crate::error::Result;
 use crate::log::log::sync_failure_error;
-use crate::segment::{Damage, SegmentEnd, SegmentFile};
+use crate::segment::{Damage, SegmentEnd};
 use crate::sys::{OpenMode, SyncPoint, is_disk_full_error, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
@@ -36,7 +36,7 @@ impl LogRecovery<'_> {
         quarantine: QuarantineScope,
     ) -> Result<()> {
         let ScannedSegment { segment_context, file_len, len, .. } = scanned;
-        let (path, end) = (segment_context.path(SegmentFile::Log), scanned.end());
+        let (path, end) = (segment_context.log_path(), scanned.scan.end());
         let mut kept_in = Vec::new();
         let mut following_bytes = 0;
         for (base, len) in following.iter().rev() {
@@ -99,7 +99,7 @@ impl LogRecovery<'_> {
     /// Removes a whole segment from the log. Renames it to a quarantine file unless `quarantine` is `Nothing`.
     fn remove_segment(&self, base: Offset, len: FilePos, quarantine: QuarantineScope) -> Result<Option<PathBuf>> {
         let (disk, segment_context) = (&*self.context.disk, self.context.segment_context(base));
-        let path = segment_context.path(SegmentFile::Log);
+        let path = segment_context.log_path();
         let kept_in = match quarantine {
             QuarantineScope::Nothing => disk.remove_file(&path).map(|()| None),
             _ => quarantine_file(disk, &path, u64::from(len)),

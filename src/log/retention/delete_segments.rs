@@ -20,9 +20,10 @@ use super::segment_size::{age_to_roll_for_expiry, should_roll_for_deletion};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps};
 use crate::log::flush::seal::SegmentSealScope;
-use crate::log::log::{Log, LogContext};
+use crate::log::log::Log;
 use crate::log::producer::manager::{remove_snapshots_below, sync_snapshot_before_deletion, write_snapshot};
 use crate::log::producer::txn_index::remove_txn_index;
+use crate::log::view::total_bytes;
 use crate::log::writer::LogWriter;
 use crate::segment::Segment;
 use crate::sync::{Arc, AtomicI64, AtomicU64, LockRank, Mutex, Ordering, RankedGuard, RankedMutex};
@@ -102,6 +103,84 @@ impl Log {
         }
         Ok(())
     }
+
+    /// Durably advances the log start offset to `before`, unless it is already higher, and returns the log start
+    /// offset. Segments that lie entirely below it are deleted immediately.
+    ///
+    /// # Errors
+    ///
+    /// `OffsetOutOfRange` if `before` is outside `0..=high watermark`, `PolicyViolation` for a topic that is only
+    /// compacted, and `Closed`.
+    ///
+    /// Follows Kafka's `Partition.deleteRecordsOnLeader`.
+    pub(crate) fn delete_records(&self, before: Offset, now: Timestamp) -> Result<Offset> {
+        self.check_records_can_be_deleted(before)?;
+        let _removing = self.retention.lock_for_deletion(self)?;
+        remove_records_below(self, before, now)?;
+        Ok(self.log_start())
+    }
+
+    /// Deletes the segments that the topic's settings allow at `now`. Unless `expire_by_age` is set, it
+    /// applies only `retention.bytes`, and keeps the active segment.
+    ///
+    /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It first deletes the segments below the log start offset, then
+    /// those that exceed `retention.bytes`, and then those that exceed `retention.ms`. Each step starts at the oldest
+    /// segment, and stops at the first one that must be kept. Records at or above the high watermark are never deleted.
+    ///
+    /// If the active segment qualifies, the log is rolled and the segment is deleted. Unlike in Kafka, that also
+    /// happens if the active segment lies below the log start offset.
+    pub(crate) fn enforce_retention(&self, now: Timestamp, expire_by_age: bool) -> Result<RetentionStats> {
+        if !self.view.damaged_ranges().is_empty() {
+            return Ok(RetentionStats::default()); // a damaged log is never modified
+        }
+        self.check_not_failed()?;
+        let _removing = self.retention.lock_for_deletion(self)?;
+        let mut removed = remove_records_below(self, self.log_start(), now)?;
+        let log_end = self.log_end(); // read before the segments are examined
+        let count = self.retention.count_segments_to_remove(self, now, expire_by_age);
+        removed += remove_first_segments(self, count, log_end, now)?;
+        if expire_by_age {
+            roll_for_expiry(self, now)?;
+        }
+        Ok(removed)
+    }
+
+    /// Returns the oldest segment, if all its records are below the high watermark and the topic's settings allow
+    /// deleting it to free disk space. If `is_active` is set, the segment is returned only if it is the active segment.
+    /// Otherwise it is returned only if it is not the active segment.
+    pub(crate) fn oldest_evictable_segment(&self, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
+        let view = self.view.load_full();
+        let first = view.segments().first().filter(|_| (view.segments().len() == 1) == is_active)?;
+        let is_deletable = deletable_below_predicate(self.retention.deletable_end_offset(self))(&first);
+        if !is_deletable || !self.config().get_cleanup_policy().deletes() || !self.is_writable() {
+            return None;
+        }
+        let log_end = view.log_end();
+        Some(OldestSegment { base: first.base(), log_end, largest_timestamp: largest_timestamp(first, now) })
+    }
+
+    /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since. The
+    /// log start offset advances past it durably.
+    pub(crate) fn remove_oldest_segment(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
+        self.check_not_failed()?;
+        let _hurry = self.context.open_files.pacer.hurry(); // an append may be waiting for the space
+        let _removing = self.retention.lock_for_deletion(self)?;
+        let is_deletable = deletable_below_predicate(self.retention.deletable_end_offset(self)); // a reset can have changed that
+        let is_first =
+            self.view.load().segments().first().filter(is_deletable).is_some_and(|first| first.base() == oldest.base);
+        if is_first { remove_first_segments(self, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
+    }
+
+    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
+    pub(crate) fn roll_now(&self) -> Result<Offset> {
+        self.check_not_failed()?;
+        let _removing = self.retention.lock_for_deletion(self)?;
+        let mut writer = self.writer.lock();
+        if !writer.is_closed() && writer.end().file_pos > 0 {
+            roll_for_deletion(self, &mut writer)?;
+        }
+        Ok(writer.end().offset)
+    }
 }
 
 impl Retention {
@@ -144,88 +223,6 @@ impl Retention {
         self.share_group_reset_count.load(Ordering::SeqCst)
     }
 
-    /// Durably advances the log start offset to `before`, unless it is already higher, and returns the log start
-    /// offset. Segments that lie entirely below it are deleted immediately.
-    ///
-    /// # Errors
-    ///
-    /// `OffsetOutOfRange` if `before` is outside `0..=high watermark`, `PolicyViolation` for a topic that is only
-    /// compacted, and `Closed`.
-    ///
-    /// Follows Kafka's `Partition.deleteRecordsOnLeader`.
-    pub(in crate::log) fn delete_records(&self, log: &Log, before: Offset, now: Timestamp) -> Result<Offset> {
-        log.check_records_can_be_deleted(before)?;
-        let _removing = self.lock_for_deletion(log)?;
-        remove_records_below(log, before, now)?;
-        Ok(log.log_start())
-    }
-
-    /// Deletes the segments that the topic's settings allow at `now`. Unless `expire_by_age` is set, it
-    /// applies only `retention.bytes`, and keeps the active segment.
-    ///
-    /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It first deletes the segments below the log start offset, then
-    /// those that exceed `retention.bytes`, and then those that exceed `retention.ms`. Each step starts at the oldest
-    /// segment, and stops at the first one that must be kept. Records at or above the high watermark are never deleted.
-    ///
-    /// If the active segment qualifies, the log is rolled and the segment is deleted. Unlike in Kafka, that also
-    /// happens if the active segment lies below the log start offset.
-    pub(in crate::log) fn enforce_retention(
-        &self,
-        log: &Log,
-        now: Timestamp,
-        expire_by_age: bool,
-    ) -> Result<RetentionStats> {
-        if !log.view.damaged_ranges().is_empty() {
-            return Ok(RetentionStats::default()); // a damaged log is never modified
-        }
-        log.check_not_failed()?;
-        let _removing = self.lock_for_deletion(log)?;
-        let mut removed = remove_records_below(log, log.log_start(), now)?;
-        let log_end = log.log_end(); // read before the segments are examined
-        removed += remove_first_segments(log, self.count_segments_to_remove(log, now, expire_by_age), log_end, now)?;
-        if expire_by_age {
-            roll_for_expiry(log, now)?;
-        }
-        Ok(removed)
-    }
-
-    /// Returns the oldest segment, if all its records are below the high watermark and the topic's settings allow
-    /// deleting it to free disk space. If `is_active` is set, the segment is returned only if it is the active segment.
-    /// Otherwise it is returned only if it is not the active segment.
-    pub(in crate::log) fn oldest_evictable_segment(
-        &self,
-        log: &Log,
-        is_active: bool,
-        now: Timestamp,
-    ) -> Option<OldestSegment> {
-        let view = log.view.load_full();
-        let first = view.segments().first().filter(|_| (view.segments().len() == 1) == is_active)?;
-        let is_deletable =
-            deletable_below_predicate(self.deletable_end_offset(log))(&first) && log.view.damaged_ranges().is_empty();
-        if !is_deletable || !log.config().get_cleanup_policy().deletes() || log.fatal_error.get().is_some() {
-            return None;
-        }
-        let log_end = view.log_end();
-        Some(OldestSegment { base: first.base(), log_end, largest_timestamp: largest_timestamp(first, now) })
-    }
-
-    /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since. The
-    /// log start offset advances past it durably.
-    pub(in crate::log) fn remove_oldest_segment(
-        &self,
-        log: &Log,
-        oldest: OldestSegment,
-        now: Timestamp,
-    ) -> Result<RetentionStats> {
-        log.check_not_failed()?;
-        let _hurry = log.context.open_files.pacer.hurry(); // an append may be waiting for the space
-        let _removing = self.lock_for_deletion(log)?;
-        let is_deletable = deletable_below_predicate(self.deletable_end_offset(log)); // a reset can have changed that
-        let is_first =
-            log.view.load().segments().first().filter(is_deletable).is_some_and(|first| first.base() == oldest.base);
-        if is_first { remove_first_segments(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
-    }
-
     /// Takes the lock that serializes deletions. Fails with `Closed` once the log is closed.
     pub(in crate::log) fn lock_for_deletion(&self, log: &Log) -> Result<RankedGuard<'_, bool>> {
         let guard = Some(self.removing.lock()).filter(|closed| !**closed);
@@ -265,17 +262,6 @@ impl Retention {
         let by_age =
             candidates().skip(by_size).take_while(|segment| expire_by_age && is_past_retention(log, segment, now));
         by_size + by_age.count()
-    }
-
-    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
-    pub(in crate::log) fn roll_now(&self, log: &Log) -> Result<Offset> {
-        log.check_not_failed()?;
-        let _removing = self.lock_for_deletion(log)?;
-        let mut writer = log.writer.lock();
-        if !writer.is_closed() && writer.end().file_pos > 0 {
-            roll_for_deletion(log, &mut writer)?;
-        }
-        Ok(writer.end().offset)
     }
 }
 
@@ -417,10 +403,10 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
         let first_base = kept.first().map_or(log_start, |first| first.base());
         let log_end = writer.end().offset;
         let needs_snapshot = writer.producers().preserve_state_before_segment_deletion(log, first_base, log_end, now);
-        let sealed = kept.split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
+        let sealed = view.rolled().iter().skip(count).cloned().collect();
         log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
         log.context.disk_usage.replace_rolled_segments(deleted.len(), 0);
-        log.context.disk_usage.remove(deleted.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum());
+        log.context.disk_usage.remove(total_bytes(deleted));
         (deleted.to_vec(), needs_snapshot, first_base)
     };
     if needs_snapshot {
@@ -439,9 +425,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
     }
     // One directory sync for all deleted files suffices. Any file that a crash brings back is below the log start
     // offset, so the next open deletes it.
-    let LogContext { disk, dir, .. } = &log.context;
-    disk.sync_dir(dir, SyncPoint::RemovedSegment)
-        .map_err(|error| log.context.io_error("sync the directory", dir, error))?;
+    log.context.sync_dir(SyncPoint::RemovedSegment)?;
     Ok(removed)
 }
 

@@ -121,8 +121,7 @@ impl Log {
         // If the disk space reserve was used up while the disk was full, refill it first. An ordinary append fails
         // until that succeeds.
         let refilled = reserve.restore_if_depleted();
-        refilled
-            .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
+        refilled.map_err(|error| self.context.io_error("write to the log", &self.context.dir, error))?;
         let config = self.config();
         let (is_job_queue, compacts) = (config.is_job_queue(), config.get_cleanup_policy().compacts());
         drop(config);
@@ -356,7 +355,7 @@ impl Log {
     }
 
     fn open_error(&self, active: &Segment, error: io::Error) -> Error {
-        Error::io("open the log", &active.path(), error).in_partition(self.partition())
+        self.context.io_error("open the log", &active.path(), error)
     }
 
     fn handle_write_failure(&self, active: &Segment, must_roll: &mut bool, failure: WriteFailure) -> Error {
@@ -369,7 +368,7 @@ impl Log {
         match failure {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
             WriteFailure::RolledBack(error) => {
-                let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
+                let error = self.context.io_error("write to the log", &active.path(), error);
                 // A roll also keeps a later batch apart from the failed one, without a sync. A full disk has no room for it.
                 *must_roll = !error.is_retriable() || 0 < file_pos && *error.kind() != ErrorKind::StorageFull;
                 if *must_roll && file_pos == 0 {

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::random::random_uuid;
 use crate::record::Batch;
-use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
+use crate::segment::{AppendOptions, Segment, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp, whole_millis};
 
@@ -93,10 +93,10 @@ impl Log {
         crate::sync::count_rare_path("a segment rolls during a sync", || self.group_commit.is_syncing());
         let base = writer.active.written_end().offset;
         let segment_context = self.new_segment_context(base);
-        let path = segment_context.path(SegmentFile::Log);
+        let path = segment_context.log_path();
         let (active, segment_writer) = Segment::create(segment_context, options).map_err(|error| {
             let is_file_left = error.kind() == io::ErrorKind::Other;
-            let error = Error::io("create the segment", &path, error).in_partition(self.partition());
+            let error = self.context.io_error("create the segment", &path, error);
             if is_file_left {
                 let reason = "a new segment could be neither created nor removed again, so the partition accepts no more \
                  writes; close the broker and open it again";
@@ -131,9 +131,9 @@ impl Log {
         active.mark_dir_entry_unsynced(); // `Segment::open` assumes that the file's name is durable
         let segment_writer = active
             .writer(self.append_options())
-            .map_err(|error| Error::io("open the segment", &active.path(), error).in_partition(self.partition()))?;
+            .map_err(|error| self.context.io_error("open the segment", &active.path(), error))?;
         let view = self.view.load_full();
-        let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
+        let sealed = view.rolled().to_vec();
         self.view.replace(writer, view.with_segments(sealed, Arc::clone(&active)));
         writer.active = active;
         writer.segment_writer = Some(segment_writer);

@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::collections::SharedSort;
-use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, scan};
+use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, scan, scannable_len};
 use crate::sys::{Disk, OpenMode};
-use crate::types::{FilePos, Offset};
+use crate::types::Offset;
 
 /// The result of scanning a file and verifying all its checksums.
 #[derive(Clone, Copy, Debug)]
@@ -25,14 +25,14 @@ pub(super) struct SegmentFileScan {
 impl SegmentFileScan {
     pub(super) fn read(disk: &dyn Disk, path: &Path, base: Offset, log_start: Offset) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
-        let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+        let len = scannable_len(&*file)?;
         let mut records = 0;
         let found = scan(&*file, 0..len, ExpectedOffsets::new(base, Offset::MAX), &mut |_, batch| {
             if log_start < batch.next_offset() {
                 records += u64::from(batch.record_count().unsigned_abs());
             }
         })?;
-        let end = SegmentEnd { offset: found.next_offset, file_pos: found.valid_end };
+        let end = found.end();
         Ok(SegmentFileScan { base, valid_end: end, record_count: records, damage: found.damage })
     }
 
@@ -54,7 +54,7 @@ pub(super) fn first_stored_offset_in_ranges(
     durable_end: Offset,
 ) -> io::Result<Option<Offset>> {
     let file = disk.open(path, OpenMode::Read)?;
-    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let len = scannable_len(&*file)?;
     let (mut from, mut limit, mut first) = (SegmentEnd { offset: base, file_pos: 0 }, Offset::MAX, None);
     loop {
         let offsets = ExpectedOffsets::new(base, Offset::MAX).starting_at(from.offset);

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use crate::collections::SortedSet;
 use crate::log::{Checkpoint, DamageClassifier, LeaderEpochs};
-use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_path};
-use crate::sys::{Disk, OpenMode};
-use crate::types::{FilePos, Offset};
+use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, open_segment_file, scannable_len};
+use crate::sys::Disk;
+use crate::types::Offset;
 
 /// Returns the base offsets of the segments that may be such files. Truncation deletes the index files, which sealed segments have.
 pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> SortedSet<Offset> {
@@ -67,9 +67,9 @@ fn stored_epoch_at(
     offset: Offset,
     offset_gaps_allowed_below: Offset,
 ) -> io::Result<Option<i32>> {
-    let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
+    let file = open_segment_file(disk, dir, base)?;
     let expected = ExpectedOffsets::new(base, offset_gaps_allowed_below);
-    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let len = scannable_len(&*file)?;
     let found = find_valid_batch(&*file, 0..len, expected, &|_, batch| offset < batch.next_offset())?;
     Ok(found.map(|(_, batch)| batch.leader_epoch()))
 }

@@ -37,7 +37,7 @@ use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_N
 use crate::error::Result;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
-use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile};
+use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile, file_names};
 use crate::sys::{Disk, SyncPoint};
 use crate::types::{Offset, OnCorruption};
 
@@ -88,7 +88,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
         return Ok(SwapRecoveryOutcome::default());
     }
     let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
-    let files: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
+    let files = file_names(&entries);
     let plan = SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &files, checkpoint);
     let plan = plan.map_err(|error| io_error("read the files left by an interrupted segment replacement", error))?;
     if let Some((name, end, damage)) = &plan.corrupt_swap_file {

@@ -9,9 +9,11 @@ use std::path::Path;
 
 use super::content::SegmentFileScan;
 use crate::record::BatchHeader;
-use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, find_valid_batch, segment_path};
-use crate::sys::{Disk, OpenMode, is_out_of_handles};
-use crate::types::{FilePos, Offset};
+use crate::segment::{
+    ExpectedOffsets, SegmentFile, end_offset, find_valid_batch, open_segment_file, scannable_len, segment_path,
+};
+use crate::sys::{Disk, is_out_of_handles};
+use crate::types::Offset;
 
 /// Returns the base offsets of the old segments that compaction has already merged into an earlier segment. `bases`
 /// lists all segments in ascending order. Only segments below `gaps_below` are examined, because compaction has not
@@ -67,8 +69,8 @@ fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_b
 
 /// Returns the header of the batch that ends at `end`, if it and all batches before it in the segment are valid.
 fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io::Result<Option<BatchHeader>> {
-    let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
-    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let file = open_segment_file(disk, dir, base)?;
+    let len = scannable_len(&*file)?;
     let offsets = ExpectedOffsets::new(base, Offset::MAX);
     Ok(find_valid_batch(&*file, 0..len, offsets, &|_, batch| batch.next_offset() == end)?.map(|(_, batch)| batch))
 }
