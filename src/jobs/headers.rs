@@ -46,7 +46,7 @@ impl Job {
 /// A 96-bit hash of a key. It is keyed with the queue's random topic id, so the callers of a push cannot choose keys
 /// that collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyHash([u32; 3]);
+pub(super) struct KeyHash(pub(super) [u32; 3]);
 
 impl KeyHash {
     pub(super) fn new(queue: Uuid, key: &[u8]) -> Self {
@@ -54,14 +54,6 @@ impl KeyHash {
         hasher.write(key);
         let hash = hasher.finish128();
         KeyHash([hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32])
-    }
-
-    pub(super) fn from_words(words: [u32; 3]) -> Self {
-        KeyHash(words)
-    }
-
-    pub(super) fn words(self) -> [u32; 3] {
-        self.0
     }
 }
 
@@ -160,7 +152,7 @@ mod tests {
     /// The hash is stored with each window, so it must be the same in every release and on every platform.
     #[test]
     fn key_hash_is_stable_and_depends_on_the_queue() {
-        let hash = |queue| KeyHash::new(Uuid::from_u128(queue), b"welcome:42").words();
+        let hash = |queue| KeyHash::new(Uuid::from_u128(queue), b"welcome:42").0;
         assert_eq!(hash(1), [1_852_419_292, 1_767_500_508, 805_907_877]);
         assert_ne!(hash(1), hash(2));
     }

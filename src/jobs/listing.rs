@@ -8,7 +8,7 @@ use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::record::Headers;
 use crate::schedule::read_skipping_corruption;
-use crate::share::{JobLocation, Priority};
+use crate::share::Priority;
 
 /// A job in a listing. It borrows from the log.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(crate) fn list_unfinished<T>(
                 if found.len() == max {
                     break;
                 }
-                let id = JobId::of_record(view.topic_id(), JobLocation { offset: record.offset(), ..first }, &record);
+                let id = JobId::of_record(view.topic_id(), first.with_offset(record.offset()), &record);
                 let status = view.status(id)?;
                 if !status.is_finished() {
                     let (key, value) = (record.key(), record.value().unwrap_or_default());

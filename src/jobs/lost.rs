@@ -101,7 +101,7 @@ impl Deletion {
     fn parse(loss: &PossibleLoss) -> Option<Self> {
         let ((topic, partition), mut fields) = (partition_of(loss)?, loss.what.split(' '));
         let first = JobLocation { priority: Priority::split_topic(topic).1, partition, offset: 0 };
-        let records = first..JobLocation { offset: fields.next()?.parse().ok()?, ..first };
+        let records = first..first.with_offset(fields.next()?.parse().ok()?);
         Some(Deletion {
             records,
             newest: fields.next()?.parse().ok()?,
@@ -135,7 +135,8 @@ impl LostJobs {
         let mut slot_ends = SortedMap::new();
         for loss in &losses {
             if let (Some((SCHEDULE_TOPIC, slot)), Ok(end)) = (partition_of(loss), loss.what.parse::<Offset>()) {
-                slot_ends.entry(slot).and_modify(|known: &mut Offset| *known = end.max(*known)).or_insert(end);
+                let known = slot_ends.entry(slot).or_insert(end);
+                *known = end.max(*known);
             }
         }
         let mut lost =

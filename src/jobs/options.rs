@@ -5,7 +5,7 @@ use super::id::JobId;
 use super::view::{QueueView, scan_records};
 use crate::error::Result;
 use crate::record::Headers;
-use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, job_header};
+use crate::share::{ATTEMPTS_HEADER, Priority, job_header};
 
 /// The numbers of a queue's unfinished jobs with each option.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(crate) fn count_job_options(queue: &dyn QueueView) -> Result<JobOptions> {
     let partitions = queue.partitions()?;
     for (first, partition) in &partitions {
         scan_records(partition, &queue.unfinished(partition)?.into_finder(), &mut |record| {
-            let id = || JobId::of_record(queue.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
+            let id = || JobId::of_record(queue.topic_id(), first.with_offset(record.offset()), record);
             // The record of a cancelled job is unfinished until a worker passes it.
             let has_ended = || queue.ended_at(id()).is_some() && queue.status(id()).is_ok_and(|it| it.is_finished());
             add(first.priority, record.headers(), &|| !has_ended());

@@ -169,7 +169,7 @@ impl Future for PushAck {
             PushState::Remote(reply) => return Pin::new(reply).poll(context),
         };
         if let Some(Ok(pending)) = append.completion().try_appended()
-            && !pending.tracker.has_background_threads()
+            && !pending.tracker.context.timer.has_thread()
         {
             return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
         }

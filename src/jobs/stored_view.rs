@@ -204,7 +204,7 @@ impl StoredQueueView {
     /// Counts the cancelled jobs that no worker has passed, which the delivery state does not show.
     fn cancelled_in(&self, (first, stored): &(JobLocation, StoredPartition)) -> u64 {
         let is_waiting_here = |at: JobLocation| {
-            (*first..JobLocation { offset: stored.end, ..*first }).contains(&at)
+            (*first..first.with_offset(stored.end)).contains(&at)
                 && stored.state.progress_of(at.offset, self.read_at) == RecordProgress::Waiting
         };
         let state = &self.queue.state;
@@ -232,7 +232,7 @@ impl StoredQueueView {
             let next_unfinished = |offset| stored.state.next_unfinished_offset(offset);
             scan_records(&stored.log, &next_unfinished, &mut |record| {
                 if has_job_headers(record) && record.offset() < stored.end {
-                    let location = JobLocation { offset: record.offset(), ..*first };
+                    let location = first.with_offset(record.offset());
                     let job = Job { id: JobId::of_record(self.topic_id, location, record), key: None }; // a view grants no key
                     state.scan_record(&mut scan, location, job, FoundRecord::default());
                 }
@@ -245,7 +245,7 @@ impl StoredQueueView {
     /// Returns the location, the log and the state of a job's record, if the queue has ever had that offset.
     fn find(&self, id: JobId) -> Option<(JobLocation, &Partition, RecordProgress)> {
         let location = self.queue.state.location_of(id)?;
-        let (_, stored) = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location })?;
+        let (_, stored) = self.partitions.iter().find(|(first, _)| *first == location.with_offset(0))?;
         let progress = stored.state.progress_of(location.offset, self.read_at);
         (location.offset < stored.end).then_some((location, &stored.log, progress))
     }

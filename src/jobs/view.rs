@@ -34,7 +34,8 @@ pub(crate) trait QueueView {
     /// Returns the state machine. A running broker keeps it locked until the result is dropped.
     fn state(&self) -> Box<dyn Deref<Target = QueueState> + '_>;
 
-    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0.
+    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0. Fails unless all
+    /// are loaded.
     fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>>;
 
     fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets>;

@@ -36,8 +36,7 @@ pub(crate) struct OverdueRecordStats {
 impl OverdueRecordStats {
     pub(super) fn add(&mut self, count: u64, due: Timestamp) {
         self.count += count;
-        self.earliest_due_time =
-            Some(self.earliest_due_time.map_or(due, |earliest_due_time| earliest_due_time.min(due)));
+        self.earliest_due_time = Some(self.earliest_due_time.unwrap_or(due).min(due));
     }
 }
 

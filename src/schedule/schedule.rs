@@ -321,9 +321,20 @@ impl Schedule {
     }
 
     /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
+    /// Returns true if that cannot be determined, because the record at its offset was deleted or is not visible yet.
     pub(crate) fn may_have_stored(&self, id: ScheduledId) -> Result<bool> {
         let was_due = || id.at() <= self.clock.now() || self.may_have_started_sending(id); // the clock may have been set back
-        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id, was_due))
+        let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };
+        if slot.availability().loaded()?.log_end() <= id.offset() {
+            return Ok(false);
+        }
+        if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
+            return Ok(true); // the entry has moved, or is not durable yet
+        }
+        match read_record(&slot, id.offset(), |entry| is_original_entry(entry, id)) {
+            Err(_) if id.offset() < slot.log_start()? => Ok(true), // it has moved since the check
+            found => Ok(found?.unwrap_or_else(was_due)), // the entry of a due record may have been sent and then freed
+        }
     }
 
     /// Returns the slot for `entry`, and creates it if necessary. That can wake tasks.
@@ -668,9 +679,7 @@ impl Drop for WheelGuard<'_> {
             }
             wheel => wheel,
         };
-        let mut wheel_cell = schedule.wheel_cell.lock();
-        (wheel_cell.wheel, wheel_cell.taken_by) = (wheel, None);
-        drop(wheel_cell);
+        *schedule.wheel_cell.lock() = TimingWheelHolder { wheel, taken_by: None };
         schedule.wheel_returned.notify_all();
     }
 }
@@ -718,22 +727,6 @@ fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<Stor
 pub(super) fn loaded_offsets(slots: &Topic, slot: i32) -> Option<Range<Offset>> {
     let log = slots.partition(slot).ok()?.availability().loaded().ok()?;
     Some(log.log_start()..log.log_end())
-}
-
-/// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also
-/// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
-fn was_scheduled(topic: &Topic, id: ScheduledId, was_due: impl FnOnce() -> bool) -> Result<bool> {
-    let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
-    if slot.availability().loaded()?.log_end() <= id.offset() {
-        return Ok(false);
-    }
-    if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
-        return Ok(true); // the entry has moved, or is not durable yet
-    }
-    match read_record(slot, id.offset(), |entry| is_original_entry(entry, id)) {
-        Err(_) if id.offset() < slot.log_start()? => Ok(true), // it has moved since the check
-        found => Ok(found?.unwrap_or_else(was_due)), // the entry of a due record may have been sent and then freed
-    }
 }
 
 /// Returns the name of the schedule topic's partition with this number.

@@ -346,9 +346,10 @@ impl TargetPartitionBatch {
         entry: &Record<'_>,
     ) -> bool {
         let len_max = if self.entry_keys.is_empty() { usize::MAX } else { len_max };
-        let record = (entry.key(), entry.value());
-        let is_added =
-            self.batch.push_if_fits(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
+        let is_added = self
+            .batch
+            .push_if_fits(len_max, scheduled.id.at(), entry.key(), entry.value(), &scheduled.headers)
+            .is_some();
         if is_added {
             self.entry_keys.push(key);
             self.ids.push(scheduled.id);

@@ -41,8 +41,7 @@ impl UnsentEntries {
         }
     }
 
-    pub(super) fn add_already_due_entry(&mut self, key: DueTimeAndOffset) {
-        let (time, offset) = key;
+    pub(super) fn add_already_due_entry(&mut self, (time, offset): DueTimeAndOffset) {
         self.added_after_due_time.insert(offset, time);
     }
 

@@ -552,12 +552,9 @@ impl TimingWheel {
     /// Returns the delay until the wheel must run again.
     fn delay_until_next_wakeup(&self, schedule: &Schedule) -> Duration {
         let of_visits = self.visits.iter().flatten().filter_map(|visit| visit.idle_until);
-        let next = of_visits
-            .chain(self.unsent.next_due_time())
-            .min()
-            .map(|next| next.saturating_sub(schedule.clock.now()).max(1));
-        let next = next.and_then(|next| u64::try_from(next).ok()).map(Duration::from_millis);
-        next.unwrap_or(CLOCK_CHECK_INTERVAL).min(CLOCK_CHECK_INTERVAL)
+        let Some(next) = of_visits.chain(self.unsent.next_due_time()).min() else { return CLOCK_CHECK_INTERVAL };
+        let millis = next.saturating_sub(schedule.clock.now()).max(1).unsigned_abs();
+        Duration::from_millis(millis).min(CLOCK_CHECK_INTERVAL)
     }
 
     /// Commits the progress if it has changed and the last commit is at least a second old.

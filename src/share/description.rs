@@ -7,7 +7,6 @@ use super::group::{MemberInfo, ShareGroup};
 use super::in_flight::{InFlightRecords, Micros};
 use super::partition::{DeliveryCounters, SharePartition};
 use crate::collections::SharedSort;
-use crate::error::Result;
 use crate::group::{GroupListing, GroupState, SHARE_PROTOCOL_TYPE};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
@@ -284,11 +283,6 @@ pub(super) fn oldest_record_timestamp(partition: &Partition, start_offset: Offse
     }
     let records = partition.fetch(start_offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
     Some(records.iter().next()?.timestamp())
-}
-
-pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecordDescription>> {
-    let (now, state) = (share.now(), share.lock_state_if_open()?);
-    Ok(describe_in_flight_records(&state.in_flight, now))
 }
 
 pub(super) fn describe_in_flight_records(in_flight: &InFlightRecords, now: Micros) -> Vec<ShareRecordDescription> {

@@ -69,6 +69,10 @@ impl ShareContext {
 /// A topic's id and a partition's number.
 pub(crate) type PartitionKey = (Uuid, i32);
 
+pub(crate) fn partition_key(partition: &Partition) -> PartitionKey {
+    (partition.topic_id(), partition.name().partition())
+}
+
 /// A share group (KIP-932), whose members consume the same partitions concurrently.
 #[derive(Debug)]
 pub(crate) struct ShareGroup {
@@ -356,12 +360,11 @@ impl ShareGroup {
     }
 
     pub(super) fn find(&self, partition: &Partition) -> Option<Arc<SharePartition>> {
-        self.partitions.read().get(&(partition.topic_id(), partition.name().partition())).cloned()
+        self.partitions.read().get(&partition_key(partition)).cloned()
     }
 
     pub(super) fn insert(&self, share: Arc<SharePartition>) {
-        let key = (share.partition.topic_id(), share.partition.name().partition());
-        self.partitions.write().insert(key, share);
+        self.partitions.write().insert(partition_key(&share.partition), share);
     }
 
     /// Removes and returns the share-partitions that match the predicate, including those whose deletion has failed.

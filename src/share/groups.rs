@@ -1,6 +1,6 @@
 //! The registry of all share groups of a data directory.
 
-use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
+use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_in_flight_records};
 use super::group::{EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
 use super::isolation::PoisonRecordIsolation;
 use super::member::ShareMember;
@@ -89,7 +89,7 @@ impl ShareGroups {
             }
         }
         written.iter().try_for_each(|(log, end): &(Arc<Partition>, Offset)| log.sync_to(*end))?;
-        groups.context.state_log.apply_topic_config();
+        groups.context.state_log.topic.apply_own_config(); // Kafka may have created it with other settings
         for group in groups.all() {
             if let Err(error) = group.list_unlisted_topics() {
                 tracing::warn!(
@@ -273,8 +273,9 @@ impl ShareGroups {
         let group = self.existing_group(name)?;
         let partition = self.context.topics.partition(partition)?;
         self.check_state_not_lost(name, &partition)?;
-        let share = group.find(&partition);
-        share.map_or(Ok(Vec::new()), |share| describe_records(&share))
+        let Some(share) = group.find(&partition) else { return Ok(Vec::new()) };
+        let (now, state) = (share.now(), share.lock_state_if_open()?);
+        Ok(describe_in_flight_records(&state.in_flight, now))
     }
 
     pub(crate) fn existing_group(&self, name: &str) -> Result<Arc<ShareGroup>> {
@@ -373,8 +374,7 @@ impl ShareGroups {
     /// Returns the groups that may have another dead-letter topic than the default, each with that topic.
     pub(crate) fn chosen_dead_letter_topics(&self) -> Vec<(String, String)> {
         let is_default = |group: &str, topic: &str| topic.strip_prefix("dlq.") == Some(group);
-        let mut names =
-            self.context.settings.read(&self.context).map(|it| it.groups_with_dead_letter_topic()).unwrap_or_default();
+        let mut names = self.context.read_settings().map(|it| it.groups_with_dead_letter_topic()).unwrap_or_default();
         for group in self.all() {
             let topic = group.rules().and_then(|rules| rules.dead_letter_topic.clone());
             names.extend(topic.filter(|topic| !is_default(&group.name, topic)).map(|_| group.name.to_string()));

@@ -11,7 +11,7 @@ use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, Ordering, Ranked};
-use crate::topic::check_topic_name;
+use crate::topic::{check_topic_name, none_if_unknown};
 use crate::wait::{Offload, Waiter};
 
 /// A member of a share group, usable from any number of threads. Dropping it leaves the group.
@@ -334,9 +334,8 @@ impl ShareMember {
     pub(crate) fn release_all(&self, counts_as_attempt: bool) -> Result<u64> {
         let (mut len, mut outcome) = (0, Ok(()));
         for share in self.group.share_partitions() {
-            match share.release_all(Some(self.member_number), counts_as_attempt) {
-                Ok(released) => len += released,
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
+            match none_if_unknown(share.release_all(Some(self.member_number), counts_as_attempt)) {
+                Ok(released) => len += released.unwrap_or(0),
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }

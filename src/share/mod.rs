@@ -51,6 +51,7 @@ pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
     ShareTopicSummary,
 };
+pub(crate) use group::partition_key;
 pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::{DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
 pub(crate) use member::ShareMember;

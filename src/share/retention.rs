@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use super::group::ShareContext;
+use super::group::{PartitionKey, ShareContext, partition_key};
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
 use super::redrive_tracking_group_id;
@@ -245,9 +245,8 @@ impl ShareGroups {
             groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
         }
         for share in self.all_partitions() {
-            let (topic_id, number) = (share.partition.topic_id(), share.partition.name().partition());
-            groups_by_topic.groups.entry(topic_id).or_default().insert(Arc::clone(&share.group.name));
-            groups_by_topic.share_partitions.entry((topic_id, number)).or_default().push(share);
+            groups_by_topic.groups.entry(share.topic_id()).or_default().insert(Arc::clone(&share.group.name));
+            groups_by_topic.share_partitions.entry(partition_key(&share.partition)).or_default().push(share);
         }
         groups_by_topic
     }
@@ -258,7 +257,7 @@ impl ShareGroups {
     /// Corrupt partitions are skipped. Deleting the corrupt data would hide from the next broker start that state was
     /// lost.
     fn prune_state_partitions(&self, urgency: SpaceReclaimUrgency) {
-        let Ok(Some(topic)) = self.context.state_log.existing_topic() else { return };
+        let Ok(Some(topic)) = self.context.state_log.topic.get_if_exists() else { return };
         let is_usable = |log: &&Arc<Partition>| {
             log.has_directory() && self.context.state_log.is_state_partition_intact(log.name().partition())
         };
@@ -347,22 +346,21 @@ struct GroupsByTopic {
     /// lost to corruption.
     groups: HashMap<Uuid, SortedSet<Arc<str>>>,
     /// The share-partitions of all groups, by topic id and partition number.
-    share_partitions: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
+    share_partitions: HashMap<PartitionKey, Vec<Arc<SharePartition>>>,
 }
 
 impl GroupsByTopic {
     /// Returns the offsets that some group has not durably finished, or `None` if that is unknown.
     fn unfinished_offset_ranges(&self, queue: &Partition, ranges_max: usize) -> Option<Vec<Range<Offset>>> {
-        let (topic_id, name) = (queue.topic_id(), queue.name());
-        let (groups, share_partitions) =
-            (self.groups.get(&topic_id)?, self.share_partitions.get(&(topic_id, name.partition()))?);
+        let groups = self.groups.get(&queue.topic_id())?;
+        let share_partitions = self.share_partitions.get(&partition_key(queue))?;
         // Some group of this topic has no state for this partition, so it is unknown which records that group needs.
         // Its state may have been lost to corruption, or the partition may be new.
         if share_partitions.len() < groups.len() {
             return None;
         }
         if retains_dead_letters_until_handled(&queue.log().ok()?.config())
-            && !groups.contains(&*redrive_tracking_group_id(name.topic()))
+            && !groups.contains(&*redrive_tracking_group_id(queue.name().topic()))
         {
             return None;
         }

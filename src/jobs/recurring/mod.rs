@@ -28,7 +28,7 @@ use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
 use crate::record::Record;
 use crate::schedule::{check_record_fits_topic, for_each_record};
-use crate::share::{JobLocation, job_header};
+use crate::share::job_header;
 use crate::sync::Arc;
 use crate::topic::{PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
@@ -93,7 +93,7 @@ impl Tracker {
         encode(&record, MAX_ENTRY_BYTES)?;
         // An entry whose last occurrence has passed can still be declared again.
         let is_unchanged = |old: &Entry| old.record.recurrence.times == record.recurrence.times;
-        if record.progress.next_due().is_none() && !self.lock_recurring().get(name).is_some_and(is_unchanged) {
+        if record.progress.next_due().is_none() && !self.recurring.lock().get(name).is_some_and(is_unchanged) {
             return Err(Error::illegal_argument(format!(
                 "the recurring job {name:?} would never be due: check its times"
             )));
@@ -104,7 +104,7 @@ impl Tracker {
 
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let _retained = self.context.shares.retain_finished_records();
-        let mut entries = self.lock_recurring();
+        let mut entries = self.recurring.lock();
         if let Some(old) = entries.get_mut(name) {
             // The occurrences that are already due follow the old times, but today's workers must understand their payload.
             if std::mem::take(&mut old.awaits_declaration) {
@@ -138,13 +138,13 @@ impl Tracker {
     }
 
     pub(crate) fn list_recurring(&self) -> Vec<RecurringJob> {
-        self.lock_recurring().iter().map(|(name, entry)| describe(name, entry)).collect()
+        self.recurring.lock().iter().map(|(name, entry)| describe(name, entry)).collect()
     }
 
     /// Removes an entry durably. Returns whether it existed.
     pub(crate) fn remove_recurring(&self, name: &str) -> Result<bool> {
         let mut wakeups = Wakeups::default();
-        let mut entries = self.lock_recurring();
+        let mut entries = self.recurring.lock();
         if !entries.contains_key(name) {
             // The sync of an earlier call may have failed.
             return if self.context.store.exists() { self.sync_store().map(|()| false) } else { Ok(false) };
@@ -157,7 +157,7 @@ impl Tracker {
     /// Pauses or resumes an entry durably. The occurrences during a pause are skipped.
     pub(crate) fn set_recurring_paused(&self, name: &str, is_paused: bool) -> Result<()> {
         let mut wakeups = Wakeups::default();
-        let mut entries = self.lock_recurring();
+        let mut entries = self.recurring.lock();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
         self.write_entry(name, entry, &mut wakeups)?;
         let mut record = EntryRecord { is_paused, ..entry.record.clone() };
@@ -178,7 +178,7 @@ impl Tracker {
     pub(crate) fn trigger_recurring(&self, name: &str) -> Result<JobId> {
         self.make_space(0)?;
         let mut wakeups = Wakeups::default();
-        let mut entries = self.lock_recurring();
+        let mut entries = self.recurring.lock();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
         let _ = self.has_unfinished_job(entry); // keeps the list of earlier jobs short
         let (now, unresolved) = (self.context.clock.now(), entry.record.triggered_at);
@@ -199,7 +199,7 @@ impl Tracker {
     /// Pushes the missed runs that wait for a declaration, because the program is not going to make one.
     pub(crate) fn push_missed_runs(&self) {
         self.context.declaration_waits.remove(self.name());
-        if self.lock_recurring().values().any(|entry| entry.awaits_declaration) {
+        if self.recurring.lock().values().any(|entry| entry.awaits_declaration) {
             self.run_recurring();
         }
     }
@@ -208,7 +208,7 @@ impl Tracker {
     pub(super) fn run_recurring(&self) -> Option<Duration> {
         let (clock, mut is_due) = (&self.context.clock, false);
         let mut entries =
-            Some(self.lock_recurring()).filter(|entries| entries.values().any(|entry| entry.is_recovered))?;
+            Some(self.recurring.lock()).filter(|entries| entries.values().any(|entry| entry.is_recovered))?;
         let (now, wait) = (clock.now(), self.context.declaration_waits.remaining(self.name(), clock.instant()));
         for entry in entries.values_mut() {
             entry.awaits_declaration &= wait.is_some();
@@ -222,7 +222,7 @@ impl Tracker {
         let wait_end = now.saturating_add(wait.map_or(0, |wait| wait.as_millis().max(1) as Timestamp));
         let next_check =
             |entry: &Entry| next_run(entry).map(|due| if entry.awaits_declaration { wait_end } else { due });
-        let earliest = self.lock_recurring().values().filter_map(next_check).min()?;
+        let earliest = self.recurring.lock().values().filter_map(next_check).min()?;
         Some(Duration::from_millis(
             earliest.saturating_sub(clock.now()).clamp(0, CLOCK_CHECK_INTERVAL_MS).unsigned_abs(),
         ))
@@ -233,7 +233,7 @@ impl Tracker {
         let has_space = self.make_space(0);
         let mut wakeups = Wakeups::default(); // dropped last
         let _retained = self.context.shares.retain_finished_records();
-        let (mut entries, now) = (self.lock_recurring(), self.context.clock.now());
+        let (mut entries, now) = (self.recurring.lock(), self.context.clock.now());
         let mut due: Vec<_> =
             entries.iter_mut().filter(|(_, entry)| has_work(entry, now) && self.topic().is_ok()).collect();
         let pushed: Vec<_> =
@@ -352,7 +352,7 @@ impl Tracker {
     /// Advances each entry past the occurrences that are in the queue, although its stored progress does not cover them.
     pub(super) fn recover_recurring(&self) -> Result<()> {
         let mut wakeups = Wakeups::default();
-        let mut entries = self.lock_recurring();
+        let mut entries = self.recurring.lock();
         entries.values_mut().for_each(|entry| entry.is_recovered = true); // the timer sees this after the unlock
         let times = entries.values().flat_map(|entry| [next_run(entry), entry.record.triggered_at]);
         let Some(earliest) = times.flatten().min() else { return Ok(()) };
@@ -367,7 +367,7 @@ impl Tracker {
                 Err(_) => partition.log_start()?,
             };
             for_each_record(partition, start..end, &mut |record| {
-                let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
+                let id = JobId::of_record(self.topic_id(), first.with_offset(record.offset()), record);
                 let occurrence = parse_occurrence(record).filter(|(name, ..)| entries.contains_key(*name));
                 found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));
             })?;

@@ -9,6 +9,7 @@ use super::calendar::Calendar;
 use super::cron::{self, shorten};
 use crate::error::{Error, Result};
 use crate::share::Priority;
+use crate::types::whole_millis;
 
 /// When and how a [recurring job](crate::queue::Queue::recurring) is pushed. Requires the feature `cron`.
 ///
@@ -81,7 +82,7 @@ impl Recurrence {
 
     /// Recurs at a fixed interval of at least 100 ms, starting one interval after it is first declared.
     pub fn every(interval: Duration) -> Self {
-        Recurrence::new(Times::EveryMillis(i64::try_from(interval.as_millis()).unwrap_or(i64::MAX)))
+        Recurrence::new(Times::EveryMillis(whole_millis(interval)))
     }
 
     fn new(times: Times) -> Self {

@@ -40,7 +40,7 @@ impl QueueState {
         first: JobLocation,
         last: Offset,
     ) -> impl Iterator<Item = (JobLocation, Job)> + '_ {
-        self.watched.range(first..=JobLocation { offset: last, ..first }).map(|(location, job)| (*location, *job))
+        self.watched.range(first..=first.with_offset(last)).map(|(location, job)| (*location, *job))
     }
 
     pub(in crate::jobs) fn is_watching(&self) -> bool {
@@ -93,7 +93,7 @@ impl QueueState {
             self.remove_from_index(id);
         }
         for range in ranges {
-            let first = JobLocation { offset: range.start, ..partition };
+            let first = partition.with_offset(range.start);
             self.on_ended(first, range.end - 1, RecordEnd::Archived, handlers);
         }
         self.effects.push(Effect::Wake(None));

@@ -112,7 +112,7 @@ impl QueueState {
     }
 
     /// Forgets the positions of some `records`, and those in the ids of the jobs that have `moved` there.
-    pub(super) fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
+    fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
         let origins = moved.iter().map(|id| id.position()).map(|(source, offset)| (source, offset..offset + 1));
         let newest = moved.iter().map(|id| id.timestamp()).fold(self.wall_time(), Timestamp::max);
         // A range that was widened may already have the position of a job that is due later.

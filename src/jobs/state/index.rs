@@ -39,9 +39,8 @@ impl UnreadSources {
     pub(super) fn check_none_holds(&self, id: JobId) -> Result<()> {
         id.scheduled_id().map_or(Ok(()), |id| self.slots.check_none_holds(id))?;
         let Some(error) = &self.partition else { return Ok(()) };
-        let was_undelivered = |at: JobLocation| {
-            self.first_undelivered.iter().any(|first| (JobLocation { offset: 0, ..at }..=at).contains(first))
-        };
+        let was_undelivered =
+            |at: JobLocation| self.first_undelivered.iter().any(|first| (at.with_offset(0)..=at).contains(first));
         if id.first_location().is_some_and(was_undelivered) { Ok(()) } else { Err(error.clone()) }
     }
 }
@@ -127,14 +126,14 @@ impl QueueState {
             index.moved.remove(&id);
             index.repeated.insert(id, Some(location));
             if found.is_finished && self.record.forgotten.contains(position_of(location)) {
-                self.forget_with_origins(&PositionSet::default(), &[id]); // a reset has overtaken the schedule's report
+                self.forget_scheduled(&[id]); // a reset has overtaken the schedule's report
             }
         }
         if !found.is_finished {
             if id.first_location() != Some(location) {
                 // A reset revives the earlier records of a redriven job too.
                 let copy = index.moved.insert(id, Some(location)).flatten();
-                let copy = copy.filter(|at| (JobLocation { offset: 0, ..location }..location).contains(at));
+                let copy = copy.filter(|at| (location.with_offset(0)..location).contains(at));
                 self.effects.extend(copy.filter(|_| is_durable).map(|earlier| Effect::Withdraw(id, earlier)));
                 self.effects
                     .extend(id.first_location().filter(|_| is_durable).map(|first| Effect::Withdraw(id, first)));
@@ -165,7 +164,7 @@ impl QueueState {
             self.effects.push(Effect::Maintain(0)); // expiry resumes
         }
         // Ordered insertion would leave the nodes of the B-tree half empty, so sort by bits that its order ignores at first.
-        keyed.sort_unstable_by_key(|(key, id, _)| (key.hash.words()[2], key.hash, key.sequence, *id));
+        keyed.sort_unstable_by_key(|(key, id, _)| (key.hash.0[2], key.hash, key.sequence, *id));
         self.release_keys(&|_, _| true);
         for jobs in keyed.chunk_by(|a, b| a.0.hash == b.0.hash) {
             let Some(&(key, newest, is_durable)) = jobs.last() else { continue };
@@ -193,8 +192,7 @@ impl QueueState {
 
     /// Fails if a scheduled job may also be in an unread partition. The schedule forgets its last sends in a crash.
     pub(super) fn check_not_sent(&self, id: JobId) -> Result<()> {
-        let is_due = || id.timestamp() <= self.wall_time().max(self.record.clock.now()); // the clock may have been set back
-        let unread = self.unread().filter(|_| self.is_scheduled(id) && is_due());
+        let unread = self.unread().filter(|_| self.is_scheduled(id) && !self.is_from_future(id)); // the clock may have been set back
         unread.and_then(|unread| unread.partition.clone()).map_or(Ok(()), Err)
     }
 

@@ -51,7 +51,7 @@ fn key_of(id: JobId) -> Key {
 
 impl OutcomeTable {
     pub(super) fn new(queue: QueueTag) -> Self {
-        OutcomeTable { queue, blocks: SortedMap::new(), recent: SortedMap::new() }
+        OutcomeTable { queue, ..OutcomeTable::default() }
     }
 
     pub(super) fn queue(&self) -> QueueTag {

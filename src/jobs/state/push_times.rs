@@ -124,9 +124,8 @@ mod tests {
         assert_eq!(blocks.len(), 2);
         blocks.iter().for_each(|block| state.apply(store_push_times(block), 0));
         assert_eq!(state.list_push_times(first, records.clone()), []);
-        let has = |state: &QueueState, offset, time| {
-            state.has_push_time(JobId::at(queue, JobLocation { offset, ..first }, time))
-        };
+        let has =
+            |state: &QueueState, offset, time| state.has_push_time(JobId::at(queue, first.with_offset(offset), time));
         assert!(records.iter().all(|&(offset, time)| has(&state, offset, time) && !has(&state, offset, time + 1)));
 
         assert_eq!(state.truncate(|_| count - 1), [StoredKey::PushTimes(blocks[1].0)]);

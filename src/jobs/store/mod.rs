@@ -139,7 +139,7 @@ impl JobStore {
         store.topic.apply_own_config();
         store.count_deleted(loaded.deleted_bytes);
         // After a kill, the log does not know which of its records were synced. They take effect even if this sync fails.
-        let _ = store.pending_write().and_then(|write| write.wait());
+        let _ = store.sync();
         store.replayed_end = store.partition().and_then(|partition| partition.log_end()).unwrap_or(0);
         Ok((store, loaded))
     }
@@ -218,6 +218,11 @@ impl JobStore {
     /// Returns the write that completes when everything that was appended so far is durable.
     pub(super) fn pending_write(&self) -> Result<PendingWrite> {
         self.end().map(|(partition, end)| PendingWrite::with_durability(partition, end, Durability::Fsync))
+    }
+
+    /// Blocks until all appended changes are durable.
+    pub(super) fn sync(&self) -> Result<()> {
+        self.pending_write()?.wait()
     }
 
     /// Makes all later waits fail, as after a failed sync, because a change is applied although its append has failed.

@@ -203,7 +203,7 @@ impl<'a> StoredKey<'a> {
             StoredKey::Queue => {}
             StoredKey::Outcome(id) => write_id(&mut writer, id),
             StoredKey::Window(hash) | StoredKey::DeadVersion(hash) => {
-                hash.words().into_iter().for_each(|word| writer.i32(word.cast_signed()))
+                hash.0.into_iter().for_each(|word| writer.i32(word.cast_signed()))
             }
             StoredKey::Recurring(name) => bytes.extend_from_slice(name.as_bytes()),
             StoredKey::PushTimes((source, first)) => {
@@ -288,7 +288,7 @@ impl<'a> StoredValue<'a> {
 }
 
 fn read_hash(reader: &mut Reader<'_>) -> Result<KeyHash, Malformed> {
-    Ok(KeyHash::from_words([reader.i32()?, reader.i32()?, reader.i32()?].map(i32::cast_unsigned)))
+    Ok(KeyHash([reader.i32()?, reader.i32()?, reader.i32()?].map(i32::cast_unsigned)))
 }
 
 fn unread<'a>(bytes: &'a [u8], reader: &Reader<'_>) -> &'a [u8] {
@@ -357,7 +357,7 @@ mod tests {
                 "01 0000000000000009 0005 00000002 6e6f",
             ),
             (
-                StoredKey::Window(KeyHash::from_words([1, 2, 3])),
+                StoredKey::Window(KeyHash([1, 2, 3])),
                 StoredValue::Window(Window { id, end: 7 }),
                 "0002 00000001 00000002 00000003",
                 "0000000000000001 0002 0000000000000003 0000000000000007",

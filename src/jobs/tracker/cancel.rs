@@ -90,7 +90,7 @@ impl Tracker {
             count += outcomes.len() as u64;
             locked.commit(outcomes)?;
             drop(locked);
-            self.context.store.pending_write()?.wait()?;
+            self.context.store.sync()?;
         }
         self.on_events();
         Ok(count)

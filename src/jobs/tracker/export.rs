@@ -5,7 +5,6 @@ use crate::config::IsolationLevel;
 use crate::error::{Error, Result};
 use crate::jobs::id::JobId;
 use crate::record::Record;
-use crate::schedule::ScheduledId;
 use crate::share::attempts::DeliveryCount;
 use crate::share::{JobLocation, RecordProgress};
 use crate::sync::Arc;
@@ -25,10 +24,6 @@ pub(crate) struct ExportedJob<'a> {
 }
 
 impl Tracker {
-    pub(crate) fn id_of_entry(&self, scheduled: ScheduledId) -> JobId {
-        JobId::scheduled(self.tag(), scheduled)
-    }
-
     /// Syncs a partition, and visits its unfinished jobs from the location `from` on. Fails if a transaction is open in it.
     pub(crate) fn export(
         &self,
@@ -45,7 +40,7 @@ impl Tracker {
         if partition.last_stable_offset()? < end {
             return hidden();
         }
-        let share = self.context.shares.share_partition(self.name(), partition)?;
+        let share = self.share_of(partition)?;
         let next_unfinished = |from: Offset| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from));
         let mut offset = next_unfinished(from.offset.max(partition.log_start()?));
         while offset < end {
@@ -65,7 +60,7 @@ impl Tracker {
                     RecordProgress::Acquired { attempt, .. } => (Some(attempt - 1), None, None),
                     RecordProgress::Retrying { attempts, due_at, .. } => (Some(attempts), Some(due_at), None),
                 };
-                let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
+                let id = JobId::of_record(self.topic_id(), from.with_offset(record.offset()), &record);
                 let locked = self.lock();
                 // The successor in a stalled replacement may be lost.
                 let is_replaced = locked.replacement_of(id).is_some_and(|it| !it.is_stalled);

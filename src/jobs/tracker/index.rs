@@ -4,7 +4,6 @@ use super::{Locked, Tracker, ignore_permanent_error};
 use crate::collections::{SharedSort, SortedMap};
 use crate::error::Result;
 use crate::jobs::headers::Job;
-use crate::jobs::id::JobId;
 use crate::jobs::scheduled::ScheduledJobs;
 use crate::jobs::state::{FoundRecord, IndexScan, UnreadSources};
 use crate::jobs::view::{is_gap, scan_records};
@@ -34,7 +33,7 @@ impl Tracker {
             locked.commit([declaration])?;
             locked.backlog().declaration_end = Some(self.context.store.partition()?.log_end()?);
         }
-        let synced = self.context.store.pending_write().and_then(|write| write.wait());
+        let synced = self.context.store.sync();
         let mut locked = self.lock();
         let is_durable = locked.backlog().declaration_end <= Some(self.context.store.durable_end());
         match synced {
@@ -79,8 +78,8 @@ impl Locked<'_> {
         for (first, share) in shares() {
             let (count, offsets) = share.begin_review();
             resets.push(count);
-            running.extend(offsets.into_iter().map(|offset| JobLocation { offset, ..first }));
-            unread.first_undelivered.push(JobLocation { offset: share.end_offset(), ..first });
+            running.extend(offsets.into_iter().map(|offset| first.with_offset(offset)));
+            unread.first_undelivered.push(first.with_offset(share.end_offset()));
         }
         running.shared_sort();
         self.settle();
@@ -90,7 +89,7 @@ impl Locked<'_> {
         }
         let by_partition: SortedMap<_, _> = sources.iter().map(|(first, _, share)| (*first, share)).collect();
         let is_unfinished = |at: JobLocation| {
-            let share = by_partition.get(&JobLocation { offset: 0, ..at }).and_then(|share| share.as_ref());
+            let share = by_partition.get(&at.with_offset(0)).and_then(|share| share.as_ref());
             share.is_some_and(|share| share.next_unfinished_offset(at.offset) == at.offset)
         };
         for (id, location) in self.revived(&is_unfinished) {
@@ -117,7 +116,7 @@ impl Locked<'_> {
         };
         let mut scan = IndexScan::new(UnreadSources { slots: scheduled.report.unread.clone(), ..unread });
         for entry in scheduled.of(tracker.name()) {
-            let id = JobId::scheduled(tracker.tag(), entry.id);
+            let id = tracker.id_of_entry(entry.id);
             let is_sent_early = scheduled.report.sent_early.contains(&entry.id);
             if is_sent_early || self.is_cancelled(id) {
                 tracker.context.schedule.on_entry_obsolete(entry.id);
@@ -142,7 +141,7 @@ impl Locked<'_> {
             ignore_permanent_error(synced)?;
             scan_records(partition, &std::convert::identity, &mut |record| {
                 let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
-                let location = JobLocation { offset, ..*first };
+                let location = first.with_offset(offset);
                 let job = Job::of_record(tracker.topic_id(), location, record);
                 let reached = share.as_ref().filter(|share| offset < share.end_offset());
                 let is_finished = reached.is_some_and(|share| share.next_unfinished_offset(offset) != offset);

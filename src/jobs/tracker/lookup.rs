@@ -1,5 +1,6 @@
 //! Finding out what the logs and the delivery state have of a job.
 
+use super::relocation::location_in;
 use super::{JobsContext, Locked, Tracker, is_missing};
 use crate::client_types::RecordMetadata;
 use crate::error::{Error, Result};
@@ -25,7 +26,7 @@ impl Tracker {
     pub(crate) fn status(&self, id: JobId) -> Result<JobStatus> {
         let (status, is_settled) = self.find_status(id)?;
         if !is_settled && matches!(status, JobStatus::Done { .. }) {
-            self.context.store.pending_write()?.wait()?;
+            self.context.store.sync()?;
         }
         Ok(status)
     }
@@ -72,27 +73,30 @@ impl Tracker {
 
     /// Returns the id of a job that a producer has sent to one of the queue's topics.
     pub(crate) fn id_of_sent(&self, sent: &RecordMetadata) -> Result<JobId> {
-        let (queue, priority) = Priority::split_topic(sent.partition.topic());
-        if queue != &**self.name() || sent.offset < 0 {
+        if !self.owns_topic(sent.partition.topic()) || sent.offset < 0 {
             let (partition, name) = (&sent.partition, self.name());
             return Err(Error::illegal_argument(format!(
                 "the record at offset {} of {partition} is not a job of queue {name}",
                 sent.offset
             )));
         }
-        let location = JobLocation { priority, partition: sent.partition.partition(), offset: sent.offset };
-        Ok(JobId::at(self.tag(), location, sent.timestamp))
+        Ok(JobId::at(self.tag(), location_in(&sent.partition, sent.offset), sent.timestamp))
     }
 
     /// Returns the id of a job that was scheduled for this queue, and starts to keep track of such jobs.
     pub(crate) fn id_of_scheduled(&self, scheduled: ScheduledId) -> Result<JobId> {
-        let id = JobId::scheduled(self.tag(), scheduled);
+        let id = self.id_of_entry(scheduled);
         let is_valid = id.scheduled_id() == Some(scheduled) && scheduled.offset_with_generation() < Offset::MAX;
         if !is_valid || self.context.schedule.target_of(scheduled)?.is_some_and(|topic| !self.owns_topic(&topic)) {
             let name = self.name();
             return Err(Error::illegal_argument(format!("record {scheduled} was not scheduled for queue {name}")));
         }
         self.ensure_index_if(true).map(|()| id)
+    }
+
+    /// Returns the id of the job in an entry of the schedule, without checking that the entry is for this queue.
+    pub(crate) fn id_of_entry(&self, scheduled: ScheduledId) -> JobId {
+        JobId::scheduled(self.tag(), scheduled)
     }
 
     pub(super) fn owns_topic(&self, topic: &str) -> bool {
@@ -138,16 +142,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0. Fails unless all
-    /// are loaded.
-    pub(in crate::jobs) fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
-        let mut unread = None;
-        let opened = self.opened_partitions(&mut unread)?;
-        unread.map_or(Ok(opened), Err)
-    }
-
-    /// Returns the [partitions](Tracker::partitions) of which anything can be read. Sets `unread` to the error of the first
-    /// topic or partition that is not loaded.
+    /// Returns the [partitions](crate::jobs::QueueView::partitions) of which anything can be read. Sets `unread` to
+    /// the error of the first topic or partition that is not loaded.
     pub(in crate::jobs) fn opened_partitions(
         &self,
         unread: &mut Option<Error>,

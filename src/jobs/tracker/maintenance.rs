@@ -64,7 +64,7 @@ impl Tracker {
         locked.delete_stored(&lost)?;
         let _ = locked.commit([]); // the timer retries
         drop(locked);
-        if lost.is_empty() { Ok(()) } else { self.context.store.pending_write()?.wait() }
+        if lost.is_empty() { Ok(()) } else { self.context.store.sync() }
     }
 
     /// Deletes the stored state of a deleted queue. If that fails or is lost, the next open does it.
@@ -209,10 +209,8 @@ impl Tracker {
     fn finished_positions(&self, partitions: &[(JobLocation, Arc<Partition>)]) -> Result<PositionSet> {
         let mut finished = Vec::new();
         for (first, partition) in partitions {
-            let (all, mut from) = (Some(partition.log_start()?..Offset::MAX), 0);
-            for range in
-                self.share_of(partition)?.map_or(Vec::from_iter(all), |share| share.unfinished_ranges(Offset::MAX))
-            {
+            let (all, mut from) = (partition.log_start()?..Offset::MAX, 0);
+            for range in self.share_of(partition)?.map_or(vec![all], |share| share.unfinished_ranges(Offset::MAX)) {
                 finished.push((position_of(*first).0, std::mem::replace(&mut from, range.end)..range.start));
             }
         }
@@ -231,7 +229,7 @@ impl Tracker {
             let next_ended =
                 |offset| share.as_ref().map_or(offset, |share| share.next_offset_that_may_have_ended(offset));
             count = count.saturating_add(scan_records(partition, &next_ended, &mut |record| {
-                let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, record);
+                let id = JobId::of_record(self.topic_id(), first.with_offset(record.offset()), record);
                 jobs.entry(id).and_modify(|copies| copies.has_record = true);
             })?);
         }
@@ -254,7 +252,7 @@ impl Tracker {
         // While a job's partition fails, the wheel defers its entry to later slots.
         let unread = self.scan_schedule(&mut |entry| {
             count = count.saturating_add(1);
-            jobs.entry(JobId::scheduled(self.tag(), entry.id)).and_modify(|copies| copies.has_record = true);
+            jobs.entry(self.id_of_entry(entry.id)).and_modify(|copies| copies.has_record = true);
         })?;
         overdue.into_iter().try_for_each(|id| unread.check_none_holds(id))?;
         Ok(count)

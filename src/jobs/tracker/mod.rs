@@ -51,7 +51,8 @@ pub(crate) struct Tracker {
     controls: Arc<QueueControls>,
     state: Ranked<Mutex<(QueueState, Backlog)>, { LockRank::Tracker as u8 }>,
     /// Held while an entry is changed or pushes its jobs, including the syncs.
-    recurring: Ranked<Mutex<SortedMap<String, RecurringEntry>>, { LockRank::Recurring as u8 }>,
+    /// A thread must wake no task while it holds this lock.
+    pub(super) recurring: Ranked<Mutex<SortedMap<String, RecurringEntry>>, { LockRank::Recurring as u8 }>,
     /// The highest sequence number in a key header.
     last_key_sequence: AtomicI64,
     /// Chooses the partition of jobs without a key.
@@ -97,19 +98,8 @@ impl Tracker {
         QueueTag::of(self.topic_id())
     }
 
-    /// Locks the recurring jobs. The caller must wake no task until it has released them.
-    #[cfg(feature = "cron")]
-    pub(super) fn lock_recurring(&self) -> crate::sync::RankedGuard<'_, SortedMap<String, RecurringEntry>> {
-        self.recurring.lock()
-    }
-
     pub(crate) fn limits(&self) -> JobLimits {
         self.context.shares.job_limits(self.name())
-    }
-
-    /// Returns false in a simulation, where only the calling thread can sync.
-    pub(crate) fn has_background_threads(&self) -> bool {
-        self.context.timer.has_thread()
     }
 
     /// Returns the queue's own topic. Fails if the broker is closed, or if the queue was deleted.
@@ -145,7 +135,7 @@ impl Tracker {
             self.controls.set_paused(is_paused);
             self.context.shares.wake_workers(self.name(), &mut locked.wakeups.shares);
         }
-        self.context.store.pending_write()?.wait()
+        self.context.store.sync()
     }
 }
 

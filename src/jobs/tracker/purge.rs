@@ -13,7 +13,7 @@ use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, aborted_records, scan_records};
 use crate::schedule::ScheduledId;
-use crate::share::{JobLocation, Priority};
+use crate::share::{JobLocation, Priority, partition_key};
 use crate::topic::Partition;
 use crate::topic::QueueSpace;
 use crate::types::{Offset, Timestamp};
@@ -57,7 +57,7 @@ impl Tracker {
             self.drop_scheduled()?
         };
         if self.lock().has_undecided_scheduled_job() {
-            self.context.store.pending_write()?.wait()?; // that job was not listed, and would outlive the purge
+            self.context.store.sync()?; // that job was not listed, and would outlive the purge
         }
         self.lock().release_ended_scheduled_keys();
         Ok(count)
@@ -116,7 +116,7 @@ impl Tracker {
     /// Durably stores the push times at the reused offsets that workers have reached. After a full disk, or another error that
     /// `may_ignore` accepts, those jobs become unknown when their records are deleted.
     fn store_push_times(&self, partition: &Partition, may_ignore: &dyn Fn(&Error) -> bool) -> Result<()> {
-        let (first, key) = (location_in(partition.name(), 0), (partition.topic_id(), partition.name().partition()));
+        let (first, key) = (location_in(partition.name(), 0), partition_key(partition));
         let reused = reused_offsets(&self.context.topics.restores, self.name(), first);
         let (false, Ok(Some(share))) = (reused.is_empty(), self.share_of(partition)) else { return Ok(()) };
         let start = self.lock_as_is().backlog().stored_push_times.get(&key).copied().unwrap_or(0);
@@ -157,7 +157,7 @@ impl Tracker {
         let blocks = locked.list_push_times(first, records);
         blocks.iter().try_for_each(|block| locked.commit([store_push_times(block)]))?;
         drop(locked);
-        self.context.store.pending_write()?.wait()
+        self.context.store.sync()
     }
 
     /// Durably forgets the aborted jobs that workers have skipped, while their records still show which they are.
@@ -165,7 +165,7 @@ impl Tracker {
         let (true, Ok(Some(share))) = (self.limits().skips_aborted_jobs, self.share_of(partition)) else {
             return Ok(());
         };
-        let (key, end) = ((partition.topic_id(), partition.name().partition()), share.end_offset());
+        let (key, end) = (partition_key(partition), share.end_offset());
         let start = self.lock().backlog().checked_for_aborts.get(&key).copied().unwrap_or(0);
         let aborted = aborted_records(partition, start..end)?;
         if !aborted.is_empty() {
@@ -221,7 +221,7 @@ impl Tracker {
     /// Durably ends a scheduled job that the queue's topic rejects.
     pub(in crate::jobs) fn on_rejected(&self, scheduled: ScheduledId) -> Result<()> {
         self.ensure_index_if(false)?;
-        let id = JobId::scheduled(self.tag(), scheduled);
+        let id = self.id_of_entry(scheduled);
         if self.lock().is_scheduled(id) {
             self.end_jobs(&[id], QueueState::purge)?;
             self.lock().release_ended_scheduled_keys();
@@ -232,6 +232,6 @@ impl Tracker {
     pub(super) fn store_record(&self) -> Result<()> {
         self.context.store.create()?;
         self.lock().commit([])?;
-        self.context.store.pending_write()?.wait()
+        self.context.store.sync()
     }
 }

@@ -4,13 +4,14 @@
 //! get a key, and none is the duplicate of a job whose append fails. A scheduled job is indexed under the lock of its append too, so the
 //! wheel cannot send it before the index knows it. A job without a key or a due time takes no lock here.
 
-use super::{Locked, Tracker, Wakeups, is_missing};
+use super::{Locked, Tracker, Wakeups};
 use crate::client_types::{ProducerRecord, partition_for_key};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::headers::{JobKey, KEY_HEADER, KeyHash, KeyMode, check_application_headers};
 use crate::jobs::id::JobId;
 use crate::jobs::push_ack::{PendingPush, Pushed};
 use crate::jobs::state::Claim;
+use crate::jobs::view::QueueView;
 use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{NewEntry, ScheduleAck, check_record_fits_topic, encode_for_topic};
 use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, RecordProgress, parse_attempts};
@@ -81,12 +82,11 @@ impl Tracker {
         let pushed = |id, write| Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, true));
         if let Some(due_at) = due_at {
             let found = self.context.schedule.find_stamped(stamp, due_at)?;
-            return Ok(found.and_then(|(scheduled, write)| pushed(JobId::scheduled(self.tag(), scheduled), write)));
+            return Ok(found.and_then(|(scheduled, write)| pushed(self.id_of_entry(scheduled), write)));
         }
         for (location, partition) in self.partitions()? {
             if let Some(batch) = partition.find_stamped(stamp)? {
-                let id =
-                    JobId::at(self.tag(), JobLocation { offset: batch.base_offset(), ..location }, batch.timestamp);
+                let id = JobId::at(self.tag(), location.with_offset(batch.base_offset()), batch.timestamp);
                 return Ok(pushed(id, PendingWrite::new(partition, batch.end_offset())));
             }
         }
@@ -154,7 +154,7 @@ impl Tracker {
             let Claim::Granted { replaces } = claim else { return self.refuse(&locked, &claim) };
             locked.wakeups.wake_partition(&slot.partition);
             let Some((scheduled, write)) = schedule.try_append(&mut entry, &slot)? else { continue };
-            let id = JobId::scheduled(self.tag(), scheduled);
+            let id = self.id_of_entry(scheduled);
             locked.on_moved(id, None);
             if let Some(key) = key {
                 locked.assign_key(id, key, replaces);
@@ -224,12 +224,12 @@ impl Tracker {
             return Ok(queue);
         }
         let (topics, name) = (&self.context.topics, priority.topic_of(self.name()));
-        let topic = match topics.get(&name) {
-            Err(error) if is_missing(&error) => match topics.create(&name, 1, queue.config().clone()) {
+        let topic = match topics.find(&name)? {
+            None => match topics.create(&name, 1, queue.config().clone()) {
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => topics.get(&name)?,
                 created => created?,
             },
-            topic => topic?,
+            Some(topic) => topic,
         };
         let topic = topics.copy_settings(self.name(), topic)?;
         self.context.shares.start_consuming(self.name(), &topic).map(|()| topic)

@@ -25,7 +25,7 @@ pub(crate) enum RedriveDecision {
 impl Tracker {
     /// Implements [`ScheduleObserver::before_send`](crate::schedule::ScheduleObserver::before_send).
     pub(in crate::jobs) fn before_scheduled_send(&self, scheduled: ScheduledId) -> SendDecision {
-        let (id, mut locked) = (JobId::scheduled(self.tag(), scheduled), self.lock());
+        let (id, mut locked) = (self.id_of_entry(scheduled), self.lock());
         self.context.uncommitted_sends.lock().extend(locked.backlog().retained.remove(&id));
         let is_durable =
             |at: JobLocation| matches!(self.partition_at(at), Ok(Some(log)) if at.offset < log.durable_end_offset());
@@ -50,13 +50,13 @@ impl Tracker {
             self.context.uncommitted_sends.lock().push(retained);
         }
         for (scheduled, offset) in ids.iter().zip(base_offset..) {
-            locked.on_sent(JobId::scheduled(self.tag(), *scheduled), location_in(partition.name(), offset));
+            locked.on_sent(self.id_of_entry(*scheduled), location_in(partition.name(), offset));
         }
     }
 
     /// Records that the schedule has cancelled a record, if it is a job that this queue keeps track of.
     pub(in crate::jobs) fn on_schedule_cancelled(&self, scheduled: ScheduledId) -> Result<()> {
-        let id = JobId::scheduled(self.tag(), scheduled);
+        let id = self.id_of_entry(scheduled);
         if self.lock().is_scheduled(id) {
             self.begin_cancel(id)?.as_ref().map_or(Ok(()), PendingWrite::wait)?;
             self.on_events();
@@ -66,12 +66,12 @@ impl Tracker {
 
     /// Implements [`ScheduleObserver::is_cancelled`](crate::schedule::ScheduleObserver::is_cancelled).
     pub(in crate::jobs) fn is_scheduled_job_cancelled(&self, scheduled: ScheduledId) -> bool {
-        self.state.lock().0.is_cancelled(JobId::scheduled(self.tag(), scheduled))
+        self.state.lock().0.is_cancelled(self.id_of_entry(scheduled))
     }
 
     /// Returns whether a job that the schedule still stores is known to have entered the queue, or to have been dropped.
     pub(in crate::jobs) fn has_left_schedule(&self, scheduled: ScheduledId) -> bool {
-        let (id, locked) = (JobId::scheduled(self.tag(), scheduled), self.lock());
+        let (id, locked) = (self.id_of_entry(scheduled), self.lock());
         locked.has_index()
             && locked.check_index_is_complete().is_ok()
             && !locked.is_scheduled(id)
@@ -80,7 +80,7 @@ impl Tracker {
 
     /// Returns whether a scheduled job is known to be in this queue, or to have run there.
     pub(in crate::jobs) fn has_received(&self, scheduled: ScheduledId) -> bool {
-        let (id, locked) = (JobId::scheduled(self.tag(), scheduled), self.lock());
+        let (id, locked) = (self.id_of_entry(scheduled), self.lock());
         locked.location_of(id).is_some() || locked.latest_outcome(id).is_some_and(|kind| !kind.is_cancellation())
     }
 

@@ -86,7 +86,7 @@ impl Tracker {
 
     fn early_job(&self, StoredEntry { id, topic, key, value, headers, .. }: StoredEntry<'_>) -> EarlyJob {
         let mut record = OwnedRecord::from(&ProducerRecord { key, value, ..ProducerRecord::new(topic, "") });
-        record.headers.push((ID_HEADER.to_owned(), Some(JobId::scheduled(self.tag(), id).to_string().into_bytes())));
+        record.headers.push((ID_HEADER.to_owned(), Some(self.id_of_entry(id).to_string().into_bytes())));
         record.headers.extend(headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))));
         let header_bytes: usize =
             record.headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, Vec::len)).sum();
@@ -125,7 +125,7 @@ impl Tracker {
         let marked = Vec::from_iter(writes.into_iter().rev().map(wait));
         let (count, mut locked) = (retained.len() as u64, self.lock());
         for ((scheduled, records), is_marked) in retained.into_iter().rev().zip(&marked) {
-            let id = JobId::scheduled(self.tag(), scheduled);
+            let id = self.id_of_entry(scheduled);
             if matches!(is_marked, Ok(true)) {
                 locked.backlog().retained.remove(&id);
                 locked.on_marked_as_sent(id);
@@ -147,7 +147,7 @@ impl Tracker {
         let topics = jobs.iter().map(|job| self.topic_for(job.priority)).collect::<Result<Vec<_>>>()?;
         self.make_space(jobs.iter().map(|job| job.size as u64).sum())?;
         // An entry that a power cut could still take would leave its id to another job.
-        let ids = Vec::from_iter(jobs.iter().map(|job| JobId::scheduled(self.tag(), job.scheduled)));
+        let ids = Vec::from_iter(jobs.iter().map(|job| self.id_of_entry(job.scheduled)));
         self.lock().unlock_and_sync_records_of(&ids)?;
         // The wheel sends a job again unless its record is durable, so it must wait for the sync.
         let (mut locked, mut partitions) = (self.lock(), Vec::<Arc<Partition>>::new());

@@ -16,13 +16,13 @@ use crate::jobs::view::{QueueView, SCHEDULED_COUNT_MAX};
 use crate::schedule::{StoredEntry, UnreadSlots};
 use crate::share::{JobLocation, RecordProgress, UnfinishedOffsets, redrive_tracking_group_id};
 use crate::sync::Arc;
-use crate::topic::{Partition, none_if_unknown};
+use crate::topic::Partition;
 
 impl Tracker {
     /// Starts to keep track of scheduled jobs, unless nothing was ever scheduled.
     pub(crate) fn index_scheduled_jobs(&self) -> Result<()> {
         self.topic()?;
-        self.ensure_index_if(self.context.schedule.has_topic()?).map(drop)
+        self.ensure_index_if(self.context.schedule.has_topic()?)
     }
 
     /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
@@ -52,7 +52,9 @@ impl QueueView for Tracker {
     }
 
     fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
-        self.partitions()
+        let mut unread = None;
+        let opened = self.opened_partitions(&mut unread)?;
+        unread.map_or(Ok(opened), Err)
     }
 
     fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets> {
@@ -65,7 +67,7 @@ impl QueueView for Tracker {
 
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
         let name = self.dead_letter_topic()?;
-        let Some(topic) = none_if_unknown(self.context.topics.get(&name))? else { return Ok(Vec::new()) };
+        let Some(topic) = self.context.topics.find(&name)? else { return Ok(Vec::new()) };
         let group = redrive_tracking_group_id(&name);
         let unhandled = |partition: &Arc<Partition>| {
             Ok((Arc::clone(partition), self.context.shares.unfinished_offsets(&group, partition)?))

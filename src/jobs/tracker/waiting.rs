@@ -4,6 +4,7 @@ use super::{Tracker, is_missing};
 use crate::error::{ErrorKind, Result};
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
+use crate::jobs::view::QueueView;
 use crate::share::{Priority, Wait, WaitReason};
 use crate::types::Timestamp;
 

@@ -57,8 +57,8 @@ impl ShareGroups {
     pub(crate) fn handle_dead_letters<T>(
         &self,
         topic: &str,
-        mut select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
-        mut handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
+        select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
+        handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
         let letters = self.context.topics.get(topic)?;
         let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
@@ -74,7 +74,7 @@ impl ShareGroups {
         let mut outcome = Ok(());
         for (partition, end) in letters.partitions().iter().zip(ends) {
             let Some(share) = group.find(partition) else { continue }; // the topic was deleted
-            outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, &mut select, &mut handle)));
+            outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, select, handle)));
             // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
             outcome = outcome.and(share.sync_state()).and(partition.availability().loaded().map(drop));
         }

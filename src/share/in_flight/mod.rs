@@ -302,7 +302,7 @@ impl InFlightRecords {
     pub(super) fn next_lock_expiry_or_retry_time(&self) -> Option<Micros> {
         // Deliveries make room for the retries that are already due.
         let queue = &self.due_retries_and_unblocked;
-        let retry = self.next_retry_time().filter(|_| !queue.has_retry_backlog() || !queue.has_retry());
+        let retry = self.next_retry_time().filter(|_| !queue.has_retry_backlog || !queue.has_retry());
         self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(retry).min()
     }
 

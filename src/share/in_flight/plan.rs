@@ -182,9 +182,12 @@ impl InFlightRecords {
     ) -> StateChange {
         self.last_delivery_id += 1;
         let range = DeliveryRange::new(first, last, self.last_delivery_id);
-        let changing =
-            if next == StateAfterDelivery::Archived { PendingChange::Finishing } else { PendingChange::Updating };
-        self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
+        let changing = if next == StateAfterDelivery::Archived {
+            self.pending_finished_count += range.record_count;
+            PendingChange::Finishing
+        } else {
+            PendingChange::Updating
+        };
         // If the write fails, the lock expires and it is retried.
         let held = AcquiredOffsetRun::new(range, delivery_count, LockRequest::default());
         self.acquired.insert(first, AcquiredOffsetRun { pending_change: changing, ..held });

@@ -58,7 +58,7 @@ pub(super) struct ReadyQueue {
     /// never-delivered record may go before the next such record.
     should_deliver_new_record_next: bool,
     /// Whether more retries are due than are queued.
-    has_retry_backlog: bool,
+    pub(super) has_retry_backlog: bool,
     /// Whether a retry was delivered after the last new record.
     has_retry_had_turn: bool,
 }
@@ -82,14 +82,6 @@ impl ReadyQueue {
 
     pub(super) fn has_room_for_retry(&self) -> bool {
         self.retries.len() < QUEUED_RETRIES_MAX.get()
-    }
-
-    pub(super) fn has_retry_backlog(&self) -> bool {
-        self.has_retry_backlog
-    }
-
-    pub(super) fn set_retry_backlog(&mut self, has_backlog: bool) {
-        self.has_retry_backlog = has_backlog;
     }
 
     pub(super) fn push_retry(&mut self, first: Offset, run: DelayedOffsetRun, due_at: Timestamp, end: Option<Offset>) {

@@ -11,7 +11,7 @@ impl InFlightRecords {
     /// Queues the retries that are due, as far as the queue has room. Returns whether idle members must be woken.
     pub(in crate::share) fn queue_due_retries(&mut self, now: DeliveryTime) -> bool {
         let queue = &self.due_retries_and_unblocked;
-        let (is_late, had_retry) = (queue.has_retry_backlog(), queue.has_retry());
+        let (is_late, had_retry) = (queue.has_retry_backlog, queue.has_retry());
         // Of a retry that has waited for room, only its time tells which new records are older.
         let log_end = Some(self.log_end).filter(|log_end| !is_late || *log_end <= self.end);
         self.queue_due_retries_behind(log_end, now) && !(is_late && had_retry)
@@ -22,7 +22,7 @@ impl InFlightRecords {
         let (queue, mut has_queued) = (&mut self.due_retries_and_unblocked, false);
         loop {
             let next = self.delayed.earliest().filter(|(due, _)| *due <= due_time(now.monotonic));
-            queue.set_retry_backlog(next.is_some());
+            queue.has_retry_backlog = next.is_some();
             let Some((due, first)) = next.filter(|_| queue.has_room_for_retry()) else { return has_queued };
             let Some(run) = self.delayed.remove(first) else { return has_queued };
             queue.push_retry(first, run, now.wall_time_of(due), log_end);
@@ -32,9 +32,7 @@ impl InFlightRecords {
 
     /// Notes that all due retries are queued. Returns whether that is news.
     pub(in crate::share) fn end_retry_backlog(&mut self) -> bool {
-        let had_backlog = self.due_retries_and_unblocked.has_retry_backlog();
-        self.due_retries_and_unblocked.set_retry_backlog(false);
-        had_backlog
+        std::mem::take(&mut self.due_retries_and_unblocked.has_retry_backlog)
     }
 
     /// Returns when the first retry that is not queued is due.

@@ -53,7 +53,7 @@ impl InFlightRecords {
             }
             Some(due_at) if now.wall < due_at => RecordWaits { next_retry: Some(due_at), ..none },
             Some(due_at) => RecordWaits { retry_due_since: Some(due_at), ..none },
-            None if queued.is_some() || has_only_suspects || self.available.find(offset).is_some() => {
+            None if self.delivery_count_of_waiting_record(offset).is_some() => {
                 RecordWaits { first_available: Some(offset), has_only_suspects, ..none }
             }
             None => none,

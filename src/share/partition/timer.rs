@@ -54,7 +54,7 @@ impl TimerTask for SharePartition {
         let now = self.group.context.micros_since_open(instant);
         let has_lost_deliveries;
         let needs_wake = {
-            let Ok(mut state) = self.lock_state_if_open() else { return None };
+            let mut state = self.lock_state_if_open().ok()?;
             let late = now.saturating_sub(self.timer_deadline.swap(Micros::MAX, Ordering::Relaxed));
             let idle_time = now.saturating_sub(std::mem::replace(&mut state.last_activity, now));
             if PROCESS_SUSPEND_THRESHOLD_MICROS <= late {

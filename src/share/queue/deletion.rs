@@ -42,7 +42,7 @@ impl ShareGroups {
         guard.as_mut().map_or(Ok(()), |guard| self.delete_locked(guard))?;
         let _altering = context.settings.alter_lock.lock();
         // Another thread may have created the queue again.
-        if self.is_share_group(name) { Ok(()) } else { context.settings.store(context, name, &Default::default()) }
+        if self.is_share_group(name) { Ok(()) } else { context.store_settings(name, &Default::default()) }
     }
 
     /// Deletes the group, the settings and the empty dead-letter topic of each queue that was deleted as a topic, once it has no open
@@ -93,7 +93,7 @@ impl ShareGroups {
         let Ok(mut guard) = self.existing_group(name)?.block_joins(true) else { return Ok(()) };
         self.delete_dead_letter_topic(&letters, delete_topic)?;
         self.delete_locked(&mut guard)?;
-        context.settings.store(context, name, &Default::default())
+        context.store_settings(name, &Default::default())
     }
 
     fn delete_dead_letter_topic(&self, letters: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {

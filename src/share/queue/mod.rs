@@ -61,6 +61,13 @@ pub(crate) struct JobLocation {
     pub(crate) offset: Offset,
 }
 
+impl JobLocation {
+    /// Returns the location of `offset` in the same partition.
+    pub(crate) fn with_offset(self, offset: Offset) -> Self {
+        JobLocation { offset, ..self }
+    }
+}
+
 /// A job that was rejected or has no attempts left.
 #[derive(Debug)]
 pub(crate) struct DeadJob<'a> {

@@ -124,7 +124,7 @@ impl ShareGroups {
         for share in group.share_partitions() {
             has_worker |= share.has_recent_delivery();
             let Some((_, first)) = share.queue_location(0) else { continue };
-            if job.is_none_or(|job| JobLocation { offset: 0, ..job } == first) {
+            if job.is_none_or(|job| job.with_offset(0) == first) {
                 facts.push(share.wait_facts(job.map(|job| job.offset))?);
             }
         }

@@ -33,7 +33,7 @@ impl ShareGroups {
     pub(crate) fn join_queue(&self, name: &str, settings: Option<ShareConsumerConfig>) -> Result<Arc<ShareMember>> {
         let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let _altering = self.context.settings.alter_lock.lock();
-        let stored = self.context.settings.for_group(&self.context, name);
+        let stored = self.context.settings_of(name);
         let defaults = ShareConsumerConfig::new().group_id(name);
         let config = match settings {
             Some(settings) => settings.group_id(name),
@@ -75,33 +75,33 @@ impl ShareGroups {
         let is_readable = stored.is_ok();
         let mut settings = match stored {
             Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                self.context.settings.read(&self.context)?.last_readable(name)
+                self.context.read_settings()?.last_readable(name)
             }
             stored => stored?,
         };
         let new = encode(config);
         let is_unchanged = settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new);
-        if is_readable && is_unchanged && !self.context.settings.has_unsynced_change(name) {
+        if is_readable && is_unchanged && !self.context.has_unsynced_settings(name) {
             return Ok(());
         }
         settings.retain(|key, _| {
             !key.starts_with(QUEUE_SETTING_KEY_PREFIX) && !key.starts_with(IN_PROCESS_SETTING_KEY_PREFIX)
         });
         settings.extend(new);
-        self.context.settings.store(&self.context, name, &settings)
+        self.context.store_settings(name, &settings)
     }
 
     /// Returns whether this data directory has ever had a queue or share group called `name`. If it has not, any dead
     /// letters for that name must have been copied here from another data directory.
     pub(crate) fn has_ever_had_queue(&self, name: &str) -> bool {
-        let stored = || self.context.settings.for_group(&self.context, name);
+        let stored = || self.context.settings_of(name);
         self.context.coordinator.is_share_group(name)
             || stored().is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
     }
 
     /// Returns the settings of a queue, or `None` if none are stored.
     pub(crate) fn stored_queue_config(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
-        decode(name, &self.context.settings.for_group(&self.context, name)?)
+        decode(name, &self.context.settings_of(name)?)
     }
 }
 

@@ -39,39 +39,39 @@ pub(in crate::share) struct SettingsCache {
     corruption: Option<Error>,
 }
 
-impl StoredSettings {
+impl ShareContext {
     /// Reads the settings topic up to its end, and returns the locked cache.
-    pub(in crate::share) fn read(&self, context: &ShareContext) -> Result<RankedGuard<'_, SettingsCache>> {
-        let mut cache = self.cache.lock();
-        if let Some(topic) = settings_topic(context).get_if_exists()? {
+    pub(in crate::share) fn read_settings(&self) -> Result<RankedGuard<'_, SettingsCache>> {
+        let mut cache = self.settings.cache.lock();
+        if let Some(topic) = settings_topic(self).get_if_exists()? {
             cache.read_to_end(topic.partition(0)?)?;
         }
         Ok(cache)
     }
 
-    pub(in crate::share) fn for_group(&self, context: &ShareContext, name: &str) -> Result<SettingsMap> {
-        self.read(context)?.for_group(name)
+    pub(in crate::share) fn settings_of(&self, name: &str) -> Result<SettingsMap> {
+        self.read_settings()?.for_group(name)
     }
 
     /// Returns whether the sync of a group's last change has failed. Reads may not see that change, but a later sync can
     /// still apply it.
-    pub(in crate::share) fn has_unsynced_change(&self, name: &str) -> bool {
-        self.unsynced_groups.lock().contains(name)
+    pub(in crate::share) fn has_unsynced_settings(&self, name: &str) -> bool {
+        self.settings.unsynced_groups.lock().contains(name)
     }
 
     /// Replaces the settings of a group, durably.
-    pub(in crate::share) fn store(&self, context: &ShareContext, name: &str, settings: &SettingsMap) -> Result<()> {
+    pub(in crate::share) fn store_settings(&self, name: &str, settings: &SettingsMap) -> Result<()> {
         let text = to_text(settings);
-        let partition = settings_topic(context).partition(0)?;
+        let partition = settings_topic(self).partition(0)?;
         let mut batch = BatchBuilder::new();
         let value = (!text.is_empty()).then_some(text.as_bytes());
-        batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
+        batch.push(self.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
         let end = partition.append(batch, Durability::Fsync, true)?.end_offset;
-        self.unsynced_groups.lock().insert(name.to_owned());
+        self.settings.unsynced_groups.lock().insert(name.to_owned());
         // Sync without waking waiters on this thread. Waking runs application code, and the caller holds `alter_lock`.
         partition.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock)?;
-        self.unsynced_groups.lock().clear(); // the sync covers all earlier changes
+        self.settings.unsynced_groups.lock().clear(); // the sync covers all earlier changes
         Ok(())
     }
 }

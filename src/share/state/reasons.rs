@@ -148,24 +148,26 @@ impl ReasonTable {
         for base in &mut block.bases {
             *base = self.recent.find_or_add(base).unwrap_or_else(|| Arc::clone(base));
         }
+        self.add_block(first, block);
+    }
+
+    fn add_block(&mut self, key: Offset, block: ReasonBlock) {
         self.size.replace(Size::default(), block.size);
-        self.blocks.insert(first, block);
+        self.blocks.insert(key, block);
     }
 
     /// Gives the reasons from `offset` on a block of their own, if they have one in common with earlier offsets.
     fn split_block_at(&mut self, offset: Offset) {
         let found = self.blocks.range(..offset).next_back().filter(|(_, block)| offset <= block.last);
-        let Some(mut head) = found.map(|(key, _)| *key).and_then(|key| Some((key, self.blocks.remove(&key)?))) else {
-            return;
-        };
-        let mut tail = (offset, head.1.clone());
-        self.size.replace(head.1.size, Size::default());
-        head.1.remove_range(offset, Offset::MAX);
-        head.1.last = offset - 1;
-        tail.1.remove_range(0, offset - 1);
-        for (key, block) in [head, tail].into_iter().filter(|(_, block)| 0 < block.size.reasons) {
-            self.size.replace(Size::default(), block.size);
-            self.blocks.insert(key, block);
+        let Some((&key, _)) = found else { return };
+        let Some(mut head) = self.blocks.remove(&key) else { return };
+        let mut tail = head.clone();
+        self.size.replace(head.size, Size::default());
+        head.remove_range(offset, Offset::MAX);
+        head.last = offset - 1;
+        tail.remove_range(0, offset - 1);
+        for (key, block) in [(key, head), (offset, tail)].into_iter().filter(|(_, block)| 0 < block.size.reasons) {
+            self.add_block(key, block);
         }
     }
 
@@ -197,14 +199,16 @@ impl ReasonTable {
     fn rebuild_block(&mut self, key: Offset) {
         let Some(old) = self.blocks.remove(&key) else { return };
         self.size.replace(old.size, Size::default());
-        let reasons: Vec<_> = old.reasons().flatten().collect();
+        let reasons: Vec<_> = old
+            .entries()
+            .filter_map(|(_, entry)| Some(Reason { first: entry.first, last: entry.last, text: old.text_of(entry)? }))
+            .collect();
         let count =
             if BLOCK_REASONS_MAX.get() < reasons.len() { reasons.len().div_ceil(2) } else { BLOCK_REASONS_MAX.get() };
         for reasons in reasons.chunks(count) {
             let mut block = ReasonBlock::default();
             reasons.iter().for_each(|reason| block.push(reason, &mut self.recent));
-            self.size.replace(Size::default(), block.size);
-            self.blocks.insert(block.origin, block);
+            self.add_block(block.origin, block);
         }
     }
 
@@ -261,11 +265,6 @@ impl ReasonBlock {
         let (prefix, rest) = base.as_bytes().split_at_checked(entry.prefix_len)?;
         let suffix = rest.get(rest.len().checked_sub(entry.suffix_len)?..)?;
         Some(str::from_utf8(&[prefix, entry.middle, suffix].concat()).ok()?.into())
-    }
-
-    fn reasons(&self) -> impl Iterator<Item = Option<Reason>> {
-        self.entries()
-            .map(|(_, entry)| Some(Reason { first: entry.first, last: entry.last, text: self.text_of(entry)? }))
     }
 
     fn push(&mut self, reason: &Reason, recent: &mut RecentReasons) {

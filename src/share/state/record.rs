@@ -16,7 +16,6 @@
 //! A large snapshot has its failure reasons in tag 102 instead, as an array of [blocks](ReasonBlock) in which they share their text.
 //! Releases up to e2b94075 ignore that tag.
 
-use std::error::Error as StdError;
 use std::fmt;
 
 use uuid::Uuid;
@@ -127,8 +126,6 @@ impl fmt::Display for MalformedState {
     }
 }
 
-impl StdError for MalformedState {}
-
 impl From<Malformed> for MalformedState {
     fn from(malformed: Malformed) -> Self {
         MalformedState::Bytes(malformed)
@@ -205,11 +202,12 @@ impl Snapshot {
         writer.i64(self.created_at);
         writer.i64(self.written_at);
         encode_ranges(&self.ranges, &mut writer)?;
-        let (done, parts) =
-            (self.delivery_complete_count.unwrap_or(-1).to_be_bytes(), self.continuation_update_count.to_be_bytes());
-        let tags: [(u32, &[u8]); 2] = [(DELIVERY_COMPLETE_COUNT_TAG, &done), (NON_KAFKA_FIELDS_TAG, &parts)];
-        let has = [self.delivery_complete_count.is_some(), self.continuation_update_count != 0];
-        let tags: Vec<_> = tags.into_iter().zip(has).filter(|(_, has)| *has).map(|(tag, _)| tag).collect();
+        let done = self.delivery_complete_count.map(i32::to_be_bytes);
+        let done = done.as_ref().map(|count| (DELIVERY_COMPLETE_COUNT_TAG, count.as_slice()));
+        let (mut tags, parts) = (Vec::from_iter(done), self.continuation_update_count.to_be_bytes());
+        if self.continuation_update_count != 0 {
+            tags.push((NON_KAFKA_FIELDS_TAG, &parts));
+        }
         writer.end_of_struct(&tags)
     }
 

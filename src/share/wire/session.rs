@@ -10,7 +10,7 @@ use super::members::RemoteMembers;
 use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::ack::ShareAck;
-use crate::share::group::{PartitionKey, ShareGroup};
+use crate::share::group::{PartitionKey, ShareGroup, partition_key};
 use crate::share::member::AvailabilityWatch;
 use crate::share::partition::{AckAction, AcquireRequest, SharePartition};
 use crate::share::wakeups::DeferredWakeups;
@@ -128,7 +128,7 @@ impl ShareSession {
 
     /// Adds a partition to the session.
     pub(crate) fn add(&self, partition: &Arc<Partition>) {
-        self.partitions.lock().insert((partition.topic_id(), partition.name().partition()), Arc::clone(partition));
+        self.partitions.lock().insert(partition_key(partition), Arc::clone(partition));
     }
 
     pub(crate) fn remove(&self, key: PartitionKey) {

@@ -41,7 +41,7 @@ pub(crate) struct GroupSetting {
 impl ShareGroups {
     /// Returns all effective settings of a group, which need not exist.
     pub(crate) fn settings(&self, name: &str, defaults: HeartbeatTiming) -> Result<Vec<GroupSetting>> {
-        let stored = self.context.settings.for_group(&self.context, name)?;
+        let stored = self.context.settings_of(name)?;
         let (config, timing) = self.effective_config(name, &stored, defaults)?;
         let default_values = alterable_settings(&build_config(name, [], &SettingsMap::new())?, defaults);
         let describe = |(key, value): (&'static str, String)| {
@@ -53,13 +53,13 @@ impl ShareGroups {
 
     /// Returns the configuration that a remote member of the group would get now.
     pub(super) fn current_config(&self, name: &str, defaults: HeartbeatTiming) -> Result<ShareConsumerConfig> {
-        let stored = self.context.settings.for_group(&self.context, name)?;
+        let stored = self.context.settings_of(name)?;
         self.effective_config(name, &stored, defaults).map(|(config, _)| config)
     }
 
     /// Returns the names of the groups that have stored settings other than queue settings.
     pub(crate) fn groups_with_settings(&self) -> Result<Vec<String>> {
-        let known = self.context.settings.read(&self.context)?;
+        let known = self.context.read_settings()?;
         let is_set = |text: &str| text.lines().any(|line| !line.starts_with(QUEUE));
         Ok(known.iter().filter(|(_, text)| is_set(text)).map(|(name, _)| name.clone()).collect())
     }
@@ -80,7 +80,7 @@ impl ShareGroups {
     ) -> Result<()> {
         let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let _altering = self.context.settings.alter_lock.lock();
-        let mut stored = self.context.settings.for_group(&self.context, name)?;
+        let mut stored = self.context.settings_of(name)?;
         let default_values = alterable_settings(&ShareConsumerConfig::new(), defaults);
         for (key, value) in changes {
             let text = value.unwrap_or_default();
@@ -132,7 +132,7 @@ impl ShareGroups {
         defaults: HeartbeatTiming,
     ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
         let altering = self.context.settings.alter_lock.try_lock_with(|lock| lock.try_lock());
-        let stored = self.context.settings.for_group(&self.context, name)?;
+        let stored = self.context.settings_of(name)?;
         let merged = self.merge_in_process_member_settings(name, &stored).0;
         // Store the merged settings if they have changed. A failure is only logged, and the next heartbeat tries again.
         // A full disk must not keep consumers from joining, because their progress frees space.
@@ -149,7 +149,7 @@ impl ShareGroups {
     }
 
     fn store_settings_within_size_limit(&self, name: &str, settings: &SettingsMap) -> Result<()> {
-        let known = self.context.settings.read(&self.context)?;
+        let known = self.context.read_settings()?;
         let others = known.iter().filter(|(other, _)| *other != name);
         let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
         drop(known);
@@ -160,7 +160,7 @@ impl ShareGroups {
                 "at most 1 MiB of settings for all groups together; delete the settings of other groups",
             ));
         }
-        self.context.settings.store(&self.context, name, settings)
+        self.context.store_settings(name, settings)
     }
 
     /// Returns the stored settings merged with the most recent settings of local members, and whether the group

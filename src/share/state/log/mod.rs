@@ -28,7 +28,7 @@ use crate::share::in_flight::{DeliveryTime, InFlightRecords};
 use crate::share::run_map::{OffsetRunMap, consecutive_offsets};
 use crate::sync::{Arc, LeafMutex, LockRank, Mutex, OnceLock, Ranked, Weak};
 use crate::topic::{
-    self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics,
+    self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topics,
     partition_for_group,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -46,7 +46,7 @@ const MAX_ANNOTATIONS_PER_STATE_RECORD: Cap<usize> = Cap::new(100, 1);
 /// The topic `__share_group_state`, with what the replay found out about corrupt and lost states.
 #[derive(Debug)]
 pub(in crate::share) struct StateLog {
-    topic: InternalTopic,
+    pub(in crate::share) topic: InternalTopic,
     pub(in crate::share) durability: Durability,
     /// The partitions of the state topic that could not be read completely.
     corrupt: LeafMutex<HashMap<i32, CorruptStatePartition>>,
@@ -297,7 +297,8 @@ impl StateLog {
 
     /// Returns the number of the partition that stores the state of `key`, if the topic exists.
     fn partition_number_of(&self, key: &StateKey) -> Result<Option<i32>> {
-        Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.partitioning_key(), topic.partition_count())))
+        let topic = self.topic.get_if_exists()?;
+        Ok(topic.map(|topic| partition_for_group(&key.partitioning_key(), topic.partition_count())))
     }
 
     /// Fails if the partition of the state topic that stores `key` is corrupt, and has no snapshot for `key` after the corrupt data.
@@ -437,11 +438,6 @@ impl StateLog {
         self.share_groups.get()?.upgrade()
     }
 
-    /// Applies this broker's settings to the state topic, which Kafka may have created with different ones.
-    pub(in crate::share) fn apply_topic_config(&self) {
-        self.topic.apply_own_config();
-    }
-
     /// Returns the partition of the state topic that stores the state of `key`, and creates it if necessary.
     ///
     /// # Errors
@@ -456,7 +452,7 @@ impl StateLog {
     /// Syncs the state topic. A deletion needs this, because it writes no tombstone for state that a killed process has deleted,
     /// although that process may not have synced its own. A failed partition is an error if it may hold such a tombstone.
     pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
-        let Some(topic) = self.existing_topic()? else { return Ok(()) };
+        let Some(topic) = self.topic.get_if_exists()? else { return Ok(()) };
         topic.logs().try_for_each(|(partition, log)| match log {
             Availability::Loaded(log) if log.check_not_failed().is_ok() || log.has_unverified_tail() => {
                 partition.sync_to(log.log_end())
@@ -464,10 +460,6 @@ impl StateLog {
             // A state stays listed for its group until its tombstone is durable, so `check_deletable` covers these.
             Availability::Loaded(_) | Availability::Unavailable(_) | Availability::Lost(_) => Ok(()),
         })
-    }
-
-    pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
-        self.topic.get_if_exists()
     }
 }
 
@@ -546,7 +538,7 @@ impl StateWriter {
     /// Returns whether the updates have grown large enough for a new snapshot, or for the next part of one.
     pub(in crate::share) fn needs_snapshot(&self) -> bool {
         match &self.partial_snapshot {
-            Some(partial) => partial.is_next_part_due(),
+            Some(partial) => partial.is_next_part_due,
             None => self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS.get()) <= self.progress.update_bytes,
         }
     }

@@ -45,7 +45,7 @@ pub(super) struct PartialSnapshot {
     changes: Update,
     /// When the last part was written, and the number of changes since then, including those that a later part covers.
     last_part: (Timestamp, usize),
-    is_next_part_due: bool,
+    pub(super) is_next_part_due: bool,
 }
 
 /// The next write of a snapshot. It is captured under the lock of the state, and appended without that.
@@ -65,10 +65,6 @@ impl PartialSnapshot {
         let is_needed = |first, last| first < self.offsets_left.start || self.offsets_left.end <= last;
         self.changes.ranges.extend(update.ranges.iter().filter(|range| is_needed(range.first, range.last)));
         self.changes.annotations.extend(update.annotations.iter().filter(|it| is_needed(it.first, it.last)).cloned());
-    }
-
-    pub(super) fn is_next_part_due(&self) -> bool {
-        self.is_next_part_due
     }
 
     fn has_room_for(&self, content: &Update) -> bool {
