@@ -179,6 +179,12 @@ impl GroupResponse {
     }
 }
 
+impl From<Error> for GroupError {
+    fn from(error: Error) -> Self {
+        GroupError::Unwritten(error)
+    }
+}
+
 impl fmt::Display for GroupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -102,12 +102,10 @@ impl Group {
             GroupKind::Share(_) => Err(GroupError::InconsistentGroupProtocol),
             GroupKind::Classic(group) => group.validate_offset_commit(member, now),
             GroupKind::Modern(group) => {
-                let grant = group.validate_offset_commit(member, false)?;
-                offsets.iter().try_for_each(|(partition, _)| {
-                    let topic = topics.find(partition.topic());
-                    let id = |topic_id| TopicIdPartition { topic_id, partition: partition.partition() };
-                    grant.check(topic.map(|topic| id(topic.id)))
-                })
+                let partitions = offsets.iter().map(|(name, _)| {
+                    Some(TopicIdPartition { topic_id: topics.find(name.topic())?.id, partition: name.partition() })
+                });
+                group.validate_offset_commit(member, partitions)
             }
         }
     }
@@ -198,7 +196,10 @@ impl Group {
         };
         let is_expired = |committed: &CommittedOffset| match committed.expire_timestamp {
             Some(expire_timestamp) => expire_timestamp <= now,
-            None => has_elapsed(empty_since.max(Some(committed.commit_timestamp)).unwrap_or(now), retention, now),
+            None => {
+                let unused_since = committed.commit_timestamp.max(empty_since.unwrap_or(Timestamp::MIN));
+                unused_since.saturating_add(whole_millis(retention)) <= now
+            }
         };
         let expired = self
             .offsets
@@ -250,11 +251,6 @@ impl Group {
 /// Returns the number of offsets in `offsets` that are at or above `from`.
 pub(super) fn count_offsets_at_or_after(offsets: &Range<Offset>, from: Offset) -> u64 {
     u64::try_from(offsets.end - offsets.start.max(from)).unwrap_or(0)
-}
-
-/// Returns whether at least `time` has passed between `start` and `now`.
-fn has_elapsed(start: Timestamp, time: Duration, now: Timestamp) -> bool {
-    start.saturating_add(whole_millis(time)) <= now
 }
 
 /// Builds an offset commit record, or its tombstone if `committed` is `None`.

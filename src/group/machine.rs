@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::classic::{ClassicConfig, ClassicGroup, GroupEffects};
+use super::coordinator::share::ShareGroupMetadata;
 use super::coordinator::start_offsets::{is_pattern, pattern_matches};
 use super::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, GroupResponse, JoinGroup, LeavingMember,
@@ -200,7 +201,7 @@ impl GroupStateMachine {
 
     /// Returns an upper bound on the size of a classic group's metadata record once it includes `assignments`.
     pub(super) fn max_group_record_bytes(&self, name: &str, assignments: &[(String, Vec<u8>)]) -> usize {
-        let Some(GroupKind::Classic(group)) = self.groups.get(name).map(|group| &group.kind) else { return 0 };
+        let Some(GroupKind::Classic(group)) = self.kind(name) else { return 0 };
         let record = CoordinatorRecord::GroupMetadata { group: name.to_owned(), metadata: Some(group.metadata()) };
         record.max_encoded_len() + assignments.iter().map(|(_, assignment)| assignment.len()).sum::<usize>()
     }
@@ -270,7 +271,7 @@ impl GroupStateMachine {
 
     /// Returns whether the group uses the consumer protocol (KIP-848).
     pub(super) fn uses_consumer_protocol(&self, group: &str) -> bool {
-        self.groups.get(group).is_some_and(|group| matches!(group.kind, GroupKind::Modern(_)))
+        matches!(self.kind(group), Some(GroupKind::Modern(_)))
     }
 
     /// Handles a KIP-848 heartbeat. Returns the records to write and the response.
@@ -456,6 +457,18 @@ impl GroupStateMachine {
     /// Returns a group, or `None` if it has no state.
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.get(name)
+    }
+
+    pub(super) fn kind(&self, name: &str) -> Option<&GroupKind> {
+        self.groups.get(name).map(|group| &group.kind)
+    }
+
+    /// Returns the group `name` if it is a share group.
+    pub(super) fn share_group(&self, name: &str) -> Option<&ShareGroupMetadata> {
+        match self.kind(name)? {
+            GroupKind::Share(group) => Some(group),
+            _ => None,
+        }
     }
 
     #[cfg(feature = "server")]

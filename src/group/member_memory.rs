@@ -57,7 +57,7 @@ impl MemberMemoryBudget {
 
 fn count_member_bytes(coordinator: &GroupCoordinator) -> usize {
     let of_group = |name: &String| {
-        let (members, bytes) = match coordinator.state().machine.group(name).map(|group| &group.kind) {
+        let (members, bytes) = match coordinator.state().machine.kind(name) {
             Some(GroupKind::Classic(group)) => (group.size(), group.member_data_bytes()),
             Some(GroupKind::Modern(group)) => (group.size(), group.member_data_bytes()),
             _ => (0, 0),

@@ -11,8 +11,7 @@ use crate::log::{AppendInfo, FetchBudget, Fetched};
 use crate::record::{BatchBuilder, Compression, ProducerIdAndEpoch, Record};
 use crate::sync::Arc;
 use crate::topic::{
-    self, ALL_PARTITIONS, Availability, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics,
-    partition_for_group,
+    self, ALL_PARTITIONS, Availability, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topics, partition_for_group,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
@@ -133,14 +132,10 @@ impl OffsetsLog {
     /// Fails if the topic is unavailable or the partition could not be replayed.
     pub(super) fn existing_partition(&self, group: &str) -> Result<Option<Arc<Partition>>> {
         let Some(topic) = self.topic.get_if_exists()? else { return Ok(None) };
-        Ok(Some(self.partition_for(group, &topic)?).filter(|partition| partition.has_directory()))
-    }
-
-    fn partition_for(&self, group: &str, topic: &Topic) -> Result<Arc<Partition>> {
         let number = partition_for_group(group, topic.partition_count());
         match self.replay_errors_by_partition.get(&number) {
             Some(error) => Err(error.clone()),
-            None => topic.partition(number).cloned(),
+            None => Ok(Some(topic.partition(number)?).filter(|partition| partition.has_directory()).cloned()),
         }
     }
 

@@ -5,7 +5,6 @@ use super::coordinator::administration::{
 };
 use super::description::{GroupDescription, GroupListing, GroupState};
 use super::event::EventTime;
-use super::group::GroupKind;
 use super::machine::GroupStateMachine;
 use super::offsets_log::replay;
 use super::record::TopicWithShareState;
@@ -101,10 +100,7 @@ impl<'p> GroupsSnapshot<'p> {
     ///
     /// `GroupIdNotFound` if `name` is not a share group.
     pub(crate) fn topics_with_share_state(&self, name: &str) -> Result<&[TopicWithShareState]> {
-        match self.machine.group(name).map(|group| &group.kind) {
-            Some(GroupKind::Share(group)) => Ok(group.topics_with_share_state()),
-            _ => Err(group_not_found(name)),
-        }
+        Ok(self.machine.share_group(name).ok_or_else(|| group_not_found(name))?.topics_with_share_state())
     }
 }
 

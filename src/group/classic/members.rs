@@ -136,7 +136,7 @@ impl ClassicGroupMembers {
     }
 
     fn all_members_support(&self, protocol: &str) -> bool {
-        self.supported_protocols.supporting_member_count(protocol) == self.by_id.len()
+        self.supported_protocols.member_count_by_protocol.get(protocol).copied().unwrap_or(0) == self.by_id.len()
     }
 
     /// Chooses the assignor for the next generation. Each member votes for its most preferred assignor that all members
@@ -170,10 +170,6 @@ struct SupportedProtocols {
 }
 
 impl SupportedProtocols {
-    fn supporting_member_count(&self, name: &str) -> usize {
-        self.member_count_by_protocol.get(name).copied().unwrap_or(0)
-    }
-
     fn add(&mut self, protocols: &[Protocol]) {
         self.total_subscription_bytes += max_subscription_bytes(protocols);
         for Protocol { name, .. } in protocols {

@@ -119,25 +119,18 @@ impl ClassicGroup {
     /// Builds a member's `JoinGroup` response for the current generation. Only the leader gets the member list.
     pub(super) fn join_response(&self, member_id: String) -> JoinGroupResponse {
         let is_leader = self.leader.as_ref() == Some(&member_id);
+        let members = self.members.iter().map(|member| JoinedMember {
+            member_id: member.id.clone(),
+            instance_id: member.instance_id.clone(),
+            metadata: member.metadata(self.protocol.as_deref()).to_vec(),
+        });
         JoinGroupResponse {
             generation: self.generation,
             protocol: self.protocol.clone(),
             leader: self.leader.clone().unwrap_or_default(),
-            members: if is_leader {
-                self.members.iter().map(|member| self.join_response_member(member)).collect()
-            } else {
-                vec![]
-            },
+            members: if is_leader { members.collect() } else { vec![] },
             skip_assignment: false,
             member_id,
-        }
-    }
-
-    fn join_response_member(&self, member: &ClassicGroupMember) -> JoinedMember {
-        JoinedMember {
-            member_id: member.id.clone(),
-            instance_id: member.instance_id.clone(),
-            metadata: member.metadata(self.protocol.as_deref()).to_vec(),
         }
     }
 

@@ -105,8 +105,7 @@ impl GroupCoordinator {
     /// Such members were restored from the log. Every open restarts their sessions, so they would block a short-lived
     /// process for ever. A member that is still alive gets `UNKNOWN_MEMBER_ID` from the next server, and rejoins.
     pub(super) fn remove_unreachable_members(&self, name: &str) -> Result<()> {
-        let has_members = |group: &Group| listing(name, group).state != GroupState::Empty;
-        if self.has_had_server.load(Ordering::Relaxed) || !self.state().machine.group(name).is_some_and(has_members) {
+        if self.has_had_server.load(Ordering::Relaxed) || self.state().machine.group(name).is_none_or(Group::is_empty) {
             return Ok(());
         }
         let members = self.describe(name)?.members;

@@ -31,7 +31,7 @@ impl GroupCoordinator {
             machine.consumer_heartbeat(group, request, topics, now)
         };
         let (response, pending_write) = self.update_consumer_protocol_group(group, true, event)?;
-        pending_write.map_or(Ok(()), |write| write.wait_then(|durable| durable)).map_err(GroupError::Unwritten)?;
+        pending_write.map_or(Ok(()), |write| write.wait_then(|durable| durable))?;
         Ok(response)
     }
 
@@ -130,12 +130,12 @@ impl GroupCoordinator {
         is_awaited: bool,
         event: impl FnOnce(&mut GroupStateMachine, &dyn TopicsImage, EventTime) -> RecordsAndResponse<T>,
     ) -> Result<(T, Option<PendingWrite>), GroupError> {
-        let partition = self.log.partition(group).map_err(GroupError::Unwritten)?;
+        let partition = self.log.partition(group)?;
         let topics = BrokerTopics::new(&self.topics);
         let mut state = self.state();
         let (records, response) = event(&mut state.machine, &topics, self.now())?;
         let written = self.append_with_follow_ups(state, group, &partition, &topics, records, is_awaited);
-        Ok((response, written.map_err(GroupError::Unwritten)?))
+        Ok((response, written?))
     }
 
     /// Appends `records` and those that they make due. Then it releases the lock, and wakes the affected members.

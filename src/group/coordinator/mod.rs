@@ -374,29 +374,19 @@ impl GroupCoordinator {
         is_awaited: bool,
         still_owned: bool,
     ) -> result::Result<PendingWrite, GroupError> {
-        let mut group_error = None;
-        let written = self.build_and_append_records(group, is_awaited, |machine, now| {
-            // Check that the topics exist while the coordinator's lock is held. If a topic is deleted after this check,
-            // the deletion waits for the same lock and then removes the offsets that are committed here.
-            let topic_ids = self.topic_ids_for(offsets)?;
-            source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
-            let topics = BrokerTopics::new(&self.topics);
-            let checked = match machine.validate_and_build_commit_records(group, member, offsets, &topics, now) {
-                Err(GroupError::RebalanceInProgress) if still_owned => machine.commit_records(group, offsets, now),
-                checked => checked,
-            };
-            match checked {
-                Ok(records) => Ok(with_topic_ids(records, topic_ids)),
-                Err(error) => {
-                    group_error = Some(error);
-                    Ok(Vec::new())
-                }
-            }
-        });
-        match group_error {
-            Some(group_error) => Err(group_error),
-            None => written.map_err(GroupError::Unwritten),
-        }
+        let partition = self.log.partition(group)?; // before taking the lock, because this may create the partition
+        let (mut state, now) = (self.state(), self.now());
+        let machine = &mut state.machine;
+        // Check that the topics exist while the coordinator's lock is held. If a topic is deleted after this check,
+        // the deletion waits for the same lock and then removes the offsets that are committed here.
+        let topic_ids = self.topic_ids_for(offsets)?;
+        source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
+        let topics = BrokerTopics::new(&self.topics);
+        let checked = match machine.validate_and_build_commit_records(group, member, offsets, &topics, now) {
+            Err(GroupError::RebalanceInProgress) if still_owned => machine.commit_records(group, offsets, now),
+            checked => checked,
+        };
+        Ok(self.append(&mut state, &partition, with_topic_ids(checked?, topic_ids), is_awaited)?)
     }
 
     /// Returns the topic id for each of `offsets`.

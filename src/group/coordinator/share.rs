@@ -84,16 +84,14 @@ impl GroupCoordinator {
     /// `InconsistentGroupProtocol` if another kind of group has the name, or an error from the group's offsets
     /// partition.
     pub(crate) fn register_share_group(&self, name: &str) -> Result<()> {
-        let pending_write = self.build_and_append_records(name, true, |machine, _| {
-            match machine.group(name).map(|group| &group.kind) {
-                Some(GroupKind::Share(_)) => Ok(Vec::new()),
-                None => {
-                    let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
-                    let (group, record) = (name.to_owned(), ShareGroupRecord::Epoch(Some(epoch)));
-                    Ok(vec![CoordinatorRecord::ShareGroup { group, record }])
-                }
-                Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
+        let pending_write = self.build_and_append_records(name, true, |machine, _| match machine.kind(name) {
+            Some(GroupKind::Share(_)) => Ok(Vec::new()),
+            None => {
+                let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
+                let (group, record) = (name.to_owned(), ShareGroupRecord::Epoch(Some(epoch)));
+                Ok(vec![CoordinatorRecord::ShareGroup { group, record }])
             }
+            Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
         })?;
         pending_write.wait_under_lock() // opening a queue holds the settings lock
     }
@@ -113,9 +111,9 @@ impl GroupCoordinator {
     /// Returns every share group with the topics for which it has state.
     pub(crate) fn topics_with_share_state_by_group(&self) -> Vec<(String, Vec<TopicWithShareState>)> {
         let state = self.state();
-        let topics = |name: String| match &state.machine.group(&name)?.kind {
-            GroupKind::Share(group) => Some((name, group.topics_with_share_state().to_vec())),
-            _ => None,
+        let topics = |name: String| {
+            let group = state.machine.share_group(&name)?;
+            Some((name, group.topics_with_share_state().to_vec()))
         };
         state.machine.group_names().into_iter().filter_map(topics).collect()
     }
@@ -123,10 +121,11 @@ impl GroupCoordinator {
     /// Returns the topics for which a share group has state.
     pub(crate) fn topics_with_share_state(&self, name: &str) -> Result<Vec<TopicWithShareState>> {
         self.check_group_loaded(name)?;
-        Ok(match self.state().machine.group(name).map(|group| &group.kind) {
-            Some(GroupKind::Share(group)) => group.topics_with_share_state().to_vec(),
-            _ => Vec::new(),
-        })
+        Ok(self
+            .state()
+            .machine
+            .share_group(name)
+            .map_or_else(Vec::new, |group| group.topics_with_share_state().to_vec()))
     }
 
     /// Returns whether `name` is a share group, or is unavailable and may be one.
@@ -136,16 +135,13 @@ impl GroupCoordinator {
 
     /// Returns whether `name` is known to be a share group. That is false for an [unavailable](Self::check_group_loaded) one.
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
-        self.state().machine.group(name).is_some_and(|group| matches!(group.kind, GroupKind::Share(_)))
+        self.state().machine.share_group(name).is_some()
     }
 
     /// Deletes a share group's records, after its share state has been deleted. Durable on return.
     pub(crate) fn delete_share_group(&self, name: &str) -> Result<()> {
         let pending_write = self.build_and_append_records(name, true, |machine, _| {
-            match machine.group(name).map(|group| &group.kind) {
-                Some(GroupKind::Share(group)) => Ok(group.tombstones(name)),
-                _ => Err(group_not_found(name)),
-            }
+            Ok(machine.share_group(name).ok_or_else(|| group_not_found(name))?.tombstones(name))
         })?;
         pending_write.wait()
     }

@@ -42,7 +42,7 @@ impl GroupCoordinator {
     ) -> std::result::Result<Option<Offset>, GroupError> {
         let TransactionalCommit { group, ref member, allows_commit_without_member_id, offsets } = *commit;
         let (mut state, now) = (self.state(), self.now());
-        let topic_ids = self.topic_ids_for(offsets).map_err(GroupError::Unwritten)?;
+        let topic_ids = self.topic_ids_for(offsets)?;
         let machine = &mut state.machine;
         let topics = BrokerTopics::new(&self.topics);
         let records = match machine.validate_and_build_commit_records(group, member.as_ref(), offsets, &topics, now) {

@@ -17,7 +17,7 @@ use crate::group::modern::BrokerTopics;
 pub(crate) use crate::group::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use crate::group::record::GroupMetadata;
 use crate::sync::Arc;
-use crate::topic::{Partition, PendingWrite};
+use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -43,7 +43,7 @@ impl GroupCoordinator {
         if request.member_id.is_none() {
             self.check_group_size_limit(group, &request.new_member_id, request.instance_id.as_deref())?;
         }
-        self.log.partition(group).map_err(GroupError::Unwritten)?;
+        self.log.partition(group)?;
         Ok(self.join(group, PendingResponse::new(waiter, None), request))
     }
 
@@ -85,11 +85,9 @@ impl GroupCoordinator {
     /// Waits until all records in the group's partition of `__consumer_offsets` are durable. Only remote members need
     /// this, because they keep running when the broker crashes, whereas in-process members die with it.
     pub(crate) fn wait_until_durable(&self, group: &str) -> Result<(), GroupError> {
-        let wait = |partition: Arc<Partition>| PendingWrite::new(Arc::clone(&partition), partition.log_end()?).wait();
-        self.log
-            .existing_partition(group)
-            .and_then(|partition| partition.map_or(Ok(()), wait))
-            .map_err(GroupError::Unwritten)
+        let Some(partition) = self.log.existing_partition(group)? else { return Ok(()) };
+        let end = partition.log_end()?;
+        Ok(PendingWrite::new(partition, end).wait()?)
     }
 
     /// Fails if the group has reached [`MAX_GROUP_MEMBERS`] and the member is new. A returning member does not add to the size.
@@ -103,7 +101,7 @@ impl GroupCoordinator {
             member_id: instance_id.is_none().then(|| member_id.to_owned()),
             instance_id: instance_id.map(str::to_owned),
         };
-        let size = self.with_group_kind(group, |kind| match kind {
+        let size = self.state().machine.kind(group).map(|kind| match kind {
             GroupKind::Classic(group) if instance_id.is_some_and(|id| group.has_static_member(id)) => 0,
             GroupKind::Modern(group) if group.find_member(&member).is_ok() => 0,
             GroupKind::Classic(group) => group.size(),
@@ -135,27 +133,27 @@ impl GroupCoordinator {
         let as_commit = |(partition, offset): &(TopicPartition, OffsetAndMetadata)| {
             (partition.clone(), if offset.offset() < 0 { OffsetAndMetadata::new(0) } else { offset.clone() })
         };
-        let (commits, mut checked) = (offsets.iter().map(as_commit).collect::<Vec<_>>(), Ok(()));
-        let written = self.build_and_append_records(group, true, |machine, now| {
-            let topic_ids = self.topic_ids_for(&commits)?;
-            let topics = BrokerTopics::new(&self.topics);
-            let records = machine.validate_and_build_commit_records(group, member, &commits, &topics, now);
-            let records = with_topic_ids(records.map_err(|error| checked = Err(error)).unwrap_or_default(), topic_ids);
-            let records = records.into_iter().zip(offsets).map(|(record, (partition, offset))| {
+        let commits: Vec<_> = offsets.iter().map(as_commit).collect();
+        let offsets_partition = self.log.partition(group)?; // before taking the lock, because this may create it
+        let (mut state, now) = (self.state(), self.now());
+        let topic_ids = self.topic_ids_for(&commits)?;
+        let topics = BrokerTopics::new(&self.topics);
+        let records = state.machine.validate_and_build_commit_records(group, member, &commits, &topics, now)?;
+        let records =
+            with_topic_ids(records, topic_ids).into_iter().zip(offsets).map(|(record, (partition, offset))| {
                 if offset.offset() < 0 { offset_record(group, partition, None) } else { record }
             });
-            Ok(records.collect())
-        });
-        checked?;
-        written.and_then(|pending_write| pending_write.wait()).map_err(GroupError::Unwritten)
+        let pending_write = self.append(&mut state, &offsets_partition, records.collect(), true)?;
+        drop(state);
+        Ok(pending_write.wait()?)
     }
 
     /// Validates the member of an `OffsetFetch` request. Only KIP-848 groups check it.
     pub(crate) fn validate_offset_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), GroupError> {
-        let check = |kind: &GroupKind| {
-            if let GroupKind::Modern(group) = kind { group.validate_offset_fetch(Some(member)) } else { Ok(()) }
-        };
-        self.with_group_kind(group, check).unwrap_or(Ok(()))
+        match self.state().machine.kind(group) {
+            Some(GroupKind::Modern(group)) => group.validate_offset_fetch(member),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the partitions for which a group has a committed offset, sorted.
@@ -202,7 +200,7 @@ impl GroupCoordinator {
 
     /// Returns Kafka's name for the type of a group, or `None` if the group does not exist.
     pub(crate) fn group_type(&self, group: &str) -> Option<&'static str> {
-        self.with_group_kind(group, |kind| match kind {
+        self.state().machine.kind(group).map(|kind| match kind {
             GroupKind::Simple | GroupKind::Classic(_) => "classic",
             GroupKind::Modern(_) => "consumer",
             GroupKind::Share(_) => "share",
@@ -211,17 +209,12 @@ impl GroupCoordinator {
 
     /// Returns the members of a group, or `None` if it does not exist or is a share group.
     pub(crate) fn members(&self, group: &str) -> Result<Option<GroupMembership>, GroupError> {
-        self.check_group_loaded(group).map_err(GroupError::Unwritten)?;
-        let members = self.with_group_kind(group, |kind| match kind {
+        self.check_group_loaded(group)?;
+        Ok(self.state().machine.kind(group).and_then(|kind| match kind {
             GroupKind::Simple => Some(GroupMembership::OffsetsOnly),
             GroupKind::Classic(group) => Some(GroupMembership::Classic(group.state(), group.metadata())),
             GroupKind::Modern(group) => Some(GroupMembership::Modern(group.describe())),
             GroupKind::Share(_) => None,
-        });
-        Ok(members.flatten())
-    }
-
-    fn with_group_kind<T>(&self, group: &str, inspect: impl FnOnce(&GroupKind) -> T) -> Option<T> {
-        self.state().machine.group(group).map(|group| inspect(&group.kind))
+        }))
     }
 }

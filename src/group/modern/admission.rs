@@ -2,7 +2,6 @@
 
 use super::config::ConsumerProtocolConfig;
 use super::draft::PendingGroupUpdate;
-use super::group_records::PersistedGroupState;
 use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment};
 
@@ -16,17 +15,15 @@ impl PendingGroupUpdate<'_> {
         validate_fields(request, config)?;
         let group = self.group();
         let known = group.members.get(&*request.member_id);
-        let Some(instance_id) = &request.instance_id else {
-            check_group_size_limit(group, known.is_some(), config)?;
+        let Some((holder_id, holder)) = request.instance_id.as_ref().and_then(|id| group.static_member(id)) else {
             return match known {
-                Some(member) => check_epoch(&member.assignment, request),
-                None if request.member_epoch == 0 => Ok(()),
-                None => Err(GroupError::UnknownMemberId),
+                None if config.max_group_size <= group.members.len() => {
+                    Err(GroupError::GroupMaxSizeReached { limit: config.max_group_size })
+                }
+                Some(member) if request.instance_id.is_none() => check_epoch(&member.assignment, request),
+                _ if request.member_epoch == 0 => Ok(()),
+                _ => Err(GroupError::UnknownMemberId),
             };
-        };
-        let Some((holder_id, holder)) = group.static_member(instance_id) else {
-            check_group_size_limit(group, known.is_some(), config)?;
-            return if request.member_epoch == 0 { Ok(()) } else { Err(GroupError::UnknownMemberId) };
         };
         if request.member_epoch != 0 {
             return match **holder_id == *request.member_id {
@@ -88,17 +85,6 @@ fn validate_fields(request: &ConsumerHeartbeat, config: &ConsumerProtocolConfig)
             Err(GroupError::UnsupportedAssignor)
         }
         _ => Ok(()),
-    }
-}
-
-fn check_group_size_limit(
-    group: &PersistedGroupState,
-    is_existing_member: bool,
-    config: &ConsumerProtocolConfig,
-) -> Result<(), GroupError> {
-    match is_existing_member || group.members.len() < config.max_group_size {
-        true => Ok(()),
-        false => Err(GroupError::GroupMaxSizeReached { limit: config.max_group_size }),
     }
 }
 

@@ -1,63 +1,45 @@
 //! Validation of offset commits and offset fetches in a KIP-848 group.
 
+use std::cmp::Ordering;
+
 use super::group::ConsumerProtocolGroup;
 use super::group_records::ConsumerGroupMember;
 use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::record::{MemberAssignment, TopicIdPartition};
 
-/// The partitions for which a validated request may commit offsets.
-#[derive(Debug)]
-pub(crate) enum CommittablePartitions<'g> {
-    /// Any partition, including those that the member does not own.
-    All,
-    /// The member committed with `epoch`, which is older than its current epoch. It may commit only the partitions that
-    /// it has owned continuously since `epoch` (KIP-1251). Other partitions fail with `error`.
-    OwnedSince { epoch: i32, assignment: &'g MemberAssignment, error: GroupError },
-}
-
-impl CommittablePartitions<'_> {
-    /// Fails unless the member may commit an offset for `partition`. Pass `None` for a partition whose topic does not
-    /// exist.
-    pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), GroupError> {
-        let CommittablePartitions::OwnedSince { epoch, assignment, error } = self else { return Ok(()) };
-        let assigned_in = partition
-            .and_then(|partition| assignment.assigned.get(&partition).or_else(|| assignment.revoking.get(&partition)));
-        match assigned_in {
-            Some(assigned_in) if assigned_in <= epoch => Ok(()),
-            _ => Err(error.clone()),
-        }
-    }
-}
-
 impl ConsumerProtocolGroup {
-    /// Validates the sender of an offset commit, and returns the partitions that it may commit. Follows Kafka's
-    /// `ConsumerGroup.validateOffsetCommit`.
+    /// Validates the sender of an offset commit for `partitions`, where `None` is a partition whose topic does not exist.
+    /// Follows Kafka's `ConsumerGroup.validateOffsetCommit`.
+    ///
+    /// With its current epoch, a member may commit any partition. With an older epoch, it may commit only the partitions
+    /// that it has owned continuously since then (KIP-1251).
     pub(crate) fn validate_offset_commit(
         &self,
         member: Option<&MemberIdentity>,
-        is_transactional: bool,
-    ) -> Result<CommittablePartitions<'_>, GroupError> {
+        partitions: impl IntoIterator<Item = Option<TopicIdPartition>>,
+    ) -> Result<(), GroupError> {
         let has_epoch = member.is_some_and(|member| 0 <= member.generation);
-        if !has_epoch && self.persisted_state.members.is_empty() || member.is_none() && is_transactional {
-            return Ok(CommittablePartitions::All);
+        if !has_epoch && self.persisted_state.members.is_empty() {
+            return Ok(());
         }
         let identity = member.ok_or(GroupError::UnknownMemberId)?;
         let member = self.persisted_state.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
-        let (requested, current) = (Some(identity.generation), member.assignment.epoch);
-        if requested == current {
-            Ok(CommittablePartitions::All)
-        } else if current < requested {
-            Err(stale_epoch_error(member))
-        } else {
-            let (epoch, assignment) = (identity.generation, &*member.assignment);
-            Ok(CommittablePartitions::OwnedSince { epoch, assignment, error: stale_epoch_error(member) })
+        let MemberAssignment { epoch, assigned, revoking, .. } = &*member.assignment;
+        let is_still_owned = |partition: Option<TopicIdPartition>| {
+            let assigned_in =
+                partition.and_then(|partition| assigned.get(&partition).or_else(|| revoking.get(&partition)));
+            assigned_in.is_some_and(|assigned_in| *assigned_in <= identity.generation)
+        };
+        match Some(identity.generation).cmp(epoch) {
+            Ordering::Equal => Ok(()),
+            Ordering::Less if partitions.into_iter().all(is_still_owned) => Ok(()),
+            _ => Err(stale_epoch_error(member)),
         }
     }
 
     /// Validates the sender of an offset fetch. Follows Kafka's `ConsumerGroup.validateOffsetFetch`.
     #[cfg(any(test, feature = "server"))]
-    pub(crate) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
-        let Some(identity) = member else { return Ok(()) };
+    pub(crate) fn validate_offset_fetch(&self, identity: &MemberIdentity) -> Result<(), GroupError> {
         let member = self.persisted_state.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         match member.assignment.epoch == Some(identity.generation) {
             true => Ok(()),

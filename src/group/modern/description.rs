@@ -1,7 +1,6 @@
 //! The description of a KIP-848 group, for administrators.
 
-use super::config::ConsumerProtocolConfig;
-use super::group_records::PersistedGroupState;
+use super::group::ConsumerProtocolGroup;
 use crate::collections::SortedSet;
 use crate::group::GroupState;
 use crate::group::record::{ConsumerMember, TopicIdPartition};
@@ -35,9 +34,10 @@ pub(crate) struct ConsumerMemberDescription {
     pub(crate) target_partitions: SortedSet<TopicIdPartition>,
 }
 
-impl ConsumerGroupDescription {
-    /// Builds the description of `group`. Follows Kafka's `ConsumerGroup.asDescribedGroup`.
-    pub(super) fn new(group: &PersistedGroupState, config: &ConsumerProtocolConfig) -> Self {
+impl ConsumerProtocolGroup {
+    /// Describes the group. Follows Kafka's `ConsumerGroup.asDescribedGroup`.
+    pub(crate) fn describe(&self) -> ConsumerGroupDescription {
+        let group = &self.persisted_state;
         let members = group.members.iter().map(|(member_id, member)| {
             let assignment = &member.assignment;
             ConsumerMemberDescription {
@@ -52,7 +52,9 @@ impl ConsumerGroupDescription {
             state: group.state(),
             epoch: group.epoch(),
             target_assignment_epoch: group.target_epoch().epoch,
-            assignor: group.preferred_assignor(config).map_or_else(String::new, |assignor| assignor.name().to_owned()),
+            assignor: group
+                .preferred_assignor(&self.config)
+                .map_or_else(String::new, |assignor| assignor.name().to_owned()),
             members: members.collect(),
         }
     }

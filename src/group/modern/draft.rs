@@ -19,10 +19,12 @@ pub(super) struct PendingGroupUpdate<'g> {
     pub(super) config: &'g ConsumerProtocolConfig,
     pub(super) topics: &'g dyn TopicsImage,
     pub(super) now: EventTime,
-    checked_topic_metadata_version: Option<u64>,
+    /// The topic metadata version at which the group's subscribed topics were last checked for changes.
+    pub(super) checked_topic_metadata_version: Option<u64>,
     name: &'g str,
     group: Cow<'g, PersistedGroupState>,
-    records: Vec<CoordinatorRecord>,
+    /// The records of this update, in the order in which they must be applied.
+    pub(super) records: Vec<CoordinatorRecord>,
 }
 
 impl<'g> PendingGroupUpdate<'g> {
@@ -62,11 +64,5 @@ impl<'g> PendingGroupUpdate<'g> {
         if self.records.is_empty() {
             self.checked_topic_metadata_version = Some(self.topics.version());
         }
-    }
-
-    /// Returns the records of this update, in the order in which they must be applied. Also returns the topic metadata
-    /// version at which the group's subscribed topics were last checked for changes.
-    pub(super) fn into_records_and_metadata_version(self) -> (Vec<CoordinatorRecord>, Option<u64>) {
-        (self.records, self.checked_topic_metadata_version)
     }
 }

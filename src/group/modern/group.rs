@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use super::config::ConsumerProtocolConfig;
-use super::description::ConsumerGroupDescription;
 use super::draft::PendingGroupUpdate;
 use super::group_records::PersistedGroupState;
 use super::reconcile::Reconciliation;
@@ -86,7 +85,7 @@ impl ConsumerProtocolGroup {
     ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
         let mut draft = PendingGroupUpdate::new(self, topics, now);
         let response = draft.heartbeat(request)?;
-        let (records, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        let PendingGroupUpdate { records, checked_topic_metadata_version, .. } = draft;
         self.checked_topic_metadata_version = checked_topic_metadata_version;
         self.timers.restart_session_timer(&request.member_id, now.instant);
         Ok((records, response))
@@ -112,12 +111,7 @@ impl ConsumerProtocolGroup {
         }
         let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.leave_temporarily(&member_id);
-        Ok(draft.into_records_and_metadata_version().0)
-    }
-
-    /// Resolves the member id of a member that is to be removed.
-    pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, GroupError> {
-        self.persisted_state.find_member(leaving.member_id.as_deref(), leaving.instance_id.as_deref())
+        Ok(draft.records)
     }
 
     /// Returns the records that remove `member_ids`, which must all be in the group.
@@ -129,7 +123,7 @@ impl ConsumerProtocolGroup {
     ) -> Vec<CoordinatorRecord> {
         let mut draft = PendingGroupUpdate::new(self, topics, now);
         draft.remove(member_ids);
-        draft.into_records_and_metadata_version().0
+        draft.records
     }
 
     /// Returns the records that timers and topic changes require. They remove members whose session or rebalance
@@ -172,7 +166,7 @@ impl ConsumerProtocolGroup {
         draft.remove(&expired);
         draft.maybe_bump_epoch(false);
         draft.maybe_update_target_assignment();
-        let (records, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        let PendingGroupUpdate { records, checked_topic_metadata_version, .. } = draft;
         self.checked_topic_metadata_version = checked_topic_metadata_version;
         // A timeout is cleared only when the caller applies the returned records. In case it fails to write them,
         // schedule each expired timeout again after `RECORD_WRITE_RETRY_INTERVAL`.
@@ -255,17 +249,6 @@ impl ConsumerProtocolGroup {
     /// Returns the time of the last group epoch bump. For an empty group, this is when the last member left.
     pub(crate) fn last_epoch_bump_time(&self) -> Option<Timestamp> {
         self.last_epoch_bump_time
-    }
-
-    pub(crate) fn describe(&self) -> ConsumerGroupDescription {
-        ConsumerGroupDescription::new(&self.persisted_state, &self.config)
-    }
-
-    /// Returns tombstones for all records of the group, which should be empty. Used to delete it, or to convert it to a
-    /// classic group.
-    pub(crate) fn tombstones(&self) -> Vec<CoordinatorRecord> {
-        let in_group = |record| CoordinatorRecord::ConsumerGroup { group: self.name.clone(), record };
-        self.persisted_state.tombstones().into_iter().map(in_group).collect()
     }
 }
 

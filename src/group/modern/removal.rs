@@ -1,23 +1,24 @@
 //! Removal of members from a KIP-848 group, and deletion of the group.
 
 use super::draft::PendingGroupUpdate;
-use super::group_records::PersistedGroupState;
+use super::group::ConsumerProtocolGroup;
 use crate::collections::SortedSet;
-use crate::group::event::GroupError;
-use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetAssignmentEpoch};
+use crate::group::event::{GroupError, LeavingMember};
+use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, MemberAssignment, TargetAssignmentEpoch};
 use crate::sync::Arc;
 
-impl PersistedGroupState {
+impl ConsumerProtocolGroup {
     /// Resolves the member id of a member that is to be removed. A static member can be identified by its instance id
     /// alone.
     ///
     /// Follows Kafka's `GroupMetadataManager.consumerGroupLeave` and `classicGroupLeaveToConsumerGroup`.
-    pub(super) fn find_member(&self, member_id: Option<&str>, instance_id: Option<&str>) -> Result<String, GroupError> {
-        let Some(instance_id) = instance_id else {
-            let known = member_id.filter(|member_id| self.members.contains_key(*member_id));
+    pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, GroupError> {
+        let member_id = leaving.member_id.as_deref();
+        let Some(instance_id) = &leaving.instance_id else {
+            let known = member_id.filter(|member_id| self.persisted_state.members.contains_key(*member_id));
             return known.map(str::to_owned).ok_or(GroupError::UnknownMemberId);
         };
-        let (holder_id, _) = self.static_member(instance_id).ok_or(GroupError::UnknownMemberId)?;
+        let (holder_id, _) = self.persisted_state.static_member(instance_id).ok_or(GroupError::UnknownMemberId)?;
         match member_id.is_none_or(|member_id| *member_id == **holder_id) {
             true => Ok(holder_id.to_string()),
             false => Err(GroupError::FencedInstanceId),
@@ -25,18 +26,23 @@ impl PersistedGroupState {
     }
 
     /// Returns tombstones for all records of the group. Follows Kafka's `ConsumerGroup.createGroupTombstoneRecords`.
-    pub(super) fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
-        let member_ids: SortedSet<_> = self.members.keys().chain(self.target_assignment_by_member.keys()).collect();
+    /// The group should be empty. Used to delete it, or to convert it to a classic group.
+    pub(crate) fn tombstones(&self) -> Vec<CoordinatorRecord> {
+        let group = &self.persisted_state;
+        let member_ids: SortedSet<_> = group.members.keys().chain(group.target_assignment_by_member.keys()).collect();
         let pattern_tombstone =
             |pattern: &Arc<str>| ConsumerGroupRecord::Pattern { pattern: pattern.to_string(), topics: None };
         let mut records: Vec<_> = member_ids.into_iter().flat_map(|member_id| member_tombstones(member_id)).collect();
-        records.extend(self.patterns.keys().map(pattern_tombstone));
-        if self.has_legacy_partition_metadata_record {
+        records.extend(group.patterns.keys().map(pattern_tombstone));
+        if group.has_legacy_partition_metadata_record {
             records.push(ConsumerGroupRecord::PartitionMetadata { has_value: false });
         }
         // The group epoch is deleted last, because the group exists for as long as that record does.
         records.extend([ConsumerGroupRecord::TargetAssignmentEpoch(None), ConsumerGroupRecord::Epoch(None)]);
         records
+            .into_iter()
+            .map(|record| CoordinatorRecord::ConsumerGroup { group: self.name.clone(), record })
+            .collect()
     }
 }
 

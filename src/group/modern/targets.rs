@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::draft::PendingGroupUpdate;
 use super::group_records::{ConsumerGroupMember, PersistedGroupState};
-use super::topics_image::{TopicImage, TopicsImage};
 use crate::client_types::{MemberSubscription, PartitionAssignor};
 use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::group::record::{ConsumerGroupRecord, TargetAssignmentEpoch, TopicIdPartition};
@@ -50,7 +47,17 @@ impl PendingGroupUpdate<'_> {
     /// Runs the assignor. Returns the members whose target changes, each with its new target.
     fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, SortedSet<TopicIdPartition>)> {
         let group = self.group();
-        let topics = SubscribedTopics::new(group, self.topics);
+        let find = |name: &str| Some((Arc::from(name), self.topics.find(name)?));
+        let topics: SortedMap<Arc<str>, _> = group.topics().into_iter().filter_map(find).collect();
+        // Assignors use topic names, and records use topic ids.
+        let name_by_id: HashMap<_, _> = topics.iter().map(|(name, topic)| (topic.id, Arc::clone(name))).collect();
+        let with_name = |TopicIdPartition { topic_id, partition }| {
+            Some(TopicPartition::new(Arc::clone(name_by_id.get(&topic_id)?), partition))
+        };
+        let with_id = |name: &TopicPartition| {
+            Some(TopicIdPartition { topic_id: topics.get(name.topic())?.id, partition: name.partition() })
+        };
+
         // Most members have the same subscription, so reuse the previous member's topic list.
         let (mut last, mut names): (Option<&ConsumerGroupMember>, Vec<Arc<str>>) = Default::default();
         let members = group.members.iter().map(|(member_id, member)| {
@@ -58,7 +65,7 @@ impl PendingGroupUpdate<'_> {
                 names = group.topics_of(member).into_iter().map(Arc::from).collect();
             }
             // The current target is passed as the owned partitions, so that the assignment is sticky.
-            let target = group.target_of(member_id).filter_map(|partition| topics.to_named_partition(&partition));
+            let target = group.target_of(member_id).filter_map(with_name);
             MemberSubscription {
                 member_id: member_id.to_string(),
                 instance_id: member.metadata.instance_id.clone(),
@@ -70,47 +77,16 @@ impl PendingGroupUpdate<'_> {
             }
         });
         let members: Vec<_> = members.collect();
-        let mut assigned = assignor.assign(&topics.partition_counts(), &members).into_iter();
+        let partition_counts = topics.iter().map(|(name, topic)| (Arc::clone(name), topic.partition_count)).collect();
+        let mut assigned = assignor.assign(&partition_counts, &members).into_iter();
         let targets = members.into_iter().map(|member| {
             let partitions = assigned.next().unwrap_or_default();
-            (
-                member.member_id,
-                partitions.iter().filter_map(|partition| topics.to_topic_id_partition(partition)).collect(),
-            )
+            (member.member_id, partitions.iter().filter_map(with_id).collect())
         });
         targets
             .filter(|(member_id, new)| {
                 group.target_assignment_by_member.get(&**member_id).is_none_or(|old| **old != *new)
             })
             .collect()
-    }
-}
-
-/// The existing topics that a group subscribes to. It converts between topic names, which assignors use, and topic ids,
-/// which records use.
-struct SubscribedTopics {
-    by_name: SortedMap<Arc<str>, TopicImage>,
-    names: HashMap<Uuid, Arc<str>>,
-}
-
-impl SubscribedTopics {
-    fn new(group: &PersistedGroupState, topics: &dyn TopicsImage) -> Self {
-        let find = |name: &str| Some((Arc::from(name), topics.find(name)?));
-        let by_name: SortedMap<_, _> = group.topics().into_iter().filter_map(find).collect();
-        let names = by_name.iter().map(|(name, topic)| (topic.id, Arc::clone(name))).collect();
-        SubscribedTopics { by_name, names }
-    }
-
-    fn partition_counts(&self) -> std::collections::BTreeMap<Arc<str>, i32> {
-        self.by_name.iter().map(|(name, topic)| (Arc::clone(name), topic.partition_count)).collect()
-    }
-
-    fn to_named_partition(&self, partition: &TopicIdPartition) -> Option<TopicPartition> {
-        Some(TopicPartition::new(Arc::clone(self.names.get(&partition.topic_id)?), partition.partition))
-    }
-
-    fn to_topic_id_partition(&self, partition: &TopicPartition) -> Option<TopicIdPartition> {
-        let topic_id = self.by_name.get(partition.topic())?.id;
-        Some(TopicIdPartition { topic_id, partition: partition.partition() })
     }
 }

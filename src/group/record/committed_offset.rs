@@ -47,13 +47,9 @@ impl CommittedOffset {
     }
 
     pub(super) fn encode(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
-        match self.expire_timestamp {
-            Some(expire_timestamp) => self.encode_with_expire_timestamp(expire_timestamp, value),
-            None => self.encode_newest_version(value),
+        if let Some(expire_timestamp) = self.expire_timestamp {
+            return self.encode_with_expire_timestamp(expire_timestamp, value);
         }
-    }
-
-    fn encode_newest_version(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
         let mut writer = Writer::new(value, Encoding::Flexible);
         writer.i16(VERSION);
         writer.i64(self.offset);

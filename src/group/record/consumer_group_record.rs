@@ -88,9 +88,9 @@ impl ConsumerGroupRecord {
         Ok((group, record))
     }
 
-    /// Encodes the key: the record type, the group id, and the member id or pattern if the type has one.
-    pub(super) fn encode_key(&self, group: &str, writer: &mut Writer<'_>) -> Result<(), TooLong> {
-        let (record_type, name) = match self {
+    /// Returns the record type, and the member id or pattern that follows the group id in the key.
+    pub(super) fn key_fields(&self) -> (i16, Option<&str>) {
+        match self {
             ConsumerGroupRecord::Epoch(_) => (GROUP_EPOCH_RECORD_TYPE, None),
             ConsumerGroupRecord::PartitionMetadata { .. } => (PARTITION_METADATA_RECORD_TYPE, None),
             ConsumerGroupRecord::Member { member_id, .. } => (MEMBER_METADATA_RECORD_TYPE, Some(member_id)),
@@ -98,10 +98,7 @@ impl ConsumerGroupRecord {
             ConsumerGroupRecord::Target { member_id, .. } => (TARGET_ASSIGNMENT_RECORD_TYPE, Some(member_id)),
             ConsumerGroupRecord::Assignment { member_id, .. } => (CURRENT_ASSIGNMENT_RECORD_TYPE, Some(member_id)),
             ConsumerGroupRecord::Pattern { pattern, .. } => (RESOLVED_PATTERN_RECORD_TYPE, Some(pattern)),
-        };
-        writer.i16(record_type);
-        writer.string(group)?;
-        name.map_or(Ok(()), |name| writer.string(name))
+        }
     }
 
     /// Encodes the value. Returns false for a tombstone.

@@ -114,23 +114,25 @@ impl CoordinatorRecord {
     }
 
     fn encode_key(&self, key: &mut Vec<u8>) -> Result<(), RecordEncodeError> {
-        let mut writer = Writer::new(key, Encoding::Classic);
-        match self {
-            CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
-                writer.i16(OFFSET_COMMIT_RECORD_TYPE);
-                writer.string(group)?;
-                writer.string(topic)?;
-                writer.i32(*partition);
+        let (group, (record_type, name)) = match self {
+            CoordinatorRecord::OffsetCommit { group, topic, .. } => {
+                (group, (OFFSET_COMMIT_RECORD_TYPE, Some(topic.as_str())))
             }
-            CoordinatorRecord::GroupMetadata { group, .. } => {
-                writer.i16(GROUP_METADATA_RECORD_TYPE);
-                writer.string(group)?;
-            }
-            CoordinatorRecord::ConsumerGroup { group, record } => record.encode_key(group, &mut writer)?,
-            CoordinatorRecord::ShareGroup { group, record } => record.encode_key(group, &mut writer)?,
+            CoordinatorRecord::GroupMetadata { group, .. } => (group, (GROUP_METADATA_RECORD_TYPE, None)),
+            CoordinatorRecord::ConsumerGroup { group, record } => (group, record.key_fields()),
+            CoordinatorRecord::ShareGroup { group, record } => (group, record.key_fields()),
             CoordinatorRecord::Skipped { record_type } => {
                 return Err(RecordEncodeError::Skipped { record_type: *record_type });
             }
+        };
+        let mut writer = Writer::new(key, Encoding::Classic);
+        writer.i16(record_type);
+        writer.string(group)?;
+        if let Some(name) = name {
+            writer.string(name)?;
+        }
+        if let CoordinatorRecord::OffsetCommit { partition, .. } = self {
+            writer.i32(*partition);
         }
         Ok(())
     }

@@ -1,6 +1,5 @@
 //! Errors in decoding and encoding the records of `__consumer_offsets`.
 
-use std::error::Error as StdError;
 use std::fmt;
 
 use crate::primitive::{Malformed, TooLong};
@@ -29,8 +28,6 @@ impl fmt::Display for RecordDecodeError {
     }
 }
 
-impl StdError for RecordDecodeError {}
-
 /// The reason why a record of `__consumer_offsets` cannot be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordEncodeError {
@@ -56,5 +53,3 @@ impl fmt::Display for RecordEncodeError {
         }
     }
 }
-
-impl StdError for RecordEncodeError {}

@@ -59,15 +59,13 @@ impl ShareGroupRecord {
         Ok((group, record))
     }
 
-    pub(super) fn encode_key(&self, group: &str, writer: &mut Writer<'_>) -> Result<(), TooLong> {
-        let (record_type, member_id) = match self {
+    /// Returns the record type, and the member id that follows the group id in the key.
+    pub(super) fn key_fields(&self) -> (i16, Option<&str>) {
+        match self {
             ShareGroupRecord::Epoch(_) => (GROUP_EPOCH_RECORD_TYPE, None),
             ShareGroupRecord::Topics(_) => (STATE_PARTITION_METADATA_RECORD_TYPE, None),
             ShareGroupRecord::Members { record_type, member_id, .. } => (*record_type, member_id.as_deref()),
-        };
-        writer.i16(record_type);
-        writer.string(group)?;
-        member_id.map_or(Ok(()), |member_id| writer.string(member_id))
+        }
     }
 
     /// Encodes the value. Returns false for a tombstone.

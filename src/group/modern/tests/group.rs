@@ -298,28 +298,27 @@ fn stale_member_epoch_can_commit_only_continuously_owned_partitions() {
         generation: group.epoch(member_id) - epochs_ago,
     };
     let check = |group: &TestGroup, member: &MemberIdentity, partition| {
-        group.group.validate_offset_commit(Some(member), false).and_then(|grant| grant.check(partition))
+        group.group.validate_offset_commit(Some(member), [partition])
     };
     let (own, other) = (of_a.first().copied(), of_b.first().copied());
     let current = identity(&group, "a", 0);
     assert!(check(&group, &current, own).is_ok() && check(&group, &current, other).is_ok());
-    assert!(group.group.validate_offset_fetch(Some(&current)).is_ok());
+    assert!(group.group.validate_offset_fetch(&current).is_ok());
     let late = identity(&group, "a", 1);
     assert!(check(&group, &late, own).is_ok());
     assert!(matches!(check(&group, &late, other), Err(GroupError::StaleMemberEpoch)));
     assert!(matches!(check(&group, &late, None), Err(GroupError::StaleMemberEpoch)));
-    assert!(matches!(group.group.validate_offset_fetch(Some(&late)), Err(GroupError::StaleMemberEpoch)));
+    assert!(matches!(group.group.validate_offset_fetch(&late), Err(GroupError::StaleMemberEpoch)));
     // `b` was assigned its partitions only in its latest epoch.
     assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(GroupError::StaleMemberEpoch)));
     let early = identity(&group, "a", -1);
     assert!(matches!(check(&group, &early, own), Err(GroupError::StaleMemberEpoch)));
     let unknown = MemberIdentity { member_id: "c".to_owned(), ..current };
     assert!(matches!(check(&group, &unknown, own), Err(GroupError::UnknownMemberId)));
-    assert!(matches!(group.group.validate_offset_commit(None, false), Err(GroupError::UnknownMemberId)));
-    assert!(group.group.validate_offset_commit(None, true).is_ok() && group.group.validate_offset_fetch(None).is_ok());
+    assert!(matches!(group.group.validate_offset_commit(None, []), Err(GroupError::UnknownMemberId)));
     group.leave("a", None, false).unwrap();
     group.leave("b", None, false).unwrap();
-    assert!(group.group.validate_offset_commit(None, false).is_ok());
+    assert!(group.group.validate_offset_commit(None, []).is_ok());
 }
 
 #[test]

@@ -133,7 +133,7 @@ impl TraceReplay {
 
     fn commit(&self, member_id: Option<&str>, generation: i32, partition: &str) -> Result<(), GroupError> {
         let member = member_id.map(|id| MemberIdentity { member_id: id.to_owned(), instance_id: None, generation });
-        self.group.validate_offset_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
+        self.group.validate_offset_commit(member.as_ref(), [Some(self::partition(partition))])
     }
 
     /// Compares `records` with those in the trace, and applies them. Both are sorted first, because Kafka's order
