@@ -21,14 +21,8 @@ use crate::sync::Arc;
 
 /// The server's certificate and the certificate authorities that it trusts for clients.
 pub(in crate::server) struct TlsContext {
-    acceptor: TlsAcceptor,
+    pub(in crate::server) acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
-}
-
-impl TlsContext {
-    pub(in crate::server) fn acceptor(&self) -> &TlsAcceptor {
-        &self.acceptor
-    }
 }
 
 /// The certificate chain of a connected client.

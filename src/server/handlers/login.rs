@@ -35,17 +35,14 @@ const AUTHENTICATION_FAILED: &str = "authentication failed: wrong user or passwo
 pub(in crate::server) type SaslReply = (Response, Result<(), Disconnect>);
 
 impl Authenticator {
-    pub(in crate::server) fn without_sasl() -> Self {
-        Authenticator { phase: AuthPhase::NotNeeded, with_plain: false, handshake_version: None, chain: None }
-    }
-
-    pub(in crate::server) fn with_deadline(deadline: Instant, with_plain: bool) -> Self {
-        Authenticator { phase: AuthPhase::Pending(deadline, None), with_plain, handshake_version: None, chain: None }
-    }
-
-    /// Attaches the client's certificate chain, if it presented one.
-    pub(in crate::server) fn with_client_cert_chain(self, chain: Option<Box<ClientCertChain>>) -> Self {
-        Authenticator { chain, ..self }
+    /// Creates the state of a new connection. With a `sasl_deadline`, the client must authenticate with SASL by then.
+    pub(in crate::server) fn new(
+        sasl_deadline: Option<Instant>,
+        with_plain: bool,
+        chain: Option<Box<ClientCertChain>>,
+    ) -> Self {
+        let phase = sasl_deadline.map_or(AuthPhase::NotNeeded, |deadline| AuthPhase::Pending(deadline, None));
+        Authenticator { phase, with_plain, handshake_version: None, chain }
     }
 
     /// Returns the deadline for authentication, or `None` if none is pending.

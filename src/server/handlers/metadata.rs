@@ -104,15 +104,23 @@ fn build_metadata_response(
             visible_topic_names(client).into_iter().filter_map(describe_existing).collect()
         }
     };
+    let cluster_authorized_operations =
+        client.authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations);
+    Ok(wire::MetadataResponseData { cluster_authorized_operations, ..cluster_metadata(client, topics) })
+}
+
+/// Returns a `Metadata` response that lists `topics`, and this server as the only broker.
+pub(super) fn cluster_metadata(
+    client: &Client,
+    topics: Vec<wire::MetadataResponseTopic>,
+) -> wire::MetadataResponseData {
     let (node_id, host, port) = node_id_host_and_port(client);
-    Ok(message!(wire::MetadataResponseData {
+    message!(wire::MetadataResponseData {
         brokers: vec![message!(wire::MetadataResponseBroker { node_id, host, port })],
         cluster_id: Some(text(&client.server_context.cluster_id)),
         controller_id: node_id,
-        topics,
-        cluster_authorized_operations: client
-            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations)
-    }))
+        topics
+    })
 }
 
 fn should_auto_create(client: &Client, name: &str) -> bool {

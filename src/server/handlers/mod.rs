@@ -205,6 +205,10 @@ fn duration_from_millis(count: i32) -> Duration {
     Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 
+fn non_negative_size(size: i32) -> usize {
+    usize::try_from(size).unwrap_or(0)
+}
+
 fn to_optional_string(text: &Option<KafkaString>) -> Option<String> {
     text.as_ref().map(KafkaString::to_string)
 }

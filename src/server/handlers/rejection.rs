@@ -1,11 +1,11 @@
 //! Error responses for requests that exceed a limit on their size or on their number of items.
 
-use super::cluster::node_id_host_and_port;
+use super::metadata::cluster_metadata;
 use super::produce::reject_old_message_format;
 use crate::server::client::Client;
 use crate::server::protocol::{
     Api, ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, OutlineItem, OutlineReader,
-    RequestHeader, RequestOutline, Response, message, text, wire,
+    RequestHeader, RequestOutline, Response, message, wire,
 };
 use crate::wait::block_on;
 
@@ -39,6 +39,9 @@ pub(in crate::server) fn reject_oversized(
 }
 
 /// Logs a rejected request and responds to it, or disconnects a client that expects no response.
+///
+/// The response reports the error for the whole request or, if it has no field for that, for each item. This is one
+/// table, so that the compiler demands a row for each API.
 fn reject(
     client: &Client,
     header: &RequestHeader,
@@ -50,19 +53,7 @@ fn reject(
         return Err(Disconnect::because(reason)); // the client expects no response
     }
     client.log_limit_exceeded(format_args!("{:?}: {reason}", header.api));
-    encode_rejection(client, header, outline, ApiError::new(code, reason), reason)
-}
-
-/// Builds a response that reports an error for the whole request or, if it has no field for that, for each item.
-///
-/// This is one table, so that the compiler demands a row for each API.
-fn encode_rejection(
-    client: &Client,
-    header: &RequestHeader,
-    outline: &RequestOutline,
-    ApiError { error_code, error_message }: ApiError,
-    reason: &str,
-) -> Result<Response, Disconnect> {
+    let ApiError { error_code, error_message } = ApiError::new(code, reason);
     let mut messages = std::iter::repeat_n(error_message.clone(), MAX_REPEATED_MESSAGES);
     let mut next_message = || messages.next().flatten();
     let name = |item: &OutlineItem| item.name.clone().unwrap_or_default();
@@ -112,17 +103,12 @@ fn encode_rejection(
             })
         }),
         (Api::Metadata, _) => {
-            let (node_id, host, port) = node_id_host_and_port(client);
-            respond!(MetadataResponseData {
-                brokers: vec![message!(wire::MetadataResponseBroker { node_id, host, port })],
-                cluster_id: Some(text(&client.server_context.cluster_id)),
-                controller_id: node_id,
-                topics: items!(topic => MetadataResponseTopic {
-                    name: if header.version < 12 { Some(name(topic)) } else { topic.name.clone() },
-                    topic_id: topic.topic_id,
-                    error_code,
-                }),
-            })
+            let topics = items!(topic => MetadataResponseTopic {
+                name: if header.version < 12 { Some(name(topic)) } else { topic.name.clone() },
+                topic_id: topic.topic_id,
+                error_code,
+            });
+            Response::encode(header, &cluster_metadata(client, topics))
         }
         (Api::OffsetCommit, _) => respond!(OffsetCommitResponseData {
             topics: items!(topic => OffsetCommitResponseTopic {

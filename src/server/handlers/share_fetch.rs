@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::metadata::find_topic_by_id;
 use super::share_groups::member_key;
-use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis};
+use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis, non_negative_size};
 use crate::collections::SortedMap;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -136,8 +136,8 @@ fn parse_fetch(request: wire::ShareFetchRequestData) -> Result<ShareRequest, Dis
     let forgotten =
         forgotten.flat_map(|topic| topic.partitions.iter().map(|number| (*topic.topic_id.inner(), *number)));
     let demand = ShareFetchLimits {
-        max_records: usize::try_from(request.max_records).unwrap_or(0).min(MAX_RESPONSE_RECORDS),
-        max_bytes: usize::try_from(request.max_bytes).unwrap_or(0).min(MAX_RESPONSE_BYTES),
+        max_records: non_negative_size(request.max_records).min(MAX_RESPONSE_RECORDS),
+        max_bytes: non_negative_size(request.max_bytes).min(MAX_RESPONSE_BYTES),
         whole_batches: request.share_acquire_mode == ACQUIRE_MODE_BATCH_OPTIMIZED,
     };
     Ok(ShareRequest {

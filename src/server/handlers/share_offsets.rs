@@ -1,6 +1,6 @@
 //! Handlers that describe, alter and delete the offsets of share groups (KIP-932, KIP-1226).
 
-use super::metadata::{find_topic, latest_leader_epoch};
+use super::metadata::{TopicLookup, find_topic, latest_leader_epoch};
 use crate::collections::SortedMap;
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
@@ -9,9 +9,6 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, message,
     text, wire,
 };
-use crate::share::SharePartitionDescription;
-use crate::sync::Arc;
-use crate::topic::Topic;
 use crate::types::TopicPartition;
 
 pub(super) fn describe_share_group_offsets(
@@ -59,11 +56,14 @@ fn describe(
         let error_code = ApiError::code_of(client.authorize(Operation::Describe, Resource::Topic(name)));
         let partitions = numbers.into_iter().map(|partition_index| {
             let found = known.get(&(name, partition_index)).copied().filter(|_| error_code == 0);
-            wire::DescribeShareGroupOffsetsResponsePartition {
+            let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
+            message!(wire::DescribeShareGroupOffsetsResponsePartition {
                 partition_index,
                 error_code,
-                ..describe_partition_offsets(client, header, found)
-            }
+                start_offset: found.map_or(-1, |found| found.start),
+                leader_epoch: partition.map_or(-1, |partition| latest_leader_epoch(&partition)),
+                lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1)
+            })
         });
         message!(wire::DescribeShareGroupOffsetsResponseTopic {
             topic_name: text(name),
@@ -72,19 +72,6 @@ fn describe(
         })
     });
     Ok(topics.collect())
-}
-
-fn describe_partition_offsets(
-    client: &Client,
-    header: &RequestHeader,
-    found: Option<&SharePartitionDescription>,
-) -> wire::DescribeShareGroupOffsetsResponsePartition {
-    let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
-    message!(wire::DescribeShareGroupOffsetsResponsePartition {
-        start_offset: found.map_or(-1, |found| found.start),
-        leader_epoch: partition.map_or(-1, |partition| latest_leader_epoch(&partition)),
-        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1)
-    })
 }
 
 pub(super) fn alter_share_group_offsets(
@@ -159,6 +146,6 @@ pub(super) fn delete_share_group_offsets(
     Ok(message!(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses }))
 }
 
-fn topic_id_of(topic: &Result<Arc<Topic>, ApiError>) -> KafkaUuid {
+fn topic_id_of(topic: &TopicLookup) -> KafkaUuid {
     KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
 }

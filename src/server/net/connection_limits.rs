@@ -61,11 +61,9 @@ impl ConnectionLimiter {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.limiter.open_connections_by_ip.lock();
-        if let Some(count) = open.get_mut(&self.peer_ip) {
-            *count -= 1;
-            if *count == 0 {
-                open.remove(&self.peer_ip);
-            }
+        match open.get_mut(&self.peer_ip) {
+            Some(count @ 2..) => *count -= 1,
+            _ => _ = open.remove(&self.peer_ip),
         }
     }
 }

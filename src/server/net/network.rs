@@ -97,7 +97,7 @@ impl ConnectionAcceptor {
         let served = if security.has_tls {
             Box::pin(self.serve_encrypted(stream, client, security, deadline)).await
         } else {
-            let login = new_authenticator(&client, ANONYMOUS, security, deadline);
+            let login = new_authenticator(&client, ANONYMOUS, None, security, deadline);
             Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
         };
         if let Err(Disconnect::Because(reason) | Disconnect::TooManyItems(reason)) = served {
@@ -122,7 +122,7 @@ impl ConnectionAcceptor {
         let tls = self.node.access.tls().ok_or_else(|| failed(&"no server certificate is configured"))?;
         let mut shutdown = self.shutdown.clone();
         let accepted = tokio::select! {
-            accepted = timeout_at(deadline, tls.acceptor().accept(stream)) => accepted.map_err(|error| failed(&error))?,
+            accepted = timeout_at(deadline, tls.acceptor.accept(stream)) => accepted.map_err(|error| failed(&error))?,
             _ = shutdown.wait_for(|shutdown| *shutdown) => return Ok(()),
         };
         let stream = accepted.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
@@ -131,21 +131,25 @@ impl ConnectionAcceptor {
         })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
-        let login = new_authenticator(&client, &principal, security, deadline)
-            .with_client_cert_chain(ClientCertChain::from_connection(stream.get_ref().1, tls));
+        let chain = ClientCertChain::from_connection(stream.get_ref().1, tls);
+        let login = new_authenticator(&client, &principal, chain, security, deadline);
         Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
     }
 }
 
 /// Returns the authenticator for a new connection. Without SASL, the client is authenticated as `principal`, which
 /// comes from the transport.
-fn new_authenticator(client: &Client, principal: &str, security: SecurityProtocol, deadline: Instant) -> Authenticator {
+fn new_authenticator(
+    client: &Client,
+    principal: &str,
+    chain: Option<Box<ClientCertChain>>,
+    security: SecurityProtocol,
+    deadline: Instant,
+) -> Authenticator {
     if security.has_sasl {
-        return Authenticator::with_deadline(
-            deadline,
-            security.has_tls || client.server_context.config.get_sasl_plain_without_tls(),
-        );
+        let with_plain = security.has_tls || client.server_context.config.get_sasl_plain_without_tls();
+        return Authenticator::new(Some(deadline), with_plain, chain);
     }
     client.set_principal(principal);
-    Authenticator::without_sasl()
+    Authenticator::new(None, false, chain)
 }

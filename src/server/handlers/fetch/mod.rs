@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use self::read::{TopicFetchPlan, read};
 use self::response::{error_response, write_response};
-use self::session::SessionChoice;
 use super::offsets::isolation_level;
-use super::{Request, ResponseFuture, duration_from_millis, ready_response};
+use super::{Request, ResponseFuture, duration_from_millis, non_negative_size, ready_response};
 use crate::config::IsolationLevel;
 use crate::server::client::Client;
 use crate::server::fetch_session::{PartitionRequest, TopicKey};
@@ -40,9 +39,9 @@ fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
     check_partition_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
     let parameters = FetchParameters::new(&client, &requested);
     match session::choose(&client, &header, &requested) {
-        SessionChoice::Refused(code) => error_response(&header, code).map(ready_response),
-        SessionChoice::Session(session) => Ok(Box::pin(session::fetch(client, header, session, parameters))),
-        SessionChoice::None => Ok(fetch_without_session(client, header, &requested, parameters)),
+        Err(code) => error_response(&header, code).map(ready_response),
+        Ok(Some(session)) => Ok(Box::pin(session::fetch(client, header, session, parameters))),
+        Ok(None) => Ok(fetch_without_session(client, header, &requested, parameters)),
     }
 }
 
@@ -109,8 +108,4 @@ fn partition_request(requested: &FetchPartition) -> PartitionRequest {
         current_leader_epoch: requested.current_leader_epoch,
         last_fetched_epoch: requested.last_fetched_epoch,
     }
-}
-
-fn non_negative_size(bytes: i32) -> usize {
-    usize::try_from(bytes).unwrap_or(0)
 }

@@ -34,14 +34,14 @@ pub(super) fn write_response(
         }
         builder.field_writer().array_count(partitions.len())?;
         for (index, outcome) in partitions {
-            let (error_code, found) = match outcome {
-                PartitionOutcome::Failed(code) => (*code, None),
-                PartitionOutcome::Diverged { .. } => (0, None),
-                PartitionOutcome::Read { fetched, len, .. } => (0, Some((fetched, *len))),
+            let (error_code, fetched, len) = match outcome {
+                PartitionOutcome::Failed(code) => (*code, None, 0),
+                PartitionOutcome::Diverged { .. } => (0, None, 0),
+                PartitionOutcome::Read { fetched, len, .. } => (0, Some(fetched), *len),
             };
             builder.field_writer().i32(*index);
             builder.field_writer().i16(error_code);
-            write_batches(&mut builder, header, found, level)?;
+            write_batches(&mut builder, header, fetched, len, level)?;
             match outcome {
                 PartitionOutcome::Diverged { epoch, end } => {
                     let diverging = [&epoch.to_be_bytes()[..], &end.to_be_bytes(), &[0]].concat();
@@ -56,15 +56,14 @@ pub(super) fn write_response(
     builder.finish()
 }
 
-/// Writes a partition's offsets, aborted transactions and batches. `found` holds the fetch result and the number of
-/// bytes to send.
+/// Writes a partition's offsets, aborted transactions and batches. `len` is the number of fetched bytes to send.
 fn write_batches(
     builder: &mut ResponseBuilder,
     header: &RequestHeader,
-    found: Option<(&Fetched, usize)>,
+    fetched: Option<&Fetched>,
+    len: usize,
     level: IsolationLevel,
 ) -> Result<(), Disconnect> {
-    let (fetched, len) = found.map_or((None, 0), |(fetched, len)| (Some(fetched), len));
     let mut fields = builder.field_writer();
     fields.optional_i64(fetched.map(Fetched::high_watermark));
     fields.optional_i64(fetched.map(Fetched::last_stable_offset));

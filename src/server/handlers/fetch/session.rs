@@ -22,30 +22,28 @@ const FINAL_EPOCH: i32 = -1;
 /// The length of Kafka's longest topic name. Sessions hash the name for each partition, so they do not store longer names.
 const MAX_TOPIC_NAME_BYTES: usize = 249;
 
-pub(super) enum SessionChoice {
-    /// The request names all of its partitions, and the server keeps no session for it.
-    None,
-    Session(FetchSession),
-    Refused(ErrorCode),
-}
-
-/// Finds or creates the session of a request, and applies the request's changes to it.
-pub(super) fn choose(client: &Client, header: &RequestHeader, requested: &FetchRequestData) -> SessionChoice {
+/// Finds or creates the session of a request, and applies the request's changes to it. Returns `None` if the request
+/// names all of its partitions, and the server keeps no session for it.
+pub(super) fn choose(
+    client: &Client,
+    header: &RequestHeader,
+    requested: &FetchRequestData,
+) -> Result<Option<FetchSession>, ErrorCode> {
     if header.version < FIRST_VERSION_WITH_SESSIONS {
-        return SessionChoice::None;
+        return Ok(None);
     }
     let uses_topic_ids = FIRST_VERSION_WITH_TOPIC_IDS <= header.version;
     let existing = client.fetch_sessions.take(requested.session_id);
     if let INITIAL_EPOCH | FINAL_EPOCH = requested.session_epoch {
         drop(existing); // A full fetch closes the session that it names, and a new session can use that memory.
         if requested.session_epoch == FINAL_EPOCH {
-            return SessionChoice::None;
+            return Ok(None);
         }
         let mut session = client.server_context.fetch_session_pool.create_session(uses_topic_ids);
         let is_usable = try_update_partitions(client, &mut session, requested) && 0 < session.len();
-        return if is_usable { SessionChoice::Session(session) } else { SessionChoice::None };
+        return Ok(is_usable.then_some(session));
     }
-    let Some(mut session) = existing else { return SessionChoice::Refused(ErrorCode::FetchSessionIdNotFound) };
+    let mut session = existing.ok_or(ErrorCode::FetchSessionIdNotFound)?;
     let error = if session.uses_topic_ids() != uses_topic_ids {
         Some(ErrorCode::FetchSessionTopicIdError)
     } else {
@@ -53,10 +51,10 @@ pub(super) fn choose(client: &Client, header: &RequestHeader, requested: &FetchR
     };
     if let Some(code) = error {
         client.fetch_sessions.put(session);
-        return SessionChoice::Refused(code);
+        return Err(code);
     }
     if !try_update_partitions(client, &mut session, requested) {
-        return SessionChoice::Refused(ErrorCode::FetchSessionIdNotFound); // The client then sends a full fetch.
+        return Err(ErrorCode::FetchSessionIdNotFound); // The client then sends a full fetch.
     }
     for forgotten in requested.forgotten_topics_data.iter().filter(|topic| is_storable(topic.topic.as_str())) {
         let topic = topic_key(&forgotten.topic, forgotten.topic_id);
@@ -64,7 +62,7 @@ pub(super) fn choose(client: &Client, header: &RequestHeader, requested: &FetchR
             session.forget(&PartitionKey { topic: Arc::clone(&topic), index });
         }
     }
-    SessionChoice::Session(session)
+    Ok(Some(session))
 }
 
 fn is_storable(topic_name: &str) -> bool {
