@@ -98,7 +98,7 @@ impl TransactionCoordinator {
         let Some(producer) = due() else { return Ok(()) }; // the producer ended it in the meantime
         tracing::info!(
             "the coordinator is ending the transaction of transactional.id {} without its producer",
-            entry.id()
+            entry.id
         );
         self.force_end(&operation, Some(producer), Some(now)).inspect_err(|_| self.schedule_retry(&operation))
     }
@@ -208,7 +208,7 @@ impl TransactionCoordinator {
         let mut guard = operation.lock();
         if is_idle(&guard) {
             operation.update(&mut guard, |metadata| metadata.state = Dead)?;
-            self.entries.lock().remove(entry.id());
+            self.entries.lock().remove(&entry.id);
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl TimerTask for TransactionCoordinator {
             if let Err(error) = self.end_if_deadline_passed(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
                 tracing::warn!(
                     "cannot end the transaction of transactional.id {} or expire the id, will retry: {error}",
-                    entry.id()
+                    entry.id
                 );
             }
             match entry.lock().forced_end_deadline {

@@ -128,7 +128,7 @@ impl TransactionCoordinator {
         for name in partitions {
             self.topics.find_partition(name)?.map_or(Ok(()), |partition| partition.log()?.check_not_failed())?;
         }
-        entry.state_log_partition().log()?.check_not_failed()?;
+        entry.state_log_partition.log()?.check_not_failed()?;
         let is_first = guard.metadata.state != TransactionState::Ongoing;
         let now = self.clock.now();
         let mark_ongoing = |metadata: &mut TransactionMetadata| {
@@ -141,7 +141,7 @@ impl TransactionCoordinator {
         // A producer adds its partitions one by one, so a copy of the metadata for each would take quadratic time.
         let added: Vec<_> =
             partitions.iter().filter(|name| guard.metadata.partitions.insert((*name).clone())).collect();
-        let mut stored = entry.check_record_size(&guard.metadata);
+        let mut stored = state_log::check_record_size(&entry.state_log_partition, &entry.id, &guard.metadata);
         match stored {
             Ok(()) if survives_restart => stored = entry.update(guard, mark_ongoing),
             Ok(()) => mark_ongoing(&mut guard.metadata),
@@ -197,7 +197,6 @@ impl TransactionCoordinator {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
-        let _no_commits = self.commit_lock.write();
         self.finish_all_staged_commits(); // after an error, the next open completes the commit
     }
 
@@ -209,7 +208,6 @@ impl TransactionCoordinator {
             self.force_end(&entry.begin_operation(None)?, Some(producer), None)?; // recovery only logs its errors
             self.sync_commit_markers(&entry)?;
         }
-        let _no_commits = self.commit_lock.write();
         self.finish_all_staged_commits();
         Ok(())
     }

@@ -14,9 +14,9 @@ use crate::types::Offset;
 /// One `transactional.id`, with its state and its lock.
 #[derive(Debug)]
 pub(super) struct TransactionEntry {
-    id: String,
+    pub(super) id: String,
     /// The partition of `__transaction_state` that stores the id's records.
-    state_log_partition: Arc<Partition>,
+    pub(super) state_log_partition: Arc<Partition>,
     state: Mutex<TransactionEntryState>,
     operation_ended: Condvar,
 }
@@ -64,14 +64,6 @@ impl TransactionEntry {
             is_exclusive_operation_running: false,
         });
         Arc::new(TransactionEntry { id, state_log_partition, state, operation_ended: Condvar::new() })
-    }
-
-    pub(super) fn id(&self) -> &str {
-        &self.id
-    }
-
-    pub(super) fn state_log_partition(&self) -> &Arc<Partition> {
-        &self.state_log_partition
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TransactionEntryState> {
@@ -125,11 +117,6 @@ impl TransactionEntry {
         }
         state.is_exclusive_operation_running = true;
         Ok(ExclusiveOperation { entry: self, partitions_to_wake: RefCell::default() })
-    }
-
-    /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
-    pub(super) fn check_record_size(&self, metadata: &TransactionMetadata) -> Result<()> {
-        state_log::check_record_size(&self.state_log_partition, &self.id, metadata)
     }
 
     /// Applies `change` to the metadata: appends the state record first, and then updates memory.

@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::log::Log;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::sync::Arc;
-use crate::topic::{Partition, Topics, none_if_unknown};
+use crate::topic::{Partition, Topics};
 use crate::types::{Offset, TopicPartition};
 
 /// The name of the record header that lists the records on which a staged commit depends.
@@ -159,7 +159,7 @@ impl RecordEnds {
 impl RecordEnd {
     /// Returns the partition, or `None` if its topic was deleted.
     fn partition(&self, topics: &Topics, name: &TopicPartition) -> Result<Option<Arc<Partition>>> {
-        Ok(none_if_unknown(topics.partition(name))?.filter(|partition| partition.topic_id() == self.topic_id))
+        Ok(topics.find_partition(name)?.filter(|partition| partition.topic_id() == self.topic_id))
     }
 
     fn lacks_marker(&self, log: &Log, producer_id: i64) -> bool {

@@ -63,7 +63,7 @@ impl TransactionCoordinator {
             Ok(Some(topic)) => topic.logs().try_for_each(|(partition, log)| coordinator.replay(partition, log))?,
             Err(error) => _ = coordinator.failed_partitions.insert(ALL_PARTITIONS, error),
         }
-        coordinator.recover(coordinator.failed_partitions.is_empty(), is_backup)?;
+        coordinator.recover(is_backup)?;
         Ok(Arc::new(coordinator))
     }
 
@@ -118,22 +118,21 @@ impl TransactionCoordinator {
 
     /// Ends or resumes every transaction that was open when the broker last stopped.
     ///
-    /// `is_state_log_fully_replayed` means that all of `__transaction_state` could be read. Only then is it safe to
-    /// abort an open transaction that belongs to no known transactional id, because its commit cannot have been
-    /// decided.
-    fn recover(&self, is_state_log_fully_replayed: bool, is_backup: bool) -> Result<()> {
+    /// An open transaction that belongs to no known transactional id is aborted only if all of `__transaction_state`
+    /// could be read. Only then is it certain that its commit was not decided.
+    fn recover(&self, is_backup: bool) -> Result<()> {
         let (entries, now) = (self.all_entries(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
         for topic in self.topics.all() {
             topic.partitions().iter().try_for_each(|partition| {
-                recover_open_transactions(partition, &by_producer, is_state_log_fully_replayed)
+                recover_open_transactions(partition, &by_producer, self.failed_partitions.is_empty())
             })?;
         }
         for entry in &entries {
             let mut guard = entry.lock();
             if guard.metadata.state == TransactionState::Ongoing {
                 let time_left =
-                    if is_backup { None } else { self.remaining_transaction_timeout(entry.id(), &guard.metadata)? };
+                    if is_backup { None } else { self.remaining_transaction_timeout(&entry.id, &guard.metadata)? };
                 if time_left.is_none() {
                     // The transaction must be aborted. Setting `previous_producer` makes its producer's commit fail
                     // with `TransactionAbortable`, even if the abort cannot be written to the state log yet.

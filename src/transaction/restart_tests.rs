@@ -161,7 +161,7 @@ fn transaction_waits_while_its_state_partition_is_unavailable() {
     let broker = open(&disk, &data);
     let producer = begin(&broker, Durability::Fsync);
     produce(&broker, producer, 0);
-    let state = data.join(broker.engine().transactions.entry("id").unwrap().state_log_partition().name().to_string());
+    let state = data.join(broker.engine().transactions.entry("id").unwrap().state_log_partition.name().to_string());
     broker.close().unwrap();
 
     std::fs::rename(&state, &aside).unwrap();

@@ -105,12 +105,12 @@ impl TransactionCoordinator {
             sync_targets.push((partition, log_end));
         }
         drop(guard);
-        if state_log::lock_out_older_releases(&self.topics, operation.state_log_partition()).is_err() {
+        if state_log::lock_out_older_releases(&self.topics, &operation.state_log_partition).is_err() {
             return Ok(None);
         }
         let mut guard = operation.lock();
         let ends = operation.append(&mut guard, |metadata| metadata.staged_ends = ends)?.staged_ends;
-        sync_targets.push((Arc::clone(operation.state_log_partition()), guard.last_state_record_end_offset()));
+        sync_targets.push((Arc::clone(&operation.state_log_partition), guard.last_state_record_end_offset()));
         Ok(Some(StagedCommit { ends, sync_targets }))
     }
 
@@ -198,9 +198,10 @@ impl TransactionCoordinator {
         entry.lock().metadata.staged_ends.is_empty()
     }
 
-    /// Finishes all staged commits, and lets older releases use the state log again if that succeeds. The caller holds the
+    /// Finishes all staged commits, and lets older releases use the state log again if that succeeds. Takes the
     /// commit lock for writing.
     pub(super) fn finish_all_staged_commits(&self) {
+        let _no_commits = self.commit_lock.write();
         let unfinished = self.all_entries().iter().filter(|entry| !self.finish_staged_commits(entry)).count();
         if unfinished == 0
             && self.failed_partitions.is_empty()

@@ -419,8 +419,7 @@ fn older_releases_are_locked_out_until_the_markers_are_durable() {
     producer.write(&["os"], "first");
     producer.end(true).unwrap();
     let after = World::open(world.cut_now(Survival::Nothing));
-    let state_log =
-        std::sync::Arc::clone(after.broker.engine().transactions.entry("id").unwrap().state_log_partition());
+    let state_log = std::sync::Arc::clone(&after.broker.engine().transactions.entry("id").unwrap().state_log_partition);
     let mut batch = BatchBuilder::new();
     batch.push(0, Some(b"key"), None, std::iter::empty());
     let error = state_log.append(batch.finish(Compression::None, None).unwrap(), Durability::Os, true).unwrap_err();

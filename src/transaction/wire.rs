@@ -87,7 +87,7 @@ impl TransactionCoordinator {
     /// Returns the metadata of all initialized transactional ids.
     #[cfg(feature = "server")]
     pub(crate) fn describe_all(&self) -> impl Iterator<Item = (String, TransactionMetadata)> {
-        self.all_entries().into_iter().filter_map(|entry| Some((entry.id().to_owned(), initialized_metadata(&entry)?)))
+        self.all_entries().into_iter().filter_map(|entry| Some((entry.id.clone(), initialized_metadata(&entry)?)))
     }
 }
 

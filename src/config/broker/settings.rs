@@ -7,7 +7,7 @@ use super::config::StoreFullPolicy;
 use super::group_checks::{ASSIGNORS, is_valid_assignor_list};
 use super::replica::CredentialSource;
 use crate::config::keys::{
-    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_millis,
+    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis,
     is_positive_int_millis, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
@@ -459,7 +459,7 @@ settings! {
         /// 2147483647. The format holds at most 32767 bytes, so a higher limit is accepted with a warning.
         ///
         /// Larger: committed offsets can take more memory, and more time at an open.
-        "offset.metadata.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "offset.metadata.max.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
         offset_metadata_max_bytes(bytes): usize = 4096, get_offset_metadata_max_bytes;
 
         /// `offsets.commit.timeout.ms`: accepted, but has no effect. In Kafka it limits how long a commit waits for replicas.

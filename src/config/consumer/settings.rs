@@ -9,7 +9,8 @@ use super::isolation_level::IsolationLevel;
 use crate::client_types::ConsumerInterceptor;
 use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, is_valid_client_name};
 use crate::config::keys::{
-    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,
+    SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis, is_positive_int_millis, satisfies,
+    settings,
 };
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -140,7 +141,7 @@ settings! {
         /// [`fetch.max.wait.ms`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
         ///
         /// Larger: fewer and larger polls, but records arrive later.
-        "fetch.min.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "fetch.min.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
         fetch_min_bytes(bytes): usize = 1, get_fetch_min_bytes;
 
         /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch.min.bytes`](Self::fetch_min_bytes)
@@ -155,14 +156,14 @@ settings! {
         /// whole. Default 52428800 (50 MiB), range 0 to 2147483647.
         ///
         /// Smaller: more fetches for the same records. Larger: a consumer that stops polling pins more of the log.
-        "fetch.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "fetch.max.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
         fetch_max_bytes(bytes): usize = 52_428_800, get_fetch_max_bytes;
 
         /// `max.partition.fetch.bytes`: the maximum size of one fetch from one partition. The first batch is always returned
         /// whole. Default 1048576 (1 MiB), range 0 to 2147483647.
         ///
         /// Smaller: partitions take turns more often. Larger: fewer fetches for a partition with many records.
-        "max.partition.fetch.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "max.partition.fetch.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
         max_partition_fetch_bytes(bytes): usize = 1_048_576, get_max_partition_fetch_bytes;
 
         /// `isolation.level`: which records of transactions are returned. Default

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::other::{is_bool, is_integer_in_range};
+use super::other::{IgnoredKey, ignored_key, is_bool, is_integer_in_range};
 use crate::config::keys::{self, I32_MAX, SettingKey, invalid_config_error};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -96,7 +96,7 @@ impl<C> ClientKeys<C> {
             }
         } else if let Some(key) = NETWORK_KEYS.iter().find(|key| key.name == name) {
             if !(key.accepts)(text) {
-                return Err(invalid_config_error(name, text, key.accepted_values_text));
+                return Err(invalid_config_error(name, text, key.expected));
             }
             self.log_ignored_key(name);
             (self.others)(config).network.insert(key.name, text);
@@ -157,60 +157,50 @@ pub(in crate::config) fn check_group_id(group: &str) -> Result<()> {
     Ok(())
 }
 
-/// A network key of Kafka's clients. Its value is validated and stored as text, and `to_properties` returns it.
-struct NetworkKey {
-    name: &'static str,
-    accepted_values_text: &'static str,
-    accepts: fn(&str) -> bool,
-}
-
-const fn network_key(name: &'static str, range: &'static str, accepts: fn(&str) -> bool) -> NetworkKey {
-    NetworkKey { name, accepted_values_text: range, accepts }
-}
-
 /// Returns a key whose value is a duration.
-const fn millis_key(name: &'static str) -> NetworkKey {
-    network_key(name, "0 to 9223372036854775807 milliseconds", |text| is_integer_in_range(text, 0, i64::MAX))
+const fn millis_key(name: &'static str) -> IgnoredKey {
+    ignored_key(name, "0 to 9223372036854775807 milliseconds", |text| is_integer_in_range(text, 0, i64::MAX))
 }
 
 /// Returns a key whose value is a duration that may be negative.
-const fn signed_millis_key(name: &'static str) -> NetworkKey {
-    network_key(name, "a number of milliseconds", |text| is_integer_in_range(text, i64::MIN, i64::MAX))
+const fn signed_millis_key(name: &'static str) -> IgnoredKey {
+    ignored_key(name, "a number of milliseconds", |text| is_integer_in_range(text, i64::MIN, i64::MAX))
 }
 
 /// The network keys, with the ranges from Kafka's `ProducerConfig.configDef` and `ConsumerConfig.configDef`.
-const NETWORK_KEYS: &[NetworkKey] = &[
-    network_key("bootstrap.servers", "a list that is not empty", |text| {
+/// Their values are validated and stored as text, and `to_properties` returns them.
+const NETWORK_KEYS: &[IgnoredKey] = &[
+    ignored_key("bootstrap.servers", "a list that is not empty", |text| {
         text.split(',').any(|server| !server.trim().is_empty())
     }),
     millis_key("bootstrap.resolve.timeout.ms"),
-    network_key("client.dns.lookup", "use_all_dns_ips or resolve_canonical_bootstrap_servers_only", |text| {
+    ignored_key("client.dns.lookup", "use_all_dns_ips or resolve_canonical_bootstrap_servers_only", |text| {
         ["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"].contains(&text)
     }),
-    network_key("send.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
-    network_key("receive.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
+    ignored_key("send.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
+    ignored_key("receive.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
     millis_key("reconnect.backoff.ms"),
     millis_key("reconnect.backoff.max.ms"),
     signed_millis_key("socket.connection.setup.timeout.ms"),
     signed_millis_key("socket.connection.setup.timeout.max.ms"),
     signed_millis_key("connections.max.idle.ms"),
-    network_key("metadata.recovery.strategy", "rebootstrap or none", |text| {
+    ignored_key("metadata.recovery.strategy", "rebootstrap or none", |text| {
         ["rebootstrap", "none"].contains(&text.to_ascii_lowercase().as_str())
     }),
     millis_key("metadata.recovery.rebootstrap.trigger.ms"),
-    network_key("metadata.cluster.check.enable", "true or false", is_bool),
-    network_key("enable.metrics.push", "true or false", is_bool),
-    network_key("metrics.num.samples", "1 to 2147483647", |text| is_integer_in_range(text, 1, I32_MAX as i64)),
+    ignored_key("metadata.cluster.check.enable", "true or false", is_bool),
+    ignored_key("enable.metrics.push", "true or false", is_bool),
+    ignored_key("metrics.num.samples", "1 to 2147483647", |text| is_integer_in_range(text, 1, I32_MAX as i64)),
     millis_key("metrics.sample.window.ms"),
-    network_key("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
-    network_key("metric.reporters", "any text", |_| true),
-    network_key("config.providers", "any text", |_| true),
-    network_key("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL", |text| {
+    ignored_key("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
+    ignored_key("metric.reporters", "any text", |_| true),
+    ignored_key("config.providers", "any text", |_| true),
+    ignored_key("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL", |text| {
         ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&text.to_ascii_uppercase().as_str())
     }),
-    network_key("security.providers", "any text", |_| true),
+    ignored_key("security.providers", "any text", |_| true),
     // Only consumers have this key.
-    network_key("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
+    ignored_key("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
 ];
 
 /// The TLS and SASL keys, from Kafka's `ProducerConfig.configNames` and `ConsumerConfig.configNames`. Their values are

@@ -194,6 +194,11 @@ pub(super) fn is_count(count: &usize) -> bool {
     (1..=I32_MAX as usize).contains(count)
 }
 
+/// Returns whether the size fits Kafka's type `int`.
+pub(super) fn is_int_bytes(bytes: &usize) -> bool {
+    *bytes <= I32_MAX as usize
+}
+
 /// Returns whether `time` fits into Kafka's `i32` of milliseconds.
 pub(super) fn is_int_millis(time: &Duration) -> bool {
     *time <= Duration::from_millis(I32_MAX)

@@ -38,7 +38,7 @@ impl IgnoredKeys {
     }
 }
 
-const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> IgnoredKey {
+pub(super) const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> IgnoredKey {
     IgnoredKey { name, expected, accepts, reason: "there is only one broker, which is embedded in this process" }
 }
 

@@ -186,13 +186,9 @@ impl ProducerConfig {
     /// let config = ProducerConfig::new().partitioner(RoundRobinPartitioner::new());
     /// ```
     pub fn partitioner(mut self, partitioner: impl Partitioner + 'static) -> Self {
-        self.set_partitioner(partitioner);
-        self
-    }
-
-    pub(super) fn set_partitioner(&mut self, partitioner: impl Partitioner + 'static) {
         self.partitioner = Some(Arc::new(partitioner));
         self.round_robin_by_name = false;
+        self
     }
 
     /// `interceptor.classes`: appends an interceptor to the chain. Default none.

@@ -5,6 +5,7 @@ use crate::client_types::RoundRobinPartitioner;
 use crate::config::keys::client::{ClientKeys, is_empty_or_null_class_name};
 use crate::config::keys::{self, invalid_config_error};
 use crate::error::Result;
+use crate::sync::Arc;
 
 const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
     client: "producer",
@@ -52,7 +53,7 @@ fn apply_partitioner_class(config: &mut ProducerConfig, text: &str) -> Result<()
     let class = text.trim();
     let is_round_robin = class.strip_prefix(JAVA_PRODUCER_PACKAGE).unwrap_or(class) == ROUND_ROBIN;
     if is_round_robin {
-        config.set_partitioner(RoundRobinPartitioner::new());
+        config.partitioner = Some(Arc::new(RoundRobinPartitioner::new()));
     } else if is_empty_or_null_class_name(class) {
         config.partitioner = None;
     } else {

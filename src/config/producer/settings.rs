@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::acks::Acks;
 use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::{PropertiesWithoutField, is_valid_client_name};
-use crate::config::keys::{I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings};
+use crate::config::keys::{
+    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis, satisfies, settings,
+};
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -79,7 +81,7 @@ settings! {
         /// each record) to 2147483647.
         ///
         /// Larger: fewer writes and checksums per record, and better compression. Smaller: records are written sooner.
-        "batch.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "batch.size" in "0 to 2147483647 bytes" if is_int_bytes;
         batch_size(bytes): usize = 16_384, get_batch_size;
 
         /// `linger.ms`: a batch that is not full is written this long after its first record. Zero writes every record
@@ -102,7 +104,7 @@ settings! {
         /// `max.message.bytes` also applies. Default 1048576, range 0 (rejects every record) to 2147483647.
         ///
         /// Smaller: rejects records that the topic would accept. Larger: a single record can take more of the buffer.
-        "max.request.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "max.request.size" in "0 to 2147483647 bytes" if is_int_bytes;
         max_request_size(bytes): usize = 1_048_576, get_max_request_size;
 
         /// `compression.type`: the codec that compresses each batch. Default none.

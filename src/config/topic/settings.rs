@@ -6,7 +6,9 @@ use super::cleanup_policy::CleanupPolicy;
 use super::compression::TopicCompression;
 use super::config::{MAX_MESSAGE_BYTES_DEFAULT, NO_LIMIT, in_whole_millis};
 use super::explicit::ExplicitSettings;
-use crate::config::keys::{I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, satisfies, settings};
+use crate::config::keys::{
+    I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_int_bytes, satisfies, settings,
+};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::types::{Durability, OnCorruption, TimestampType};
@@ -148,7 +150,7 @@ settings! {
         /// let config = TopicConfig::new().max_message_bytes(8 << 20);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "max.message.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        "max.message.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
         max_message_bytes(bytes): usize = MAX_MESSAGE_BYTES_DEFAULT, get_max_message_bytes;
 
         /// `compression.type`: how stored batches are compressed. The values are `producer`, `uncompressed`, `gzip`, `snappy`,

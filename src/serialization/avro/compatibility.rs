@@ -110,5 +110,5 @@ impl SchemaCompatibility {
 
 /// Checks that `reader` can read every value that `writer` allows, and returns the reason if it cannot.
 fn check_reader_accepts_all_writer_values(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
-    Resolution::new(writer, reader)?.incompatibility_of_some_values().map_or(Ok(()), |gap| Err(gap.to_owned()))
+    Resolution::new(writer, reader)?.incompatibility_of_some_values.map_or(Ok(()), Err)
 }

@@ -5,7 +5,7 @@ use apache_avro::schema::NamesRef;
 use serde_json::Value;
 
 use super::resolution::{BaseType, base_type};
-use super::translation::put_varint;
+use crate::record::write_varlong;
 
 /// The maximum nesting depth of a default value. Without a limit, a record whose default contains itself would recurse
 /// forever.
@@ -39,7 +39,7 @@ fn encode_default(
     match base_type(schema) {
         BaseType::Null => default.as_null().ok_or_else(mismatch)?,
         BaseType::Boolean => out.push(default.as_bool().ok_or_else(mismatch)?.into()),
-        BaseType::Int | BaseType::Long => put_varint(default.as_i64().ok_or_else(mismatch)?, out),
+        BaseType::Int | BaseType::Long => write_varlong(default.as_i64().ok_or_else(mismatch)?, out),
         BaseType::Float => out.extend((default.as_f64().ok_or_else(mismatch)? as f32).to_le_bytes()),
         BaseType::Double => out.extend(default.as_f64().ok_or_else(mismatch)?.to_le_bytes()),
         BaseType::String => put_length_prefixed(default.as_str().ok_or_else(mismatch)?.as_bytes(), out),
@@ -98,7 +98,7 @@ fn put_length_prefixed(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 fn put_count(count: usize, out: &mut Vec<u8>) {
-    put_varint(i64::try_from(count).unwrap_or(i64::MAX), out);
+    write_varlong(i64::try_from(count).unwrap_or(i64::MAX), out);
 }
 
 /// Terminates an array or a map. An empty one is already terminated by its count of zero.

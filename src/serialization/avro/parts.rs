@@ -29,13 +29,6 @@ impl<'r, 'b, 's> CompoundAccess<'r, 'b, 's> {
         CompoundAccess { reader, kind, count }
     }
 
-    fn is_at_end(&self) -> bool {
-        match self.kind {
-            CompoundKind::Blocks(_) | CompoundKind::SingleValue => self.count == 0,
-            CompoundKind::Record(record) => self.count == record.fields.len(),
-        }
-    }
-
     fn next<'de, T: DeserializeSeed<'de>>(&mut self, seed: T) -> ReadResult<T::Value> {
         match self.kind {
             CompoundKind::Blocks(element) => {
@@ -70,7 +63,7 @@ impl<'de> SeqAccess<'de> for CompoundAccess<'_, '_, '_> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> ReadResult<Option<T::Value>> {
-        if self.is_at_end() { Ok(None) } else { self.next(seed).map(Some) }
+        if self.remaining() == 0 { Ok(None) } else { self.next(seed).map(Some) }
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -82,7 +75,7 @@ impl<'de> MapAccess<'de> for CompoundAccess<'_, '_, '_> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> ReadResult<Option<K::Value>> {
-        if self.is_at_end() {
+        if self.remaining() == 0 {
             return Ok(None);
         }
         match self.kind {

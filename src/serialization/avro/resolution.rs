@@ -24,7 +24,7 @@ pub(super) struct Resolution {
     pub(super) records: Vec<RecordResolution>,
     /// The first incompatibility found that makes some, but not all, values of the writer schema unreadable, such as an
     /// enum symbol that the reader lacks.
-    incompatibility_of_some_values: Option<String>,
+    pub(super) incompatibility_of_some_values: Option<String>,
 }
 
 #[derive(Debug)]
@@ -99,11 +99,6 @@ impl Resolution {
             records: comparison.records,
             incompatibility_of_some_values: comparison.incompatibility_of_some_values,
         })
-    }
-
-    /// Returns why some values that the writer schema allows cannot be read, or `None` if all can.
-    pub(super) fn incompatibility_of_some_values(&self) -> Option<&str> {
-        self.incompatibility_of_some_values.as_deref()
     }
 }
 
@@ -446,7 +441,7 @@ mod tests {
     #[track_caller]
     fn resolution_error(writer: &str, reader: &str) -> String {
         match Resolution::new(&parse(writer), &parse(reader)) {
-            Ok(resolution) => resolution.incompatibility_of_some_values().unwrap().to_owned(),
+            Ok(resolution) => resolution.incompatibility_of_some_values.unwrap(),
             Err(reason) => reason,
         }
     }
@@ -545,7 +540,7 @@ mod tests {
         let resolution = Resolution::new(&text, &parse("\"long\"")).unwrap();
         assert_eq!(resolution.translate(&bytes(&text, "1")).unwrap(), bytes(&parse("\"long\""), "1"));
         assert!(resolution.translate(&bytes(&text, "\"a\"")).unwrap_err().to_string().contains("String was written"));
-        assert!(resolution.incompatibility_of_some_values().is_some());
+        assert!(resolution.incompatibility_of_some_values.is_some());
         resolution_error(r#"["null", "string"]"#, "\"long\"");
         // The branch with the same type wins, even if a wider type comes first.
         let (int, union) = (parse("\"int\""), parse(r#"["double", "int"]"#));

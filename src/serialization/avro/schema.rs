@@ -60,7 +60,7 @@ impl AvroSchema {
         let digest = Md5::digest(text.as_bytes());
         let id = [&[SCHEMA_ID_TAG_DIGEST][..], &digest[..]].concat().into();
         Ok(AvroSchema(Arc::new(ParsedSchema {
-            references: NamedTypeReferences::of(&schema),
+            references: NamedTypeReferences::classify_nested(&schema, &mut Vec::new()),
             schema,
             text: text.into(),
             id,
@@ -147,10 +147,6 @@ enum NamedTypeReferences {
 }
 
 impl NamedTypeReferences {
-    fn of(schema: &Schema) -> Self {
-        NamedTypeReferences::classify_nested(schema, &mut Vec::new())
-    }
-
     /// Classifies the references in `schema`, which is nested in `enclosing_records`.
     fn classify_nested<'s>(schema: &'s Schema, enclosing_records: &mut Vec<&'s Name>) -> Self {
         match schema {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::resolution::{FieldSource, NumberPromotion, RecordResolution, Resolution, ResolutionStep};
+use crate::record::write_varlong;
 use crate::serialization::DeserializerError;
 
 /// The maximum number of zero-length elements, such as nulls, in one value. The input length does not bound their
@@ -112,7 +113,7 @@ impl<'a> Translation<'a> {
                     .map_err(String::as_str)?;
                 if *symbol != number {
                     self.copy_unchanged_input_before(start);
-                    put_varint(*symbol, &mut self.out);
+                    write_varlong(*symbol, &mut self.out);
                 }
             }
             ResolutionStep::Array(element) => self.translate_blocks(|this| this.apply_resolution_step(element))?,
@@ -133,7 +134,7 @@ impl<'a> Translation<'a> {
             }
             ResolutionStep::Branch(number, value) => {
                 self.copy_unchanged_input_before(start);
-                put_varint(*number, &mut self.out);
+                write_varlong(*number, &mut self.out);
                 self.apply_resolution_step(value)?;
             }
             ResolutionStep::Record(index) => {
@@ -250,16 +251,6 @@ fn truncated_error(expected: usize, available: usize) -> DeserializerError {
     format!("the value is truncated: expected {expected} more bytes, but only {available} remain").into()
 }
 
-/// Writes an `int` or a `long` as a zigzag varint.
-pub(super) fn put_varint(value: i64, out: &mut Vec<u8>) {
-    let mut bits = ((value << 1) ^ (value >> (i64::BITS - 1))) as u64;
-    while 0x7f < bits {
-        out.push(bits as u8 | 0x80);
-        bits >>= VARINT_PAYLOAD_BITS;
-    }
-    out.push(bits as u8);
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::schema::AvroSchema;
@@ -299,7 +290,7 @@ mod tests {
         #[test]
         fn varints_round_trip(value in any::<i64>()) {
             let mut out = Vec::new();
-            put_varint(value, &mut out);
+            write_varlong(value, &mut out);
             prop_assert_eq!(&*same("\"long\"").translate(&out).unwrap(), &out[..]);
         }
     }
