@@ -164,6 +164,10 @@ mod tests {
             RunningMarker::default().create(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), &data);
             let text = fs::read(data.join(RUNNING_MARKER_FILE)).unwrap();
             let times = fs::metadata(data.join(RUNNING_MARKER_FILE)).unwrap().modified().unwrap();
+            // Only the time of creation distinguishes a reused inode, and it advances in ticks of the kernel.
+            while tempfile::tempfile_in(dir.path()).unwrap().metadata().unwrap().modified().unwrap() <= times {
+                std::thread::yield_now();
+            }
             if at_same_path {
                 fs::remove_dir_all(&data).unwrap();
             }

@@ -19,10 +19,10 @@ const RECORDS: i64 = 40;
 fn open(dir: &Path) -> (Broker, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    // Disable background compaction, which would free inodes at unpredictable times.
+    // Background threads would take and free inodes at unpredictable times, and apply retention after a full disk.
     let config = BrokerConfig::new().log_cleaner_backoff(Duration::MAX);
     let clock = Arc::new(SystemClock);
-    (Broker::open_configured(dir, Arc::new(disk), clock, config, BackgroundMode::Threads).unwrap(), faults)
+    (Broker::open_configured(dir, Arc::new(disk), clock, config, BackgroundMode::Manual).unwrap(), faults)
 }
 
 /// Creates the topics `deleted` and `compacted`, each with several segments and a committed offset.
@@ -48,6 +48,7 @@ fn assert_frees_inodes(free: impl Fn(&Broker)) {
     let dir = tempfile::tempdir().unwrap();
     let (broker, faults) = open(dir.path());
     prepare(&broker);
+    broker.flush_manually(); // seals the rolled segments
     *faults.inodes_left.lock() = Some(0);
     let create = || broker.create_topic("new", 1, TopicConfig::new());
     for _ in 0..20 {
