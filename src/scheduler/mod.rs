@@ -65,18 +65,18 @@ impl Simulation {
 
 /// Returns the virtual time since the start of the run. Like the other clocks and [`random`], it panics outside a simulation.
 pub fn elapsed() -> Duration {
-    with_state(|state| state.elapsed())
+    with_state(|state| state.elapsed)
 }
 
 /// Returns the part of [`elapsed`] during which at least one thread was kept off its processor.
 pub fn stalled() -> Duration {
-    with_state(|state| state.stalled())
+    with_state(|state| state.stalled)
 }
 
 /// Lowers about `eighths` of eight of the engine's internal limits, windows and buffers. The seed chooses which. Call it before a
 /// broker is opened.
 pub fn lower_caps(eighths: usize) {
-    with_state(|state| state.lower_caps(eighths));
+    with_state(|state| state.lowered_caps_eighths = eighths);
 }
 
 /// Returns whether the calling thread's simulation, if it has one, lowers the caps that are defined in this line of their files.

@@ -50,12 +50,12 @@ pub(super) struct State {
     /// For each thread, whether its last wait ended at its deadline.
     has_timed_out: Vec<bool>,
     origin: Instant,
-    elapsed: Duration,
+    pub(super) elapsed: Duration,
     wall_clock_start: Duration,
     /// The time during which at least one thread was stalled.
-    stalled: Duration,
+    pub(super) stalled: Duration,
     /// How many of eight caps have their small value.
-    lowered_caps_eighths: usize,
+    pub(super) lowered_caps_eighths: usize,
     busy_operations: u64,
     digest: u64,
     reached: BTreeMap<&'static str, u64>,
@@ -183,18 +183,6 @@ impl State {
 
     pub(super) fn random(&mut self) -> u64 {
         self.random.next()
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        self.elapsed
-    }
-
-    pub(super) fn stalled(&self) -> Duration {
-        self.stalled
-    }
-
-    pub(super) fn lower_caps(&mut self, eighths: usize) {
-        self.lowered_caps_eighths = eighths;
     }
 
     pub(super) fn is_cap_lowered(&self, line: u32) -> bool {

@@ -79,13 +79,6 @@ impl Faults {
         self.blocked.lock().writes = true;
     }
 
-    fn wait_while(&self, is_blocked: impl Fn(&BlockedOperations) -> bool) {
-        let mut blocked = self.blocked.lock();
-        while is_blocked(&blocked) {
-            self.unblocked.wait(&mut blocked);
-        }
-    }
-
     /// Returns whether the countdown in [`mutations_until_failure`](Faults::mutations_until_failure) is still running,
     /// so that its failure has not been injected yet.
     pub(crate) fn has_mutations_left_before_failure(&self) -> bool {
@@ -214,10 +207,6 @@ impl DiskFile for FaultyFile {
         self.file.len()
     }
 
-    fn modified(&self) -> io::Result<Timestamp> {
-        self.file.modified()
-    }
-
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
         self.file.set_modified(at)
     }
@@ -232,7 +221,7 @@ impl DiskFile for FaultyFile {
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
         self.faults.write_count.fetch_add(1, Ordering::SeqCst);
-        self.faults.wait_while(|held| held.writes);
+        self.faults.unblocked.wait_while(&mut self.faults.blocked.lock(), |held| held.writes);
         if self.faults.next_write_error.lock().is_some() {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
         }
@@ -249,7 +238,7 @@ impl DiskFile for FaultyFile {
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
         self.faults.sync_count.fetch_add(1, Ordering::SeqCst);
-        self.faults.wait_while(|held| held.syncs);
+        self.faults.unblocked.wait_while(&mut self.faults.blocked.lock(), |held| held.syncs);
         fire_fault(&self.faults.next_sync_error)?;
         self.faults.count_mutation_or_fail()?;
         if self.faults.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { self.file.sync(point) }

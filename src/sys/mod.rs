@@ -27,6 +27,7 @@ mod erased_error;
 #[cfg(test)]
 mod faulty;
 mod file;
+mod io_context;
 mod lock;
 mod parallel;
 #[cfg(any(not(unix), thalweg_portable))]
@@ -70,6 +71,7 @@ pub(crate) use file::replace::{
 pub(crate) use file::small_files::{
     describe_unparsable_file, if_exists, open_or_create, read_head, read_into, read_start, read_up_to,
 };
+pub(crate) use io_context::IoContext;
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::{ParallelParts, join, map_in_parallel};
 pub(crate) use prefetch::{prefetch, prefetch_lines};

@@ -5,9 +5,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::ops::{Deref, DerefMut};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 
+use super::contain_panic;
 use crate::sync::{Mutex, MutexGuard, Ranked};
 
 thread_local! {
@@ -86,7 +86,7 @@ impl Drop for Deferral {
         HELD_COUNT.set(HELD_COUNT.get() - 1);
         if HELD_COUNT.get() == 0 {
             for waker in DEFERRED.try_with(RefCell::take).unwrap_or_default() {
-                let _ = catch_unwind(AssertUnwindSafe(|| waker.wake())); // the other tasks must still be woken
+                contain_panic(|| waker.wake()); // the other tasks must still be woken
             }
         }
     }

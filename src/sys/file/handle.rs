@@ -57,9 +57,7 @@ impl EvictableFile {
         let weak: Weak<EvictableFile> = Arc::downgrade(self);
         self.open_files.handles.register(weak);
     }
-}
 
-impl EvictableFile {
     /// Syncs the file if its descriptor is open. Returns `None` without syncing if another thread has locked
     /// `sync_failed` or `file`. A failure is recorded in `sync_failed`, so that every later sync fails too.
     fn try_sync(&self) -> Option<()> {
@@ -92,20 +90,16 @@ impl Evict for EvictableFile {
         {
             return Eviction::Keep;
         }
-        match self.file.try_lock() {
-            Some(mut file) => {
-                // Keep the descriptor open if another thread still uses it, because that thread may be making a write
-                // that no sync covers yet. Check `dirty` again, because a write may have finished since the sync above.
-                // No new write can start while `self.file` is locked.
-                let is_in_use = file.as_mut().is_some_and(|file| Arc::get_mut(file).is_none());
-                let is_dirty = self.dirty.load(Ordering::Acquire) && self.syncs_before_close.load(Ordering::Acquire);
-                if is_in_use || is_dirty {
-                    return Eviction::Keep;
-                }
-                *file = None;
-                Eviction::Forget
-            }
-            None => Eviction::Keep,
+        let Some(mut file) = self.file.try_lock() else { return Eviction::Keep };
+        // Keep the descriptor open if another thread still uses it, because that thread may be making a write
+        // that no sync covers yet. Check `dirty` again, because a write may have finished since the sync above.
+        // No new write can start while `self.file` is locked.
+        let is_in_use = file.as_mut().is_some_and(|file| Arc::get_mut(file).is_none());
+        let is_dirty = self.dirty.load(Ordering::Acquire) && self.syncs_before_close.load(Ordering::Acquire);
+        if is_in_use || is_dirty {
+            return Eviction::Keep;
         }
+        *file = None;
+        Eviction::Forget
     }
 }

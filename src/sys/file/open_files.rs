@@ -187,11 +187,12 @@ impl OpenFiles {
             ReadMode::Mmap => maps_max,
             ReadMode::Pread => maps_max.min(handles_max),
         };
-        let [handles, maps, active_segment_maps] = [handles_max, maps_max, active_maps_max].map(EvictionQueue::new);
+        let [handles, sealed_segment_maps, active_segment_maps] =
+            [handles_max, maps_max, active_maps_max].map(EvictionQueue::new);
         Arc::new(OpenFiles {
             read_mode,
             handles,
-            sealed_segment_maps: maps,
+            sealed_segment_maps,
             unchecked_memory_bytes: native::AtomicU64::new(0),
             memory_limit: native::OnceLock::new(),
             active_segment_maps,

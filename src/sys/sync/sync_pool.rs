@@ -60,9 +60,7 @@ impl SyncPool {
     /// Asks up to `worker_count` threads to work on `batch`.
     fn enqueue_for_workers(&self, batch: &Arc<SyncBatch>, worker_count: usize) {
         let worker_count = self.spawn_threads_up_to(worker_count.min(Self::THREADS)).min(worker_count);
-        let mut state = self.queue.state.lock();
-        state.batches.extend((0..worker_count).map(|_| Arc::clone(batch)));
-        drop(state);
+        self.queue.state.lock().batches.extend((0..worker_count).map(|_| Arc::clone(batch)));
         for _ in 0..worker_count {
             self.queue.changed.notify_one();
         }

@@ -37,15 +37,12 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
 ///   original's inode numbers and timestamps. tmpfs has no device that could differ from the page cache.
 #[cfg(target_os = "linux")]
 pub(super) fn read_cache_identity(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
-    use rustix::fs::{Mode, OFlags, fstatfs, openat};
+    use rustix::fs::{Mode, OFlags, openat};
 
-    const EXT4: u32 = 0xef53;
-    const TMPFS: u32 = 0x0102_1994; // has no backing device
-    const XFS: u32 = 0x5846_5342;
+    use super::file_system_type::{EXT4, TMPFS, XFS, file_system_type};
 
-    let file = openat(dir, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    let kind = fstatfs(&file).ok()?.f_type as u32;
+    let file = std::fs::File::from(openat(dir, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?);
+    let kind = file_system_type(&file)?;
     let needed = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | STATX_MNT_ID_UNIQUE;
     let found = statx(&file, "", AtFlags::EMPTY_PATH, needed | StatxFlags::DIOALIGN).ok()?;
     let has_all_fields = StatxFlags::from_bits_retain(found.stx_mask).contains(needed);

@@ -18,6 +18,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
+use super::file_system_type::{BTRFS, EXT4, TMPFS, XFS, file_system_type};
 use crate::sync::Mutex;
 
 /// The largest number of files that are always synced individually. Commits sync no more files than this at once, so an
@@ -88,25 +89,12 @@ fn are_on_file_system_of(dir: &File, mut members: impl Iterator<Item = io::Resul
 
 /// Returns whether `syncfs` waits for the device and reports its errors. That is not so for overlayfs, FUSE and network
 /// file systems.
-#[cfg(target_os = "linux")]
 fn syncfs_reports_errors(dir: &File) -> bool {
-    const BTRFS: u32 = 0x9123_683e;
-    const EXT4: u32 = 0xef53;
-    const TMPFS: u32 = 0x0102_1994;
-    const XFS: u32 = 0x5846_5342;
-    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    let kind = rustix::fs::fstatfs(dir).map(|found| found.f_type as u32);
-    kind.is_ok_and(|kind| [BTRFS, EXT4, TMPFS, XFS].contains(&kind))
+    matches!(file_system_type(dir), Some(BTRFS | EXT4 | TMPFS | XFS))
         && fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| is_at_least_5_17(&release))
 }
 
-#[cfg(not(target_os = "linux"))]
-fn syncfs_reports_errors(_dir: &File) -> bool {
-    false
-}
-
 /// Before Linux 5.8, `syncfs` ignored write-back errors, and before 5.17 those of the file system's journal.
-#[cfg(any(target_os = "linux", test))]
 fn is_at_least_5_17(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
     numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|version| version >= (5, 17))

@@ -17,6 +17,7 @@ use super::directory_lock::{
     DeviceAndInode, DirectoryLock, SharedLock, device_and_inode, is_lock_file_in_place, is_other_file,
 };
 use super::directory_scope::DirectoryScope;
+use super::file_system_type::{BCACHEFS, BTRFS, EXT4, F2FS, TMPFS, XFS, ZFS, file_system_type};
 use super::process::ForkGuard;
 use crate::collections::HashMap;
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -330,23 +331,8 @@ pub(super) fn open_dir(start: BorrowedFd<'_>, name: &Path) -> io::Result<File> {
 }
 
 /// Returns whether the file system keeps a directory's inode number stable for the directory's lifetime.
-#[cfg(target_os = "linux")]
 fn has_stable_inodes(dir: &File) -> bool {
-    const BCACHEFS: u32 = 0xca45_1a4e;
-    const BTRFS: u32 = 0x9123_683e;
-    const EXT4: u32 = 0xef53;
-    const F2FS: u32 = 0xf2f5_2010;
-    const TMPFS: u32 = 0x0102_1994;
-    const XFS: u32 = 0x5846_5342;
-    const ZFS: u32 = 0x2fc1_2fc1;
-    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    let kind = rustix::fs::fstatfs(dir).map(|found| found.f_type as u32);
-    kind.is_ok_and(|kind| [BCACHEFS, BTRFS, EXT4, F2FS, TMPFS, XFS, ZFS].contains(&kind))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn has_stable_inodes(_dir: &File) -> bool {
-    false
+    matches!(file_system_type(dir), Some(BCACHEFS | BTRFS | EXT4 | F2FS | TMPFS | XFS | ZFS))
 }
 
 const DIRECTORY_REPLACED_MESSAGE: &str = "another directory was put in the place of the one that was opened";

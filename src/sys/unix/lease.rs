@@ -4,6 +4,8 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 
+use super::file_system_type::{EXT4, TMPFS, XFS, file_system_type};
+
 /// The `fcntl` command that selects the signal for a broken lease. The `libc` crate does not define it for every target.
 const F_SETSIG: libc::c_int = 10;
 
@@ -21,9 +23,7 @@ pub(super) fn try_become_last_user(file: &File) -> bool {
 
 /// On overlayfs and network file systems, a lease does not see every user. On Btrfs, a power cut can bring back a removed name.
 fn is_on_suitable_file_system(file: &File) -> bool {
-    const EXT4_TMPFS_XFS: [u32; 3] = [0xef53, 0x0102_1994, 0x5846_5342];
-    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    rustix::fs::fstatfs(file).is_ok_and(|found| EXT4_TMPFS_XFS.contains(&(found.f_type as u32)))
+    matches!(file_system_type(file), Some(EXT4 | TMPFS | XFS))
 }
 
 #[cfg(test)]

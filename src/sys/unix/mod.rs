@@ -8,6 +8,7 @@ mod direct_io;
 mod directory_lock;
 mod directory_scope;
 mod file_system_sync;
+mod file_system_type;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "a map of a memory file; see the SAFETY comment")]
 mod guarded_map;

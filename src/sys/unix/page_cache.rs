@@ -10,12 +10,13 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use rustix::fs::{Access, Advice, AtFlags, CWD, Mode, OFlags, accessat, fadvise, fstatfs, open, readlink};
+use rustix::fs::{Access, Advice, AtFlags, CWD, Mode, OFlags, accessat, fadvise, open, readlink};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::param::page_size;
 
 use super::direct_io::DirectReader;
 use super::directory_lock::device_and_inode;
+use super::file_system_type::{TMPFS, file_system_type};
 
 /// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
 #[derive(Debug)]
@@ -121,9 +122,7 @@ fn is_in_page_table(mapped: &[u8]) -> bool {
 
 /// Returns whether the file is on tmpfs, where the page cache is the only copy.
 pub(super) fn is_on_tmpfs(file: &File) -> bool {
-    const TMPFS: i64 = 0x0102_1994;
-    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-    fstatfs(file).is_ok_and(|found| found.f_type as i64 == TMPFS)
+    file_system_type(file) == Some(TMPFS)
 }
 
 /// Samples a few evenly spaced pages of `file`, and returns whether most of them are missing from the page cache.

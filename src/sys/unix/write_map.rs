@@ -7,6 +7,7 @@ use std::sync::atomic::{Ordering, compiler_fence};
 
 use memmap2::{MmapMut, MmapOptions};
 
+use super::file_system_type::{EXT4, TMPFS, XFS, file_system_type};
 use super::held_directory::PinnedDirectory;
 use super::map_count::MmapPermit;
 use crate::sync::Arc;
@@ -90,23 +91,10 @@ fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
 /// Returns the kind of map that suits the file system. A plain one needs blocks to be overwritten in place, so that a store never
 /// needs new disk space.
 pub(super) fn write_map_kind(file: &File) -> Option<WriteMapKind> {
-    #[cfg(target_os = "linux")]
-    {
-        const EXT_SUPER_MAGIC: i64 = 0xef53;
-        const TMPFS: i64 = 0x0102_1994;
-        const XFS: i64 = 0x5846_5342;
-        #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-        let found = rustix::fs::fstatfs(file).map(|found| found.f_type as i64);
-        match found {
-            Ok(EXT_SUPER_MAGIC | TMPFS) => Some(WriteMapKind::Plain),
-            Ok(XFS) => Some(WriteMapKind::Guarded),
-            _ => None,
-        }
-    }
-    #[cfg(not(target_os = "linux"))]
-    {
-        let _ = file;
-        None
+    match file_system_type(file)? {
+        EXT4 | TMPFS => Some(WriteMapKind::Plain),
+        XFS => Some(WriteMapKind::Guarded),
+        _ => None,
     }
 }
 

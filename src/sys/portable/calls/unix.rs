@@ -1,6 +1,7 @@
 //! The Unix implementation of the portable file operations.
 
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
+pub(crate) use std::fs::{remove_dir_all as remove_dir, remove_file, rename};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -22,19 +23,6 @@ pub(crate) fn identity(_path: &Path, metadata: &Metadata) -> io::Result<(u64, u6
 
 pub(crate) fn open_to_read(path: &Path) -> io::Result<File> {
     File::open(path)
-}
-
-/// See [`Disk::rename`](super::super::super::Disk::rename).
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::rename(from, to)
-}
-
-pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
-    std::fs::remove_file(path)
-}
-
-pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
-    std::fs::remove_dir_all(dir)
 }
 
 pub(crate) fn sync(file: &File) -> io::Result<()> {

@@ -127,27 +127,22 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).share_mode(FILE_SHARE_READ).open(path);
-    match file {
-        Ok(mut file) => {
-            let _ = write_pid(&mut file); // best effort: a full disk must not prevent locking
-            Ok(file)
-        }
-        Err(error) if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) => {
-            Err(LockFailure::Held(File::open(path).ok().and_then(|mut file| read_pid(&mut file))))
-        }
-        Err(error) => Err(LockFailure::Io(error)),
-    }
+    let mut file = file.map_err(|error| lock_failure(path, error))?;
+    let _ = write_pid(&mut file); // best effort: a full disk must not prevent locking
+    Ok(file)
 }
 
 /// Like [`lock`], but only reads an existing lock file, and admits other readers.
 pub(crate) fn lock_shared(path: &Path) -> Result<File, LockFailure> {
-    OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).map_err(|error| {
-        if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) {
-            LockFailure::Held(File::open(path).ok().and_then(|mut file| read_pid(&mut file)))
-        } else {
-            LockFailure::Io(error)
-        }
-    })
+    OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).map_err(|error| lock_failure(path, error))
+}
+
+fn lock_failure(path: &Path, error: io::Error) -> LockFailure {
+    if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) {
+        LockFailure::Held(File::open(path).ok().and_then(|mut file| read_pid(&mut file)))
+    } else {
+        LockFailure::Io(error)
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ mod poller;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -19,6 +18,7 @@ use rustix::net::SendFlags;
 use self::credentials::SocketAccess;
 pub(crate) use self::poller::Poller;
 use super::super::socket_access::{FileId, PeerRights};
+use crate::sys::file_id_at;
 
 /// A listening socket. Dropping it removes its file.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Listener {
     pub(crate) fn restore_file(&mut self) -> io::Result<bool> {
         // Some systems bind by path, which must not lead to another directory.
         if self.access.is_file_in_place(&self.directory, self.name)
-            || self.path.metadata().map(|found| file_id(&found)).ok() != Some(self.directory_id()?)
+            || file_id_at(&self.path) != Some(self.directory_id()?)
         {
             return Ok(false);
         }
@@ -65,10 +65,6 @@ impl Listener {
         socket.set_nonblocking(true)?;
         let rights = self.access.peer_rights(&socket, &self.directory, self.name)?;
         Ok((Stream(socket), rights))
-    }
-
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
     }
 }
 
@@ -130,10 +126,6 @@ impl Stream {
     /// Ends the connection, even if a forked child has inherited the descriptor.
     pub(crate) fn shutdown(&self, direction: Shutdown) {
         let _ = self.0.shutdown(direction); // fails if the peer was first
-    }
-
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
     }
 }
 

@@ -52,7 +52,7 @@ impl Poller {
 
     /// Also waits for a connection.
     pub(crate) fn wait_for_connection(&self, listener: &Listener, timeout: Duration) {
-        self.wait(Some((listener.as_fd(), PollFlags::IN)), timeout);
+        self.wait(Some((listener.socket.as_fd(), PollFlags::IN)), timeout);
     }
 
     /// Also waits until `stream` can be read or written, as far as that is wanted. Returns whether it may have data.
@@ -60,7 +60,7 @@ impl Poller {
         let mut interest = PollFlags::empty();
         interest.set(PollFlags::IN, reads);
         interest.set(PollFlags::OUT, writes);
-        let events = self.wait((reads || writes).then(|| (stream.as_fd(), interest)), timeout);
+        let events = self.wait((reads || writes).then(|| (stream.0.as_fd(), interest)), timeout);
         reads && !events.difference(PollFlags::OUT).is_empty()
     }
 
