@@ -125,8 +125,7 @@ impl Broker {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or the error from reading the topic's settings.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
-        self.engine.check_open()?;
-        Ok(self.engine.topics.get(name)?.describe())
+        Ok(self.engine_if_open()?.topics.get(name)?.describe())
     }
 
     /// Describes all topics, including internal ones, sorted by name.
@@ -142,8 +141,7 @@ impl Broker {
     ///
     /// The error from reading a topic's settings, or [`Closed`](crate::ErrorKind::Closed).
     pub fn try_topics(&self) -> Result<Vec<TopicDescription>> {
-        self.engine.check_open()?;
-        self.engine.topics.check_readable(&|_| true).map(|()| self.topics())
+        self.engine_if_open()?.topics.check_readable(&|_| true).map(|()| self.topics())
     }
 
     /// Returns a partition for reading by offset.
@@ -152,8 +150,7 @@ impl Broker {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
     pub fn partition(&self, partition: &TopicPartition) -> Result<Arc<Partition>> {
-        self.engine.check_open()?;
-        self.engine.topics.partition(partition)
+        self.engine_if_open()?.topics.partition(partition)
     }
 
     /// Applies the retention settings of all topics now, and returns the size of the deleted record batches in bytes.
@@ -249,10 +246,20 @@ impl Broker {
         &self.engine
     }
 
+    /// Returns the engine, or an error after the close and in a forked child.
+    pub(super) fn engine_if_open(&self) -> Result<&Engine> {
+        self.engine.check_open()?;
+        Ok(&self.engine)
+    }
+
     /// Returns another handle, which does not close the broker.
     pub(crate) fn view(&self) -> Broker {
-        let (engine, recovery, open) = (Arc::clone(&self.engine), Arc::clone(&self.recovery), Arc::clone(&self.open));
-        Broker { engine, recovery, open, role: Role::View }
+        Broker {
+            engine: Arc::clone(&self.engine),
+            recovery: Arc::clone(&self.recovery),
+            open: Arc::clone(&self.open),
+            role: Role::View,
+        }
     }
 
     /// Returns whether this broker has [borrowed](Broker::borrow) its directory, and an application is waiting to open it.

@@ -2,7 +2,7 @@
 
 use super::engine::Engine;
 use crate::collections::HashMap;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Error;
 use crate::ipc::{Client, calls};
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, Mutex};
@@ -26,9 +26,7 @@ calls! {
 }
 
 fn store_error(error: Box<dyn std::error::Error + Send + Sync>) -> Error {
-    error
-        .downcast()
-        .map_or_else(|other| Error::new(ErrorKind::IllegalArgument { reason: other.to_string() }), |error| *error)
+    error.downcast().map_or_else(|other| Error::illegal_argument(other.to_string()), |error| *error)
 }
 
 #[derive(Debug)]
@@ -42,14 +40,10 @@ impl ClientSchemas {
     pub(crate) fn new(client: &Arc<Client>) -> Self {
         ClientSchemas { client: Arc::clone(client), found: Mutex::default() }
     }
-
-    fn add_if_checked(&self, id: &[u8], schema: &str, checked: Option<usize>) -> Result<Option<Vec<Arc<str>>>> {
-        self.client.call(&AddSchema { id: id.to_vec(), schema: schema.to_owned(), checked })
-    }
 }
 
 impl Schemas for ClientSchemas {
-    fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
+    fn find(&self, id: &[u8]) -> Result<Option<Arc<str>>, DeserializerError> {
         if let Some(schema) = self.found.lock().get(id) {
             return Ok(Some(Arc::clone(schema)));
         }
@@ -58,9 +52,9 @@ impl Schemas for ClientSchemas {
         Ok(schema)
     }
 
-    fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> std::result::Result<(), SerializerError> {
+    fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> Result<(), SerializerError> {
         let mut checked = None;
-        while let Some(stored) = self.add_if_checked(id, schema, checked)? {
+        while let Some(stored) = self.client.call(&AddSchema { id: id.to_vec(), schema: schema.to_owned(), checked })? {
             allow(&stored)?;
             checked = Some(stored.len());
         }

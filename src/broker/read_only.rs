@@ -8,14 +8,14 @@ use super::append_watch::OwnerWatch;
 use super::idle_readers::IdleReaders;
 use crate::clock::SystemClock;
 use crate::config::BrokerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
 use crate::jobs::subtract_cancelled_jobs;
 use crate::log::JournalContext;
 use crate::schedule::read_overdue_counts;
 use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenFiles, RealDisk};
+use crate::sys::{Disk, IoContext, OpenFiles, RealDisk};
 use crate::topic::{DirectoryLayout, FetchLimits, JournaledEnds, Partition, TopicDescription, list_data_directory};
 use crate::types::{Offset, TopicPartition};
 
@@ -87,8 +87,7 @@ impl ReadOnlyBroker {
 
     pub(crate) fn open_on(disk: Arc<dyn Disk>, path: &Path, config: &BrokerConfig) -> Result<Self> {
         config.check()?;
-        let path = std::path::absolute(path)
-            .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
+        let path = std::path::absolute(path).context("resolve the path of the data directory", path)?;
         list_data_directory(&*disk, &path)?;
         let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());

@@ -129,10 +129,6 @@ impl Replay for SchemaCache {
     }
 }
 
-fn schemas_topic_partition() -> TopicPartition {
-    TopicPartition::new(SCHEMAS_TOPIC, 0)
-}
-
 /// The schemas of the directory that the broker has open.
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
@@ -188,7 +184,7 @@ impl Schemas for ReadOnlySchemas {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut partition = self.partition.lock();
         if partition.is_none() {
-            *partition = none_if_unknown(self.layout.open_read_only(&schemas_topic_partition()))?;
+            *partition = none_if_unknown(self.layout.open_read_only(&TopicPartition::new(SCHEMAS_TOPIC, 0)))?;
         }
         let Some(partition) = &*partition else { return Ok(None) };
         Ok(self.cache.lock().find(partition, id)?)

@@ -41,7 +41,7 @@ impl<'a> Background<'a> {
 
     /// Writes the producer batches whose linger time has expired on the simulated clock.
     pub fn run_timers(self) {
-        self.0.run_timers_manually();
+        self.0.engine().run_timers_manually();
     }
 
     /// Runs the timers and flushes repeatedly, until none is due. Afterwards, the scheduled records, retries, recurring jobs
@@ -52,14 +52,17 @@ impl<'a> Background<'a> {
 
     /// Runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
     pub fn tick(self) {
-        self.0.checkpoint_manually();
+        let topics = &self.0.engine().topics;
+        topics.run_maintenance();
+        topics.flusher().journal.tick();
+        topics.flusher().maintain_journal();
     }
 
     /// Creates the [journal](crate::manual::engine#the-journal) now, as concurrent syncs of several partitions would.
     /// Does nothing if it exists, is disabled, or has no space. Ten [ticks](Background::tick) without a sync remove it.
     #[doc(hidden)]
     pub fn start_journal(self) {
-        self.0.start_journal();
+        self.0.engine().topics.flusher().journal.try_create();
     }
 
     /// Does the work of the [replica's](crate::manual::replica) writer that is due on the simulated clock. Its `flush` needs no such
@@ -79,7 +82,7 @@ impl<'a> Background<'a> {
 
     /// Compacts the logs that need it, as the cleaner does every `log.cleaner.backoff.ms`.
     pub fn compact(self) {
-        self.0.compact_manually();
+        while self.0.engine().topics.compact_dirtiest_logs(&|_| true) {}
     }
 
     /// Deletes committed offsets that were unused for
@@ -90,7 +93,8 @@ impl<'a> Background<'a> {
     ///
     /// The error of the first group whose offsets could not be deleted. The other groups are still processed.
     pub fn expire_offsets(self) -> Result<()> {
-        self.0.expire_offsets_manually()
+        let engine = self.0.engine();
+        engine.coordinator.expire_offsets(engine.config.get_offsets_retention())
     }
 
     /// Runs all background tasks, in this order: timers, flush, tick, compaction, retention and offset expiry.
@@ -121,7 +125,7 @@ impl<'a> Background<'a> {
     /// The same as for [`Broker::create_topic`].
     #[doc(hidden)]
     pub fn create_offsets_topic(self, partitions: i32) -> Result<()> {
-        self.0.create_offsets_topic(partitions)
+        self.0.engine().coordinator.create_offsets_topic(partitions)
     }
 }
 

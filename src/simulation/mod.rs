@@ -57,9 +57,10 @@ pub use test_broker::TestBroker;
 
 use crate::broker::{self, Broker};
 use crate::config::BrokerConfig;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::replica::{Host, Replica, open_broker};
 use crate::sync::Arc;
+use crate::sys::IoContext;
 
 impl SimulatedDisk {
     /// Opens a data directory on this disk. The broker has no background threads; run its tasks through [`Background`].
@@ -116,7 +117,7 @@ impl SimulatedDisk {
 
     fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {
         config.check()?;
-        let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
+        let path = std::path::absolute(path).context("find the data directory", path)?;
         open_broker(&path, &self.host(), config, mode)
     }
 

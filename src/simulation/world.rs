@@ -11,11 +11,11 @@ use super::{Background, SimulatedClock, SimulatedDisk};
 use crate::broker::Broker;
 use crate::client_types::{PartitionAssignor, ProducerRecord};
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::producer::Producer;
 use crate::record::{BatchBuilder, BatchFields, Compression};
 use crate::sync::{Arc, Mutex, ReentrantMutex};
-use crate::topic::Partition;
+use crate::topic::{Partition, none_if_unknown};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// An engine in a temporary directory, without background threads, whose assignments and offsets a test can set.
@@ -42,14 +42,12 @@ impl MockEngine {
         let broker = disk.open_broker(directory.path(), config)?;
         // No background thread exists to run retries.
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
-        let (requested_assignment, create_lock, clock) =
-            (RequestedAssignment::default(), Mutex::default(), disk.clock().clone());
         let engine = MockEngine {
             producer,
             clock_lock: ReentrantMutex::default(),
-            requested_assignment,
-            create_lock,
-            clock,
+            requested_assignment: RequestedAssignment::default(),
+            create_lock: Mutex::default(),
+            clock: disk.clock().clone(),
             broker,
             _directory: directory,
         };
@@ -92,9 +90,8 @@ impl MockEngine {
     pub(super) fn partition(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
         let broker = &self.broker;
         let _guard = self.create_lock.lock();
-        let found = broker.partition(name);
-        if !matches!(found.as_ref().map_err(Error::kind), Err(ErrorKind::UnknownTopicOrPartition { .. })) {
-            return found;
+        if let Some(partition) = none_if_unknown(broker.partition(name))? {
+            return Ok(partition);
         }
         let count = name.partition().saturating_add(1);
         if broker.topic(name.topic()).is_ok() {

@@ -91,12 +91,12 @@ impl Topics {
     }
 
     fn check_name_is_available(&self, name: &str, admin: &TopicAdminState) -> Result<()> {
+        let exists = || Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() });
         let topics = self.by_name.read();
         if topics.get(name).is_some() || self.unreadable_topics.contains_key(name) {
-            return Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }));
+            return Err(exists());
         }
         if let Some(deletion) = admin.deletions.get(name) {
-            let exists = || Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() });
             return Err(deletion.error.clone().unwrap_or_else(exists));
         }
         if self.layout.require_portable_topic_names {

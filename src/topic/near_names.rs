@@ -4,7 +4,6 @@ use super::topic_name::is_internal;
 use super::topics::Topics;
 use crate::collections::SharedSort;
 use crate::config::typo_distance;
-use crate::error::ErrorKind;
 use crate::sync::Arc;
 
 /// Maximum number of suggested names.
@@ -17,9 +16,7 @@ impl Topics {
     /// Logs a warning for each subscribed topic that does not exist. This is not an error, because it may be created
     /// later.
     pub(crate) fn warn_about_missing_topics(&self, names: &[Arc<str>]) {
-        let is_missing = |name: &&Arc<str>| {
-            self.get(name).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }))
-        };
+        let is_missing = |name: &&Arc<str>| matches!(self.find(name), Ok(None));
         for name in names.iter().filter(is_missing).take(MAX_MISSING_TOPICS_LOGGED) {
             tracing::warn!(
                 topic = &**name,

@@ -314,15 +314,14 @@ impl Topics {
     /// Runs the periodic maintenance of every partition. Failures are retried by the next call.
     pub(crate) fn run_maintenance(&self) {
         let _ = self.layout.disk_space_reserve.reacquire(); // refill the reserve, in case disk space has been freed
-        for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
+        for partition in &self.all_partitions() {
             let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
         }
     }
 
     /// Rolls the segments that are due by the wall clock, until `deadline`. Failures are retried by the next call.
     pub(crate) fn roll_by_wall_clock(&self, deadline: Option<Instant>) {
-        for partition in self.all().iter().flat_map(|topic| &topic.partitions).take_while(|_| self.is_before(deadline))
-        {
+        for partition in self.all_partitions().iter().take_while(|_| self.is_before(deadline)) {
             let roll = |log: &Log| match log.roll_if_due_by_wall_clock(self.layout.clock.now())? {
                 true => log.seal_rolled_segments(),
                 false => Ok(()),
@@ -351,8 +350,7 @@ impl Topics {
 
     /// Returns the partitions with data that a killed process wrote and that may not have reached the device.
     pub(crate) fn partitions_unsynced_after_process_kill(&self) -> Vec<Arc<Partition>> {
-        let has_unverified_tail = |partition: &&Arc<Partition>| partition.log().is_ok_and(Log::has_unverified_tail);
-        self.all().iter().flat_map(|topic| &topic.partitions).filter(has_unverified_tail).cloned().collect()
+        self.partitions_whose_log(&Log::has_unverified_tail)
     }
 
     /// Syncs the data that a killed process left unsynced in `partition`.
@@ -363,16 +361,14 @@ impl Topics {
     /// Removes from every partition the idempotent producers that have been idle for at least `idle_max`.
     pub(crate) fn expire_producers(&self, idle_max: Duration) {
         let expiry_time = self.current_time_for_retention();
-        for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
+        for partition in &self.all_partitions() {
             let _ = self.catch_partition_panic(partition, || partition.expire_producers(expiry_time, idle_max));
         }
     }
 
     /// Makes further appends to all existing partitions fail with `Closed`, so that the next cut has their last records.
     pub(crate) fn end_appends(&self) {
-        for topic in self.all().iter() {
-            topic.partitions.iter().filter_map(|partition| partition.log().ok()).for_each(Log::end_appends);
-        }
+        self.all_partitions().iter().filter_map(|partition| partition.log().ok()).for_each(Log::end_appends);
     }
 
     /// Closes every partition, and rejects further topic changes. Continues after a failure, and returns the first
@@ -392,9 +388,7 @@ impl Topics {
 
     /// Returns whether the close has left any log with producers, but without a snapshot of them.
     pub(crate) fn lacks_producer_snapshot(&self) -> bool {
-        let lacks_snapshot =
-            |partition: &Arc<Partition>| partition.log().is_ok_and(|log| log.lacks_producer_snapshot());
-        self.all().iter().any(|topic| topic.partitions.iter().any(lacks_snapshot))
+        self.all_partitions().iter().any(|partition| partition.log().is_ok_and(Log::lacks_producer_snapshot))
     }
 
     /// Runs background work for one partition. A panic fails that partition, so that it rejects appends, and is

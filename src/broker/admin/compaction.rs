@@ -59,17 +59,17 @@ impl Broker {
 
     /// Like [`compact_now`](Broker::compact_now), but fails with `Closed` soon after `should_continue` has returned false.
     pub(crate) fn compact_while(&self, should_continue: &dyn Fn() -> bool) -> Result<Compacted> {
-        self.engine().check_open()?;
+        let engine = self.engine_if_open()?;
         let is_held = |config: &crate::config::TopicConfig| {
             config.get_retention_share_hold() && config.get_cleanup_policy().compacts()
         };
         let mut deleted = Ok(());
-        if self.engine().topics.all().iter().any(|topic| is_held(topic.config())) {
+        if engine.topics.all().iter().any(|topic| is_held(topic.config())) {
             // This tells the logs which records are finished. After an error, they keep more.
             (_, deleted) =
-                self.engine().share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine, &|_| true);
+                engine.share_groups.delete_finished_records(crate::log::SpaceReclaimUrgency::Routine, &|_| true);
         }
-        let (cleaned, outcome) = self.engine().topics.compact_all(should_continue);
+        let (cleaned, outcome) = engine.topics.compact_all(should_continue);
         outcome.and(deleted).map(|()| Compacted {
             bytes_read: cleaned.bytes_read,
             bytes_written: cleaned.bytes_written,

@@ -100,8 +100,7 @@ impl Broker {
     ///
     /// The error of a partition of `__consumer_offsets` that cannot be read, or [`Closed`](crate::ErrorKind::Closed).
     pub fn try_groups(&self) -> Result<Vec<GroupListing>> {
-        self.engine().check_open()?;
-        self.engine().coordinator.check_all_groups_loaded().map(|()| self.groups())
+        self.engine_if_open()?.coordinator.check_all_groups_loaded().map(|()| self.groups())
     }
 
     /// Describes a group: its members, committed offsets and lag. The result implements `Display`.
@@ -110,8 +109,7 @@ impl Broker {
     ///
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), or the error from reading the group's records.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
-        self.engine().check_open()?;
-        self.engine().coordinator.describe(group)
+        self.engine_if_open()?.coordinator.describe(group)
     }
 
     /// Resets the offsets of a group that has no members, and returns the new offsets in the order of `partitions`.
@@ -161,8 +159,7 @@ impl Broker {
         partitions: &[TopicPartition],
         to: OffsetReset,
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        let engine = self.engine();
-        engine.check_open()?;
+        let engine = self.engine_if_open()?;
         let committed = engine.coordinator.committed(group, partitions)?;
         let plan = |(name, committed): (&TopicPartition, Option<OffsetAndMetadata>)| {
             let partition = engine.topics.partition(name)?;
@@ -179,8 +176,7 @@ impl Broker {
     /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members, and the errors of
     /// [`Consumer::commit_sync_offsets`](crate::Consumer::commit_sync_offsets).
     pub fn alter_group_offsets(&self, group: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
-        self.engine().check_open()?;
-        self.engine().coordinator.alter_offsets(group, offsets)
+        self.engine_if_open()?.coordinator.alter_offsets(group, offsets)
     }
 
     /// Deletes a group's committed offsets for these partitions. The deletion is durable when the call returns.
@@ -193,8 +189,7 @@ impl Broker {
     /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
     /// - The error from writing to the offsets topic.
     pub fn delete_group_offsets(&self, group: &str, partitions: &[TopicPartition]) -> Result<()> {
-        self.engine().check_open()?;
-        self.engine().coordinator.delete_offsets(group, partitions)
+        self.engine_if_open()?.coordinator.delete_offsets(group, partitions)
     }
 
     /// Removes the members with these `group.instance.id`s from a group, or all members if `instance_ids` is `None`.
@@ -207,8 +202,7 @@ impl Broker {
     /// - [`UnknownMemberId`](crate::ErrorKind::UnknownMemberId) if no member has one of the ids. The members with the other ids
     ///   are still removed.
     pub fn remove_group_members(&self, group: &str, instance_ids: Option<&[&str]>) -> Result<()> {
-        self.engine().check_open()?;
-        self.engine().coordinator.remove_members(group, instance_ids)
+        self.engine_if_open()?.coordinator.remove_members(group, instance_ids)
     }
 
     /// Deletes a group with its committed offsets, or a share group with its progress.

@@ -31,7 +31,6 @@ impl Broker {
     ///   can repeat the call.
     /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
     pub fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
-        self.engine().check_open()?;
-        self.engine().jobs.cancel_scheduled(id)
+        self.engine_if_open()?.jobs.cancel_scheduled(id)
     }
 }

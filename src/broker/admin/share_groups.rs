@@ -51,8 +51,7 @@ impl Broker {
     ///
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        self.engine().check_open()?;
-        self.engine().describe_share_group(group)
+        self.engine_if_open()?.describe_share_group(group)
     }
 
     /// Lists the records of a partition that members of a share group currently hold, or that wait for redelivery.
@@ -62,8 +61,7 @@ impl Broker {
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound),
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
     pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
-        self.engine().check_open()?;
-        self.engine().share_groups.describe_unfinished_records(group, partition)
+        self.engine_if_open()?.share_groups.describe_unfinished_records(group, partition)
     }
 
     /// Resets the offsets of a share group that has no members, and returns the new offsets in the order of `partitions`.
@@ -118,8 +116,7 @@ impl Broker {
         partitions: &[TopicPartition],
         to: OffsetReset,
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        let engine = self.engine();
-        engine.check_open()?;
+        let engine = self.engine_if_open()?;
         engine.share_groups.existing_group(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
@@ -140,7 +137,6 @@ impl Broker {
     ///
     /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup), [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
     pub fn delete_share_group_offsets(&self, group: &str, topic: &str) -> Result<()> {
-        self.engine().check_open()?;
-        self.engine().share_groups.delete_offsets(group, topic)
+        self.engine_if_open()?.share_groups.delete_offsets(group, topic)
     }
 }

@@ -8,7 +8,7 @@ use crate::group::GroupCoordinator;
 use crate::schedule::Schedule;
 use crate::share::{Priority, ShareGroups};
 use crate::sync::Arc;
-use crate::topic::{Topic, is_internal};
+use crate::topic::{Topic, is_internal, none_if_unknown};
 
 impl Engine {
     /// Implements [`Broker::create_topic`](crate::Broker::create_topic).
@@ -77,7 +77,7 @@ impl Engine {
     }
 
     pub(in crate::broker) fn delete_remains_of_queues(&self) {
-        let delete = |topic: &str| self.topics.delete(topic, None, &|topic| self.delete_topic_state(topic)).map(drop);
+        let delete = |topic: &str| self.topics.delete(topic, None, &|topic| self.delete_topic_state(topic));
         self.share_groups.delete_remains_of_queues(&delete);
     }
 
@@ -96,8 +96,7 @@ impl Engine {
             let Some(topic) = self.topics.find(&level).transpose() else { continue };
             if self.topics.get(name).is_err_and(|error| is_missing(&error)) {
                 let topic = topic?;
-                self.delete_topic_with_id(topic.name(), Some(topic.id()))
-                    .or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
+                none_if_unknown(self.delete_topic_with_id(topic.name(), Some(topic.id())))?;
                 has_deleted = true;
             }
         }

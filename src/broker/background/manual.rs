@@ -1,7 +1,6 @@
 //! Synchronous equivalents of the background threads, for simulations that run a broker without threads.
 
 use crate::broker::{Broker, Engine};
-use crate::error::Result;
 
 /// Limits the rounds of `run_due_background_tasks`, in case a task is always due. Each round sends up to 1000 scheduled records.
 const MAX_ROUNDS: usize = 100_000;
@@ -30,7 +29,9 @@ impl Engine {
         flusher.maintain_journal();
     }
 
-    fn run_timers_manually(&self) {
+    /// Does the work of `thalweg-timer` and `thalweg-linger`: completes expired fetches, and writes batches whose
+    /// linger time has passed.
+    pub(crate) fn run_timers_manually(&self) {
         self.timer.run_due(&*self.clock);
         self.linger_timer.run_due(&*self.clock);
     }
@@ -42,42 +43,5 @@ impl Broker {
     /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_manually(&self) {
         self.engine().flush_manually();
-    }
-
-    /// Does the work of `thalweg-timer` and `thalweg-linger`: completes expired fetches, and writes batches whose
-    /// linger time has passed.
-    pub(crate) fn run_timers_manually(&self) {
-        self.engine().run_timers_manually();
-    }
-
-    /// Runs the checkpoint task that `thalweg-clean` runs every `log.flush.offset.checkpoint.interval.ms`, and counts one
-    /// second of the journal's idle time.
-    pub(crate) fn checkpoint_manually(&self) {
-        let topics = &self.engine().topics;
-        topics.run_maintenance();
-        topics.flusher().journal.tick();
-        topics.flusher().maintain_journal();
-    }
-
-    /// Creates the journal now, without waiting until it would have saved several syncs.
-    pub(crate) fn start_journal(&self) {
-        self.engine().topics.flusher().journal.try_create();
-    }
-
-    /// Runs the compaction that `thalweg-clean` runs every `log.cleaner.backoff.ms`.
-    pub(crate) fn compact_manually(&self) {
-        while self.engine().topics.compact_dirtiest_logs(&|_| true) {}
-    }
-
-    /// Runs the offset expiration that `thalweg-clean` runs every `offsets.retention.check.interval.ms`.
-    pub(crate) fn expire_offsets_manually(&self) -> Result<()> {
-        let engine = self.engine();
-        engine.coordinator.expire_offsets(engine.config.get_offsets_retention())
-    }
-
-    /// Creates the offsets topic with this number of partitions, instead of the larger default that the first commit
-    /// would use.
-    pub(crate) fn create_offsets_topic(&self, partitions: i32) -> Result<()> {
-        self.engine().coordinator.create_offsets_topic(partitions)
     }
 }

@@ -214,7 +214,7 @@ impl PeriodicTasks {
     fn delete_topic(&self, name: &str) -> crate::error::Result<()> {
         let delete_state =
             |topic: &str| delete_topic_state(&self.shares, &self.scheduled_records, &self.coordinator, topic);
-        self.topics.delete(name, None, &delete_state).map(drop)
+        self.topics.delete(name, None, &delete_state)
     }
 
     /// Returns whether the wall clock has jumped since the previous call.

@@ -95,7 +95,11 @@ impl Threads {
             handles: Handles::default(),
         };
         let (flusher, flush_clock) = (Arc::clone(&threads.flusher), Arc::clone(&clock));
-        threads.spawn(FLUSH_THREAD, move || run_flusher(&flusher, &*flush_clock))?;
+        threads.spawn(FLUSH_THREAD, move || {
+            while let Some(due) = flusher.wait_for_due_requests(|| flush_clock.instant()) {
+                flusher.flush(&due);
+            }
+        })?;
         let flusher = Arc::clone(&threads.flusher);
         if background == BackgroundMode::Threads {
             flusher.sync_thread.start();
@@ -224,11 +228,5 @@ impl LingerPool {
             Ok(handle) => self.handles.lock().push(handle),
             Err(_) => *self.may_grow_by.lock() = left + 1, // until a later attempt succeeds, tasks take turns
         }
-    }
-}
-
-fn run_flusher(flusher: &Flusher, clock: &dyn Clock) {
-    while let Some(due) = flusher.wait_for_due_requests(|| clock.instant()) {
-        flusher.flush(&due);
     }
 }

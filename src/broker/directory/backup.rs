@@ -12,7 +12,7 @@ use crate::entries::{BACKUP_MARKER, META_PROPERTIES, RESTORES_FILE, copied_files
 use crate::error::{Error, Result};
 use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, write_backup_file};
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenFiles, SyncPoint, if_exists, read_up_to};
+use crate::sys::{Disk, IoContext, OpenFiles, SyncPoint, if_exists, read_up_to};
 use crate::topic::{
     BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, JournalReplay,
     TRANSACTION_STATE_TOPIC, Topics,
@@ -31,14 +31,14 @@ pub(in crate::broker) fn write_backup(
 ) -> Result<BackupReport> {
     let disk = &*directory.disk;
     let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
-        remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup", target, error))?;
+        remove_backup_entries(disk, target).context("start the backup", target)?;
         let internal_topics = InternalTopics::of(&|name| cut.has_topic(name));
         Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
     for name in copied_files() {
         let (from, to) = (directory.path.join(name), target.join(name));
         match read_up_to(disk, &from, u64::MAX) {
-            Ok(content) => write_backup_file(disk, &to, &content).map_err(|error| Error::io("copy", &to, error))?,
+            Ok(content) => write_backup_file(disk, &to, &content).context("copy", &to)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound && name != META_PROPERTIES => {}
             Err(error) => return Err(Error::io("copy", &from, error)),
         }
@@ -71,7 +71,7 @@ pub(super) fn finish_copy(
 ) -> Result<()> {
     let write = |name: &str, content: &str| {
         let path = target.join(name);
-        write_backup_file(&**disk, &path, content.as_bytes()).map_err(|error| Error::io("write", &path, error))
+        write_backup_file(&**disk, &path, content.as_bytes()).context("write", &path)
     };
     topics.expected.iter().flatten().try_for_each(|topic| write(topic.marker, ""))?;
     if topics.has_transactions {
@@ -105,7 +105,7 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
 pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<bool> {
     let mark = directory.path.join(BACKUP_MARKER);
-    Ok(if_exists(directory.disk.entry(&mark)).map_err(|error| Error::io("look up the path", &mark, error))?.is_some())
+    Ok(if_exists(directory.disk.entry(&mark)).context("look up the path", &mark)?.is_some())
 }
 
 /// Durably removes the file `thalweg.backup`, which marks the directory as a backup. While that file exists, opening
@@ -113,13 +113,13 @@ pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<
 pub(in crate::broker) fn remove_backup_marker(directory: &DataDirectory) -> Result<()> {
     let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARKER));
     let removed = disk.remove_file(&mark).and_then(|()| disk.sync_dir(&directory.path, SyncPoint::CleanMarkRemoved));
-    removed.map_err(|error| Error::io("remove", &mark, error))
+    removed.context("remove", &mark)
 }
 
 /// Verifies the checksums of all copied logs. This is needed because neither opening nor copying a log reads its sealed
 /// segments.
 pub(super) fn verify_logs(disk: &dyn Disk, copy: &Path, source: &Path) -> Result<()> {
-    for name in disk.names(copy).map_err(|error| Error::io("list", copy, error))? {
+    for name in disk.names(copy).context("list", copy)? {
         let Some((topic, number)) = parse_partition_dir(&name) else { continue };
         let verified = Log::verify_backup(disk, &copy.join(&name), &source.join(&name));
         verified.map_err(|error| error.in_partition(&TopicPartition::new(topic, number)))?;

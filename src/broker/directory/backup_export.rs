@@ -14,7 +14,7 @@ use crate::entries::{BACKUP_EXPORT, BACKUP_EXPORT_PREFIX, name_matches};
 use crate::error::{Error, Result};
 use crate::ipc::wire_struct;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint, copy_range, is_readable_by_owner_of};
+use crate::sys::{Disk, DiskEntry, IoContext, OpenMode, SyncPoint, copy_range, is_readable_by_owner_of};
 use crate::topic::BackupReport;
 
 /// Removes an exported backup when it is dropped.
@@ -55,7 +55,7 @@ impl BackupExport {
     /// Copies the backup into `target`, and verifies the copy. It is durable once the caller has synced `target`.
     pub(crate) fn copy_to(&self, disk: &dyn Disk, data_directory: &Path, target: &Path) -> Result<BackupReport> {
         let source = data_directory.join(&self.name);
-        let entries = list_two_levels(disk, &source).map_err(|error| Error::io("list", &source, error))?;
+        let entries = list_two_levels(disk, &source).context("list", &source)?;
         if entries.len() != self.entries || !name_matches(BACKUP_EXPORT, &self.name) {
             let reason = "the application has removed the backup before it was copied; try again";
             return Err(Error::illegal_state(reason).at_file(&source));
@@ -71,11 +71,10 @@ impl BackupExport {
                 copy_range(&*file, 0..entry.len, &*copy, 0)?;
                 copy.sync(SyncPoint::Backup)
             };
-            if entry.is_dir { disk.create_dir(&to) } else { copy() }
-                .map_err(|error| Error::io("copy the backup", &to, error))?;
+            if entry.is_dir { disk.create_dir(&to) } else { copy() }.context("copy the backup", &to)?;
         }
         for dir in entries.iter().filter(|(_, entry)| entry.is_dir).map(|(name, _)| target.join(name)) {
-            disk.sync_dir(&dir, SyncPoint::Backup).map_err(|error| Error::io("sync", &dir, error))?;
+            disk.sync_dir(&dir, SyncPoint::Backup).context("sync", &dir)?;
         }
         verify_logs(disk, target, data_directory)?;
         let mut report = self.report.clone();

@@ -17,7 +17,7 @@ use crate::entries::{
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, RealDisk, SyncPoint, give_to_owner_of, restrict_to_readers_of};
+use crate::sys::{Disk, DiskFile, IoContext, OpenMode, RealDisk, SyncPoint, give_to_owner_of, restrict_to_readers_of};
 use crate::topic::DataDirectoryLock;
 
 /// A path that was found to be fit for a backup.
@@ -66,7 +66,7 @@ impl<'a> BackupTarget<'a> {
         if path.as_os_str().is_empty() {
             return Err(Error::illegal_argument("the target path is empty"));
         }
-        let path = std::path::absolute(path).map_err(|error| Error::io("find", path, error))?;
+        let path = std::path::absolute(path).context("find", path)?;
         let path = path.components().collect(); // drops a trailing slash
         let mut target = BackupTarget { disk, data_directory, path, state: TargetState::Missing };
         target.check_outside_data_directory()?;
@@ -108,7 +108,7 @@ impl<'a> BackupTarget<'a> {
     /// The marker is set under the directory's lock, and then takes its place: nothing opens a directory that has it.
     pub(crate) fn fill_under_lock<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<Option<T>> {
         let (disk, path) = (self.disk, &self.path);
-        disk.create_dir(path).map_err(|error| Error::io("create the directory", path, error))?;
+        disk.create_dir(path).context("create the directory", path)?;
         let lock = || {
             let lock = DataDirectoryLock::open(path, &RealDisk::default())?;
             lock.lock(Error::io).map(|()| lock)
@@ -155,7 +155,7 @@ impl<'a> BackupTarget<'a> {
     fn fill_and_rename<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let staging = self.path.with_file_name(staging_name(&name));
-        self.disk.create_dir(&staging).map_err(|error| Error::io("create the directory", &staging, error))?;
+        self.disk.create_dir(&staging).context("create the directory", &staging)?;
         let build = || {
             self.check_outside_data_directory()?; // now that the parents exist, ".." may resolve differently
             let restrict = |source: &Path| restrict_to_readers_of(&staging, &source.join(META_PROPERTIES));
@@ -167,8 +167,7 @@ impl<'a> BackupTarget<'a> {
             if self.path.exists() {
                 return Err(self.io_error(io::ErrorKind::AlreadyExists.into())); // a rename would discard its permissions
             }
-            rename(self.disk, &staging, &self.path)
-                .map_err(|error| Error::io("rename the backup", &self.path, error))?;
+            rename(self.disk, &staging, &self.path).context("rename the backup", &self.path)?;
             Ok(written)
         };
         build().inspect_err(|_| _ = self.disk.remove_dir(&staging)) // what remains is rejected by its name
@@ -268,7 +267,7 @@ fn is_incomplete_backup(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result
         return Ok(false);
     }
     for path in names.iter().filter(|name| parse_partition_dir(name).is_some()).map(|name| dir.join(name)) {
-        if !has_only_partition_files(disk, &path).map_err(|error| Error::io("list the directory", &path, error))? {
+        if !has_only_partition_files(disk, &path).context("list the directory", &path)? {
             return Ok(false);
         }
     }

@@ -16,7 +16,7 @@ use crate::ipc::{WantDirectory, notify_owner};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BorrowMark, Disk, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
+use crate::sys::{BorrowMark, Disk, IoContext, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
 use crate::topic::{DataDirectoryLock, encode_topic_id, is_meta_properties, read_text, reject_incomplete_backup};
 use crate::wait::Waiter;
 
@@ -79,14 +79,15 @@ impl DataDirectory {
     /// The clean-shutdown marker is removed before any log is loaded, so a crash from here on makes the next open run
     /// recovery. Only a restore may open the directory that it is still writing.
     fn open(path: &Path, disk: Arc<dyn Disk>, is_restoring: bool) -> Result<Self> {
-        disk.create_dir(path).map_err(|error| Error::io("create the data directory", path, error))?;
+        disk.create_dir(path).context("create the data directory", path)?;
         let lock = DataDirectoryLock::open(path, &*disk)?;
         if !is_restoring {
             reject_unrelated_directory(path, &*disk)?; // before locking, which would create a lock file in it
         }
         lock.lock(permission_error)?;
-        let names: Vec<_> = list_entry_names(path, &*disk)?;
-        if !is_restoring && names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER) {
+        let names = list_entry_names(path, &*disk)?;
+        let has = |wanted: &str| names.iter().any(|name| name == wanted);
+        if !is_restoring && has(INCOMPLETE_BACKUP_MARKER) {
             reject_incomplete_backup(&*disk, path)?; // a restore has had the lock in between
         }
         check_writable(path, &names, &*disk)?;
@@ -98,16 +99,15 @@ impl DataDirectory {
         }
         let created = !names.iter().any(|name| identifies_data_directory(name));
         let is_journal_guard = || disk.entry(&path.join(CLEAN_SHUTDOWN)).is_ok_and(|entry| entry.is_dir);
-        let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN) && !is_journal_guard();
-        let was_running = names.iter().any(|name| name == RUNNING_MARKER_FILE)
-            && RunningMarker::remove_and_check_page_cache_intact(&*disk, path);
+        let clean = created || has(CLEAN_SHUTDOWN) && !is_journal_guard();
+        let was_running = has(RUNNING_MARKER_FILE) && RunningMarker::remove_and_check_page_cache_intact(&*disk, path);
         let previous_exit = match (clean, was_running) {
             (true, _) => LastShutdown::Close,
             (false, true) => LastShutdown::Kill,
             (false, false) => LastShutdown::Crash,
         };
         let directory = DataDirectory { path: path.to_owned(), disk, created, clean, previous_exit, lock };
-        if !names.iter().any(|name| name == META_PROPERTIES) {
+        if !has(META_PROPERTIES) {
             directory.write_meta_properties()?;
             directory.lock.lock_meta_properties();
         }
@@ -153,7 +153,7 @@ impl DataDirectory {
         let text = format!("version=1\nnode.id=0\ncluster.id={cluster}\ndirectory.id={directory}\n");
         let path = self.path.join(META_PROPERTIES);
         let points = [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName];
-        write_atomically(&*self.disk, &path, text.as_bytes(), points).map_err(|error| Error::io("write", &path, error))
+        write_atomically(&*self.disk, &path, text.as_bytes(), points).context("write", &path)
     }
 
     /// Removes the clean-shutdown marker file, and syncs the data directory. The sync is needed even if the file is
@@ -161,9 +161,7 @@ impl DataDirectory {
     fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let path = self.path.join(CLEAN_SHUTDOWN);
         let removed = if self.clean { self.disk.remove_file(&path) } else { Ok(()) };
-        removed
-            .and_then(|()| self.disk.sync_dir(&self.path, SyncPoint::CleanMarkRemoved))
-            .map_err(|error| Error::io("remove", &path, error))
+        removed.and_then(|()| self.disk.sync_dir(&self.path, SyncPoint::CleanMarkRemoved)).context("remove", &path)
     }
 
     /// Durably writes the clean-shutdown marker. This must be the last write to the directory.
@@ -175,8 +173,7 @@ impl DataDirectory {
 /// Durably marks `directory`, such as a backup, as cleanly closed.
 pub(super) fn write_clean_shutdown_marker_in(disk: &dyn Disk, directory: &Path) -> Result<()> {
     let (path, points) = (directory.join(CLEAN_SHUTDOWN), [SyncPoint::CleanMark, SyncPoint::CleanMarkName]);
-    write_atomically(disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points)
-        .map_err(|error| Error::io("write", &path, error))
+    write_atomically(disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points).context("write", &path)
 }
 
 /// Syncs the ancestor directories of `path`, nearest first. Any of them may have just been created, by this process or
@@ -207,7 +204,7 @@ fn is_device_error(error: &io::Error) -> bool {
 }
 
 fn list_entry_names(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
-    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    let entries = disk.list(path).context("list the data directory", path)?;
     Ok(entries.into_iter().map(|entry| entry.name).collect())
 }
 

@@ -9,7 +9,7 @@ use crate::entries::{INCOMPLETE_BACKUP_MARKER, META_PROPERTIES, copied_files, id
 use crate::error::{Error, Result};
 use crate::log::write_backup_file;
 use crate::sync::Arc;
-use crate::sys::{Disk, read_start};
+use crate::sys::{Disk, IoContext, if_exists, read_start};
 use crate::topic::{DirectoryImage, ImageTopics, SmallFiles, Topics};
 use crate::types::{Offset, TopicPartition};
 
@@ -39,7 +39,7 @@ pub(crate) fn finish_restore<'a>(
 ) -> Result<()> {
     let restores = topics.write_to(&**disk, target, files, ends)?;
     for (path, content) in copied_files().filter_map(|name| Some((target.join(name), files.get(name)?))) {
-        write_backup_file(&**disk, &path, content).map_err(|error| Error::io("write", &path, error))?;
+        write_backup_file(&**disk, &path, content).context("write", &path)?;
     }
     verify_logs(&**disk, target, target)?;
     finish_copy(disk, clock, target, InternalTopics::of(&|name| topics.get(name).is_some()), &restores)
@@ -47,10 +47,7 @@ pub(crate) fn finish_restore<'a>(
 
 /// Returns whether `path` is a data directory, and not an interrupted copy of one.
 pub(crate) fn has_data(disk: &dyn Disk, path: &Path) -> Result<bool> {
-    match disk.names(path) {
-        Ok(names) if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER) => Ok(false),
-        Ok(names) => Ok(names.iter().any(|name| identifies_data_directory(name))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::io("list the data directory", path, error)),
-    }
+    let names = if_exists(disk.names(path)).context("list the data directory", path)?.unwrap_or_default();
+    Ok(!names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER)
+        && names.iter().any(|name| identifies_data_directory(name)))
 }

@@ -26,7 +26,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, if_exists, write_via_temporary};
+use crate::sys::{Disk, DiskSpaceReserve, IoContext, SyncPoint, if_exists, write_via_temporary};
 use crate::topic::read_text;
 
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
@@ -111,18 +111,13 @@ impl ProducerIds {
     /// corrupt.
     fn load_next_block_start(&self) -> Result<Option<i64>> {
         let text = if_exists(read_text(&*self.disk, &self.path));
-        Ok(text
-            .map_err(|error| Error::io("read the producer ids", &self.path, error))?
-            .as_deref()
-            .and_then(parse_id_file))
+        Ok(text.context("read the producer ids", &self.path)?.as_deref().and_then(parse_id_file))
     }
 
     fn store_next_block_start(&self, next: i64) -> Result<()> {
         let (text, points) = (format_id_file(next), [SyncPoint::ProducerIds, SyncPoint::ProducerIdsName]);
         let store = || write_via_temporary(&*self.disk, PRODUCER_IDS_TEMP, &self.path, text.as_bytes(), points);
-        self.disk_space_reserve
-            .retry_io_releasing_space(store)
-            .map_err(|error| Error::io("write the producer ids", &self.path, error))
+        self.disk_space_reserve.retry_io_releasing_space(store).context("write the producer ids", &self.path)
     }
 }
 

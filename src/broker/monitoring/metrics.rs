@@ -46,7 +46,7 @@ impl fmt::Display for MetricKind {
 /// Collects all metrics. The values of different partitions can be from slightly different moments.
 pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
     let mut collector = MetricCollector::default();
-    let is_up = f64::from(u8::from(!engine.config.is_borrowing()));
+    let is_up = f64::from(!engine.config.is_borrowing());
     collector.gauge(
         "thalweg_up",
         "1 while the application runs, and 0 while a command has the directory open instead",
@@ -145,13 +145,16 @@ impl MetricCollector {
 
     fn add_storage_metrics(&mut self, engine: &Engine) {
         let stats = engine.stats();
-        let (topics, partitions) = (stats.topics as f64, stats.partitions as f64);
         self.gauge(
             "kafka_controller_kafkacontroller_globaltopiccount",
             "Number of topics, including internal ones",
-            topics,
+            stats.topics as f64,
         );
-        self.gauge("kafka_server_replicamanager_partitioncount", "Number of partitions in all topics", partitions);
+        self.gauge(
+            "kafka_server_replicamanager_partitioncount",
+            "Number of partitions in all topics",
+            stats.partitions as f64,
+        );
         self.gauge(
             "kafka_server_replicamanager_offlinereplicacount",
             "Partitions that reject appends because they failed to open, are corrupt, or had a disk failure",
@@ -202,7 +205,7 @@ impl MetricCollector {
 
     fn add_cleaner_metrics(&mut self, engine: &Engine) {
         let stats = engine.topics.compaction_stats();
-        let (failed, is_running) = (stats.failed.len() as f64, f64::from(u8::from(stats.current.is_some())));
+        let (failed, is_running) = (stats.failed.len() as f64, f64::from(stats.current.is_some()));
         let waiting: u64 = stats.failed.iter().map(|failed| failed.uncleanable_bytes).sum();
         self.gauge(
             "kafka_log_logcleanermanager_uncleanable_partitions_count",
@@ -273,11 +276,10 @@ impl MetricCollector {
             let known = group.lag_by_topic().filter(|(topic, _)| !unreadable.contains(topic));
             lags.extend(known.map(|(topic, lag)| (vec![name.clone(), topic.to_owned()], lag as f64)));
         }
-        let group_label = &["consumergroup"];
         self.add(
             "kafka_consumergroup_members",
             MetricKind::Gauge,
-            group_label,
+            &["consumergroup"],
             "Number of members in a consumer group",
             members,
         );
@@ -343,7 +345,7 @@ impl MetricCollector {
                 "thalweg_mirror_failing",
                 MetricKind::Gauge,
                 "1 while a mirror cannot replicate any records, otherwise 0",
-                samples_of(|counts| f64::from(u8::from(counts.is_failing))),
+                samples_of(|counts| f64::from(counts.is_failing)),
             ),
             (
                 "thalweg_mirror_handed_over_total",

@@ -61,10 +61,8 @@ impl ClockHistoryFile {
             }
         };
         let damaged = || {
-            DamagedFile::new(
-                path,
-                format!("{}: rewritten", describe_unparsable_file(&*self.disk, &self.dir.join(WALL_CLOCK_FILE))),
-            )
+            let what = format!("{}: rewritten", describe_unparsable_file(&*self.disk, &path));
+            DamagedFile::new(path, what)
         };
         Some(self.parse(&text, now).ok_or_else(damaged))
     }

@@ -120,17 +120,15 @@ impl CompactionManager {
             dedupe_buffer_bytes: Cap::new(config.get_log_cleaner_dedupe_buffer_size(), 200).get(),
             load_factor: config.get_log_cleaner_io_buffer_load_factor(),
         };
-        let (compaction_lock, state, current_compaction_io_bytes) =
-            (Mutex::default(), Mutex::default(), AtomicU64::new(0));
         CompactionManager {
             memory,
             backoff: config.get_log_cleaner_backoff(),
-            compaction_lock,
-            state,
+            compaction_lock: Mutex::default(),
+            state: Mutex::default(),
             run_ended: Condvar::new(),
             opened_at: OnceLock::new(),
             close_deadline: OnceLock::new(),
-            current_compaction_io_bytes,
+            current_compaction_io_bytes: AtomicU64::new(0),
         }
     }
 

@@ -110,7 +110,13 @@ impl Topics {
             if usage.has_space(bytes_needed.saturating_add(overhead())) {
                 return Ok(());
             }
-            let mut eviction = Eviction::new(usage, overhead, self.evictable_partitions());
+            let mut eviction = Eviction {
+                usage,
+                overhead,
+                partitions: self.evictable_partitions(),
+                partition_indexes_to_wake: SortedSet::new(),
+                first_error: None,
+            };
             let has_space = eviction.run(bytes_needed);
             (eviction, has_space)
         };
@@ -147,11 +153,7 @@ struct Eviction<'a> {
     first_error: Option<Error>,
 }
 
-impl<'a> Eviction<'a> {
-    fn new(usage: &'a DiskUsage, overhead: &'a dyn Fn() -> u64, partitions: Vec<Arc<Partition>>) -> Self {
-        Eviction { usage, overhead, partitions, partition_indexes_to_wake: SortedSet::new(), first_error: None }
-    }
-
+impl Eviction<'_> {
     /// Deletes segments until `bytes_needed` more bytes fit within the store's size limit. It first deletes sealed
     /// segments. If that is not enough, it syncs pending records, which makes more segments deletable. Active segments
     /// are deleted only as a last resort.

@@ -214,8 +214,7 @@ impl Topics {
         if has_space() && !is_disk_full {
             return;
         }
-        let mut requested = self.all_partitions();
-        requested.retain(|partition| partition.log().is_ok_and(Log::awaits_requested_compaction));
+        let requested = self.partitions_whose_log(&Log::awaits_requested_compaction);
         if requested.is_empty() || !self.reclaimer().context.get().is_some_and(|context| context.compacts) {
             return;
         }
@@ -420,9 +419,7 @@ impl Topics {
     pub(crate) fn enforce_short_retention(&self, time: Duration, deadline: Option<Instant>) {
         let is_due =
             |log: &Log| has_retention_within(log, time) && !log.is_job_queue() && log.has_records_of_earlier_process();
-        let mut partitions = self.all_partitions();
-        partitions.retain(|partition| partition.log().is_ok_and(is_due));
-        let _ = self.apply_retention(partitions, deadline); // the next close tries again
+        let _ = self.apply_retention(self.partitions_whose_log(&is_due), deadline); // the next close tries again
     }
 
     fn apply_retention(&self, partitions: Vec<Arc<Partition>>, deadline: Option<Instant>) -> (u64, Result<()>) {
@@ -456,8 +453,15 @@ impl Topics {
         deadline.is_none_or(|deadline| self.layout.clock.instant() < deadline)
     }
 
-    pub(super) fn all_partitions(&self) -> Vec<Arc<Partition>> {
+    pub(in crate::topic) fn all_partitions(&self) -> Vec<Arc<Partition>> {
         self.all().iter().flat_map(|topic| topic.partitions.iter().cloned()).collect()
+    }
+
+    /// Returns the partitions whose log is open and matches.
+    pub(in crate::topic) fn partitions_whose_log(&self, matches: &dyn Fn(&Log) -> bool) -> Vec<Arc<Partition>> {
+        let mut partitions = self.all_partitions();
+        partitions.retain(|partition| partition.log().is_ok_and(matches));
+        partitions
     }
 }
 

@@ -14,7 +14,7 @@ use crate::entries::{
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::write_backup_file;
 use crate::sync::Arc;
-use crate::sys::{Disk, write_redundant_copy};
+use crate::sys::{Disk, IoContext, write_redundant_copy};
 use crate::topic::cut::ConsistentCut;
 use crate::types::TopicPartition;
 
@@ -53,8 +53,7 @@ pub(crate) fn create_partition_copy(
 pub(super) fn write_topic_files(disk: &dyn Disk, target: &Path, topics: &[(Arc<str>, TopicFile)]) -> Result<()> {
     for (name, file) in topics {
         let (path, text) = (target.join(topic_file_name(name)), file.to_text());
-        write_backup_file(disk, &path, text.as_bytes())
-            .map_err(|error| Error::io("write the topic file", &path, error))?;
+        write_backup_file(disk, &path, text.as_bytes()).context("write the topic file", &path)?;
         if let Some(copy) = topic_file_copy_path(target, name, file) {
             let _ = write_redundant_copy(disk, &copy, text.as_bytes());
         }
@@ -64,7 +63,7 @@ pub(super) fn write_topic_files(disk: &dyn Disk, target: &Path, topics: &[(Arc<s
 
 /// Fails with `NotADataDirectory` if `path` is a backup that is being written or was interrupted.
 pub(crate) fn reject_incomplete_backup(disk: &dyn Disk, path: &Path) -> Result<()> {
-    let names = disk.names(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    let names = disk.names(path).context("list the data directory", path)?;
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     // A staging directory has no marker for a moment after its creation and before its rename.
     let real_path = path.canonicalize().unwrap_or_else(|_| path.to_owned());

@@ -1,6 +1,6 @@
 //! Import of partition directories that have no topic file, such as those of a Kafka broker.
 
-use super::layout::{DirectoryLayout, is_partially_created_partition_dir};
+use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, topic_id_in};
 use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 use crate::collections::SortedMap;
@@ -87,8 +87,7 @@ impl DirectoryLayout {
             // finish.
             name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_FILE_REDUNDANT_COPY) == 1
         };
-        matches_creation
-            && dirs().all(|dir| is_partially_created_partition_dir(&*self.disk, &dir, None).unwrap_or(false))
+        matches_creation && dirs().all(|dir| self.is_creation_leftover(&dir, None))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::log::{
     DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
 };
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskSpaceReserve, if_exists};
+use crate::sys::{Disk, DiskSpaceReserve, IoContext, if_exists};
 use crate::types::{Timestamp, TopicPartition};
 
 /// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
@@ -89,12 +89,11 @@ struct Replayer<'a> {
 
 impl Replayer<'_> {
     fn replay(&mut self, journal: &JournalDirectory) -> Result<()> {
-        let io_error = |operation, error| Error::io(operation, journal.path(), error);
         let Some(content) = JournalContent::read(journal)? else {
-            if journal.is_lost().map_err(|error| io_error("look for the journal", error))? {
+            if journal.is_lost().context("look for the journal", journal.path())? {
                 return self.quarantine(journal, LOST_JOURNAL_MESSAGE);
             }
-            return journal.remove().map_err(|error| io_error("remove the journal", error));
+            return journal.remove().context("remove the journal", journal.path());
         };
         if let Some(problem) = content.missing_part().filter(|_| self.on_missing_files == OnMissingFiles::Wait) {
             let reason = format!(
@@ -126,12 +125,12 @@ impl Replayer<'_> {
             }
         }
         match (describe_loss(problems), deferred.is_empty()) {
-            (None, true) => journal.remove().map_err(|error| io_error("remove the journal", error)),
+            (None, true) => journal.remove().context("remove the journal", journal.path()),
             (Some(loss), true) => self.quarantine(journal, &loss),
             (loss, false) => {
                 loss.map_or(Ok(()), |loss| self.record_loss(journal, &loss))?;
                 let outcome = self.reserve.retry_io_releasing_space(|| journal.defer(&deferred));
-                outcome.map_err(|error| io_error("defer the replay of the journal", error))
+                outcome.context("defer the replay of the journal", journal.path())
             }
         }
     }
@@ -151,7 +150,7 @@ impl Replayer<'_> {
     fn quarantine(&mut self, journal: &JournalDirectory, loss: &str) -> Result<()> {
         self.record_loss(journal, loss)?;
         let kept = self.reserve.retry_io_releasing_space(|| journal.quarantine());
-        let kept = kept.map_err(|error| Error::io("quarantine the journal", journal.path(), error))?;
+        let kept = kept.context("quarantine the journal", journal.path())?;
         if let Some(damaged) = self.result.damaged.last_mut() {
             damaged.file = kept;
         }
@@ -161,7 +160,7 @@ impl Replayer<'_> {
     /// Keeps every partition closed that the journal may have records of, so that a later open can replay all of it.
     fn leave_in_place(&mut self, journal: &JournalDirectory, error: Error) -> Result<()> {
         let (scope, mut topic_ids) = (journal.scope(), HashMap::<&str, Option<Uuid>>::default());
-        let names = self.disk.names(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+        let names = self.disk.names(self.dir).context("list", self.dir)?;
         for (topic, number) in names.iter().filter_map(|name| parse_partition_dir(name)) {
             let read_id = || Some(TopicFile::read(self.disk, &self.dir.join(topic_file_name(topic)))?.id);
             if topic_ids.entry(topic).or_insert_with(read_id).is_none_or(|id| scope.contains((id, number))) {

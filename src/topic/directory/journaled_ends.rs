@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
-use crate::sys::{Disk, RunningMarker, if_exists};
+use crate::sys::{Disk, IoContext, RunningMarker, if_exists};
 use crate::types::Offset;
 
 /// The offsets up to which the logs of a directory must reach according to its journals.
@@ -100,5 +100,5 @@ impl JournaledEnds {
 /// Like [`JournalDirectory::is_lost`], for a reader beside an owner that may be removing its journal.
 fn is_lost(journal: &JournalDirectory) -> Result<bool> {
     let is_lost = if_exists(journal.is_lost());
-    Ok(is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error))?.unwrap_or(false))
+    Ok(is_lost.context("look for the journal", journal.path())?.unwrap_or(false))
 }

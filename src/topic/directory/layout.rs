@@ -18,13 +18,13 @@ use crate::entries::{
     TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY, topic_file_name,
 };
 use crate::error::{Error, Result};
-use crate::log::{DamagedFile, DiskUsage, JournalContext, Log, LogContext};
+use crate::log::{DamagedFile, DiskUsage, JournalContext, Log, LogContext, LossRecorder};
 use crate::random::random_uuid;
 use crate::segment::{SegmentFile, segment_bases};
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, if_exists, remove_file_paced,
-    write_redundant_copy, write_via_temporary,
+    Disk, DiskEntry, DiskSpaceReserve, IoContext, OpenFiles, SyncPoint, describe_unparsable_file, if_exists,
+    remove_file_paced, write_redundant_copy, write_via_temporary,
 };
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
@@ -76,11 +76,26 @@ impl DirectoryLayout {
         self.dir.join(topic_file_name(name))
     }
 
+    /// Lists the data directory.
+    pub(super) fn list(&self) -> Result<Vec<DiskEntry>> {
+        self.disk.list(&self.dir).context("list", &self.dir)
+    }
+
+    /// Like [`is_partially_created_partition_dir`], but a directory that cannot be listed is no leftover.
+    pub(super) fn is_creation_leftover(&self, dir: &Path, id: Option<Uuid>) -> bool {
+        is_partially_created_partition_dir(&*self.disk, dir, id).unwrap_or(false)
+    }
+
+    /// Returns the recorder for possible losses that are found now.
+    pub(in crate::topic) fn loss_recorder(&self) -> LossRecorder<'_> {
+        LossRecorder { disk: &*self.disk, dir: &self.dir, reserve: &self.disk_space_reserve, now: self.clock.now() }
+    }
+
     /// Reads a topic file. If it is corrupt, reads its redundant copy instead, and also returns a report of the
     /// corruption.
     pub(in crate::topic) fn read_topic_file(&self, name: &str) -> Result<(TopicFile, Option<DamagedFile>)> {
         let path = self.topic_file_path(name);
-        let text = self.read_text(&path).map_err(|error| Error::io("read the topic file", &path, error))?;
+        let text = self.read_text(&path).context("read the topic file", &path)?;
         let reason = match TopicFile::from_text(&text) {
             Ok(file) => return Ok((file, None)),
             Err(reason) => reason,
@@ -151,7 +166,7 @@ impl DirectoryLayout {
         let text = file.to_text();
         self.disk_space_reserve
             .retry_io_releasing_space(|| write_via_temporary(&*self.disk, temp_name, &path, text.as_bytes(), points))
-            .map_err(|error| Error::io("write the topic file", &path, error))?;
+            .context("write the topic file", &path)?;
         self.update_topic_file_copy(name, file);
         Ok(())
     }
@@ -159,13 +174,13 @@ impl DirectoryLayout {
     /// Durably removes a topic file, if it exists.
     pub(in crate::topic) fn remove_topic_file(&self, name: &str) -> Result<()> {
         let path = self.topic_file_path(name);
-        if_exists(self.disk.remove_file(&path)).map_err(|error| Error::io("remove the topic file", &path, error))?;
+        if_exists(self.disk.remove_file(&path)).context("remove the topic file", &path)?;
         self.sync(SyncPoint::TopicFileRemoved)
     }
 
     /// Syncs the data directory, which makes the creations, renames and removals in it durable.
     pub(super) fn sync(&self, point: SyncPoint) -> Result<()> {
-        self.disk.sync_dir(&self.dir, point).map_err(|error| Error::io("sync", &self.dir, error))
+        self.disk.sync_dir(&self.dir, point).context("sync", &self.dir)
     }
 
     /// Returns the directories that an interrupted creation has left for the partitions `numbers` of topic `name`.
@@ -197,13 +212,13 @@ impl DirectoryLayout {
     /// Returns the path of a partition's directory, or `None` if it does not exist.
     fn find_partition_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
-        let found = if_exists(self.disk.entry(&dir)).map_err(|error| Error::io("look up the path", &dir, error))?;
+        let found = if_exists(self.disk.entry(&dir)).context("look up the path", &dir)?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 
     /// Removes directories recursively.
     pub(in crate::topic) fn remove_dirs(&self, dirs: &[PathBuf]) -> Result<()> {
-        dirs.iter().try_for_each(|dir| self.disk.remove_dir(dir).map_err(|error| Error::io("remove", dir, error)))
+        dirs.iter().try_for_each(|dir| self.disk.remove_dir(dir).context("remove", dir))
     }
 
     /// Removes the directory of a deleted partition without stalling commits.
@@ -258,9 +273,7 @@ impl DirectoryLayout {
         let mut cleared = Vec::new();
         for number in (0..file.partitions).chain(strays.range(file.partitions..).copied()) {
             let Some(from) = self.find_partition_dir(name, number)? else { continue };
-            if number < file.partitions
-                || is_partially_created_partition_dir(&*self.disk, &from, Some(file.id)).unwrap_or(false)
-            {
+            if number < file.partitions || self.is_creation_leftover(&from, Some(file.id)) {
                 let partition = TopicPartition::new(name, number);
                 let to = self.dir.join(deleted_dir_name(&partition, random_uuid()));
                 let to = match self.disk_space_reserve.retry_io_releasing_space(|| self.disk.rename(&from, &to)) {
@@ -272,7 +285,7 @@ impl DirectoryLayout {
                         None
                     }
                     renamed => {
-                        renamed.map_err(|error| Error::io("rename the partition", &from, error))?;
+                        renamed.context("rename the partition", &from)?;
                         Some(to)
                     }
                 };

@@ -6,7 +6,7 @@ use super::expected_topics::ExpectedTopic;
 use super::import::partition_directories;
 use super::journal_replay::JournalReplay;
 use super::kafka_checkpoints::KafkaCheckpoints;
-use super::layout::{DirectoryLayout, is_partially_created_partition_dir};
+use super::layout::DirectoryLayout;
 use super::report::RecoveryReport;
 use super::topic_file::{
     TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
@@ -18,7 +18,7 @@ use crate::entries::{
     DATA_DIRECTORY, DELETED_PARTITION, EntryKind, PARTITION_METADATA_FILE, Use, topic_name_from_file_name,
 };
 use crate::error::{Error, Result};
-use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, LossRecorder, PossibleLoss};
+use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, PossibleLoss};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DiskEntry, SyncPoint, write_redundant_copy};
@@ -85,7 +85,7 @@ impl<'a> TopicLoader<'a> {
             deferred_replays: replay.deferred,
             kafka_checkpoints: None,
         };
-        let entries = layout.disk.list(&layout.dir).map_err(|error| Error::io("list", &layout.dir, error))?;
+        let entries = layout.list()?;
         loader.handle_deleted_and_stray_directories(&entries);
         let mut directories = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
@@ -164,7 +164,7 @@ impl<'a> TopicLoader<'a> {
     fn holds_only_copy_of_live_partition(&self, name: &str, entries: &[DiskEntry]) -> bool {
         let Some((prefix, number)) = parse_deleted_partition_dir(name) else { return false };
         let dir = self.layout.dir.join(name);
-        if is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
+        if self.layout.is_creation_leftover(&dir, None) {
             return false;
         }
         let id = topic_id_in(&*self.layout.disk, &dir);
@@ -186,7 +186,7 @@ impl<'a> TopicLoader<'a> {
         for number in existing.iter().filter(|number| **number < file.partitions) {
             let dir = self.layout.partition_dir(&TopicPartition::new(name, *number));
             let is_foreign = topic_id_in(&*self.layout.disk, &dir).is_some_and(|id| id != file.id);
-            if is_foreign && !is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
+            if is_foreign && !self.layout.is_creation_leftover(&dir, None) {
                 let reason = format!(
                     "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
                      to keep that log, or remove the directory to finish the deletion",
@@ -208,13 +208,13 @@ impl<'a> TopicLoader<'a> {
             && let Some(own) = self.layout.topic_file_copy_with_other_id(name, &file)?
         {
             let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
-            damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
+            damaged = Some(DamagedFile::new(path, what));
             file = own;
         } else if let Some(newer) =
             read_newer_topic_file_copy(&*self.layout.disk, &self.layout.dir, name, &file, existing).map_err(io_error)?
         {
             let what = "the topic file lacked partitions that have records, so it was restored from its redundant copy";
-            damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
+            damaged = Some(DamagedFile::new(path, what));
             file = newer;
         }
         if let Some(damaged) = damaged {
@@ -293,7 +293,7 @@ impl<'a> TopicLoader<'a> {
     /// partition fail later.
     fn has_externally_added_log(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.layout.partition_dir(partition);
-        if is_partially_created_partition_dir(&*self.layout.disk, &dir, None).unwrap_or(false) {
+        if self.layout.is_creation_leftover(&dir, None) {
             if self.layout.disk.remove_dir(&dir).is_ok() {
                 self.report.removed.push(partition.to_string());
             }
@@ -329,7 +329,7 @@ impl<'a> TopicLoader<'a> {
     /// partitions left it, and ignored otherwise.
     fn handle_stray_directory(&mut self, partition: &TopicPartition, id: Uuid) {
         let dir = self.layout.partition_dir(partition);
-        let is_leftover = is_partially_created_partition_dir(&*self.layout.disk, &dir, Some(id)).unwrap_or(false);
+        let is_leftover = self.layout.is_creation_leftover(&dir, Some(id));
         if is_leftover && self.layout.disk.remove_dir(&dir).is_ok() {
             self.report.removed.push(partition.to_string());
         } else {
@@ -355,17 +355,11 @@ impl<'a> TopicLoader<'a> {
         } else if origin == TopicOrigin::Native && self.has_lost_segments_and_checkpoint(partition) {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
-            let TopicLoader {
-                layout: DirectoryLayout { disk, dir, disk_space_reserve: reserve, clock, .. },
-                kafka_checkpoints,
-                report,
-                ..
-            } = self;
-
-            let losses = LossRecorder { disk: &**disk, dir, reserve, now: clock.now() };
+            let losses = self.layout.loss_recorder();
             Log::open_with_fallback_checkpoint(log_context, self.previous_exit, Some(losses), &mut || {
-                let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
-                kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
+                let load =
+                    || KafkaCheckpoints::load(&*self.layout.disk, &self.layout.dir, &mut self.report.damaged_files);
+                self.kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
             })
         };
         match opened {
@@ -432,15 +426,14 @@ impl<'a> TopicLoader<'a> {
 
     /// Records a loss for each former partition that the inferred `file` lacks. The import overwrites the only evidence of them.
     fn record_missing_partitions(&self, name: &str, file: &TopicFile) -> Result<()> {
-        let DirectoryLayout { disk, dir, disk_space_reserve: reserve, clock, .. } = self.layout;
-        let copy = read_topic_file_copy(&**disk, dir, name).filter(|copy| copy.id == file.id);
+        let copy = read_topic_file_copy(&*self.layout.disk, &self.layout.dir, name).filter(|copy| copy.id == file.id);
         let Some(copy) = copy.filter(|copy| copy.state == TopicState::Live) else { return Ok(()) };
         let is_missing = |number: &i32| copy.has_partition_directory(*number) && !file.has_partition_directory(*number);
         (0..copy.partitions).filter(is_missing).try_for_each(|number| {
             let what =
                 "the topic was adopted without this partition, because its directory and the topic file were missing";
             let missing = self.layout.partition_dir(&TopicPartition::new(name, number));
-            LossRecorder { disk: &**disk, dir, reserve, now: clock.now() }.record(&missing, what)
+            self.layout.loss_recorder().record(&missing, what)
         })
     }
 

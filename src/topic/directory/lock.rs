@@ -7,7 +7,7 @@ use super::backup::reject_incomplete_backup;
 use crate::entries::{LOCK, META_PROPERTIES, identifies_data_directory};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, LockFailure, LockFiles, PinnedDirectory, SharedLock};
+use crate::sys::{Disk, DiskEntry, IoContext, LockFailure, LockFiles, PinnedDirectory, SharedLock};
 
 /// An open handle to a data directory, through which the directory can be locked. The handle keeps referring to the
 /// same directory even if that directory is renamed or another one takes its path.
@@ -21,7 +21,7 @@ impl DataDirectoryLock {
         // Lock `meta.properties` in addition to `.lock`. It is suitable because every data directory has it and it is
         // never replaced.
         let held = PinnedDirectory::open(path, LockFiles { lock: LOCK, marker: META_PROPERTIES });
-        let held = Arc::new(held.map_err(|error| Error::io("open the data directory", path, error))?);
+        let held = Arc::new(held.context("open the data directory", path)?);
         disk.pin_directory(&held);
         Ok(DataDirectoryLock(held))
     }
@@ -69,7 +69,7 @@ impl Drop for DataDirectoryLock {
 /// Lists the data directory at `path`. Fails with `NotADataDirectory`, also if it is empty, or with an I/O error.
 pub(crate) fn list_data_directory(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskEntry>> {
     reject_incomplete_backup(disk, path)?;
-    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    let entries = disk.list(path).context("list the data directory", path)?;
     if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
         let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
         return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));

@@ -16,6 +16,7 @@ use crate::entries::topic_name_from_file_name;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::sync::Arc;
+use crate::sys::IoContext;
 use crate::topic::partition::Partition;
 use crate::topic::topic::TopicDescription;
 use crate::types::TopicPartition;
@@ -42,7 +43,7 @@ impl DirectoryLayout {
 
     /// Returns the names that any topic file or partition directory has. Looking up another name lists the directory each time.
     pub(crate) fn possible_topic_names(&self) -> Result<crate::collections::HashSet<String>> {
-        let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+        let entries = self.list()?;
         let of_files = entries.iter().filter_map(|entry| topic_name_from_file_name(&entry.name));
         Ok(of_files.chain(partition_directories(&entries).into_keys()).map(str::to_owned).collect())
     }
@@ -87,7 +88,7 @@ impl DirectoryLayout {
             return Err(unknown());
         }
         let existing = || {
-            let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+            let entries = self.list()?;
             if let Some(missing) = ExpectedTopic::missing_from(&entries).find(|missing| missing.name == name) {
                 return Err(missing.absence_error(&self.dir));
             }
@@ -102,14 +103,14 @@ impl DirectoryLayout {
         if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
             return Ok(false); // no case-insensitive match, so skip the directory listing
         }
-        let names = self.disk.names(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+        let names = self.disk.names(&self.dir).context("list", &self.dir)?;
         let topics = || names.iter().filter_map(|name| topic_name_from_file_name(name));
         Ok(topics().all(|topic| topic != name) && topics().any(|topic| topic.eq_ignore_ascii_case(name)))
     }
 
     /// Returns each candidate topic name in the directory with the result of looking it up, sorted by name.
     fn find_all_topics(&self) -> Result<Vec<(String, Result<Option<DiscoveredTopic>>)>> {
-        let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+        let entries = self.list()?;
         let mut names = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             names.extend(topic_name_from_file_name(&entry.name).map(|name| (name, Vec::new())));

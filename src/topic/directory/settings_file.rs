@@ -7,8 +7,8 @@ use std::path::Path;
 
 use crate::config::BrokerConfig;
 use crate::entries::{SETTINGS, SETTINGS_TEMP};
-use crate::error::{Error, Result};
-use crate::sys::{Disk, RealDisk, SyncPoint, if_exists, write_via_temporary};
+use crate::error::Result;
+use crate::sys::{Disk, IoContext, RealDisk, SyncPoint, if_exists, write_via_temporary};
 use crate::topic::read_text;
 
 /// The prefixes of the keys that concern a process instead of its data.
@@ -33,7 +33,7 @@ pub(crate) fn store_settings(disk: &dyn Disk, directory: &Path, config: &BrokerC
         true => disk.remove_file(&path).and_then(|()| disk.sync_dir(directory, points[1])),
         false => write_via_temporary(disk, SETTINGS_TEMP, &path, text.as_bytes(), points),
     };
-    written.map_err(|error| Error::io("write", &path, error))
+    written.context("write", &path)
 }
 
 /// Reads the settings in the file at `path`. Without that file, they are the defaults.
@@ -69,7 +69,7 @@ impl BrokerConfig {
     /// The application writes it again at its next start.
     pub fn for_tool(directory: impl AsRef<Path>) -> Result<Self> {
         let path = directory.as_ref().join(SETTINGS);
-        let config = load_settings(&RealDisk::default(), &path).map_err(|error| Error::io("read", &path, error))?;
+        let config = load_settings(&RealDisk::default(), &path).context("read", &path)?;
         Ok(config.into_tool_config())
     }
 }

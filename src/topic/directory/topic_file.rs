@@ -79,13 +79,7 @@ impl TopicFile {
         if let Some(partitions_with_directory) = &mut self.partitions_with_directory {
             partitions_with_directory.insert(partition);
         }
-        let is_all = |partitions_with_directory: &SortedSet<i32>| {
-            i32::try_from(partitions_with_directory.len()) == Ok(self.partitions)
-        };
-        self.partitions_with_directory = self
-            .partitions_with_directory
-            .take()
-            .filter(|partitions_with_directory| !is_all(partitions_with_directory));
+        self.partitions_with_directory.take_if(|numbers| i32::try_from(numbers.len()) == Ok(self.partitions));
         self
     }
 
@@ -135,22 +129,20 @@ impl TopicFile {
             .and_then(|count| count.parse().ok())
             .filter(|count| (1..=MAX_PARTITIONS).contains(count))
             .ok_or("the number of partitions is missing or out of range")?;
-        let partitions_with_directory = body.lines().find_map(|line| line.strip_prefix(CREATED_PARTITIONS_PREFIX)).map(
-            |partitions_with_directory| {
+        let partitions_with_directory =
+            body.lines().find_map(|line| line.strip_prefix(CREATED_PARTITIONS_PREFIX)).map(|list| {
                 let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
-                partitions_with_directory.split_whitespace().map(number).collect::<Option<SortedSet<i32>>>()
-            },
-        );
+                list.split_whitespace()
+                    .map(number)
+                    .collect::<Option<_>>()
+                    .ok_or("the list of materialized partitions is invalid")
+            });
         let explicit = body.lines().find_map(|line| line.strip_prefix(EXPLICIT_SETTINGS_PREFIX)).unwrap_or_default();
         Ok(TopicFile {
             state,
             id: value("topic.id").and_then(parse_topic_id).ok_or("the topic id is missing")?,
             partitions,
-            partitions_with_directory: partitions_with_directory
-                .map(|partitions_with_directory| {
-                    partitions_with_directory.ok_or("the list of materialized partitions is invalid")
-                })
-                .transpose()?,
+            partitions_with_directory: partitions_with_directory.transpose()?,
             config: TopicConfig::from_properties(settings)
                 .map_err(|error| error.to_string())?
                 .with_explicit_list(explicit),

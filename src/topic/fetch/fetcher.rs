@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use super::append_watch::wait_for_appends;
-use super::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
+use super::delayed_fetch::{DelayedFetch, FetchAttempt};
 use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
 use super::read_ahead::ReadAhead;
@@ -92,14 +92,17 @@ impl Fetcher {
     /// already added.
     #[cfg(feature = "server")]
     pub(crate) fn add_with_limit(&mut self, partition: Arc<Partition>, offset: Offset, bytes_max: usize) {
-        let (bytes_max, read_ahead) = (Some(bytes_max), ReadAhead::default());
-        self.partitions.push(FetchPosition { partition, offset, bytes_max, read_ahead });
+        self.partitions.push(FetchPosition {
+            partition,
+            offset,
+            bytes_max: Some(bytes_max),
+            read_ahead: ReadAhead::default(),
+        });
     }
 
     /// Removes a partition. Returns whether the fetcher had it.
     pub fn remove(&mut self, partition: &TopicPartition) -> bool {
-        let found = self.partition_index(partition);
-        found.is_some_and(|index| self.partitions.remove(index).partition.name() == partition)
+        self.partition_index(partition).map(|index| self.partitions.remove(index)).is_some()
     }
 
     /// Sets the offset from which the next fetch reads `partition`.
@@ -168,8 +171,8 @@ impl Fetcher {
 
     /// Reads every partition once. Returns the results, and the number of bytes to wait for, if any.
     fn read_all(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
-        let Some(limits) = self.broker_fetch_limits() else { return (Vec::new(), None) };
-        let mut pass = FetchAttempt::new(&self.options, limits);
+        let Some(first) = self.partitions.first() else { return (Vec::new(), None) };
+        let mut pass = FetchAttempt::new(&self.options, first.partition.fetch_limits());
         let read = |entry: &FetchPosition| {
             let bytes_max = entry.bytes_max.unwrap_or(self.options.max_partition_bytes);
             pass.read_with_partition_limit(bytes_max, &entry.partition, entry.offset, self.options.isolation_level)
@@ -187,10 +190,6 @@ impl Fetcher {
             }
         }
         (results, missing)
-    }
-
-    fn broker_fetch_limits(&self) -> Option<&FetchLimits> {
-        self.partitions.first().map(|entry| entry.partition.fetch_limits())
     }
 
     fn register_delayed_fetch(&self, results: &[Result<Fetched>], missing: usize) -> DelayedFetch<Arc<Partition>> {

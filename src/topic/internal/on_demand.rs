@@ -45,9 +45,8 @@ impl Topics {
         check_partition_count(partitions, 1)?;
         config.check()?;
         let creation_guard = self.on_demand_creation.lock();
-        match self.get(name) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-            known => return known,
+        if let Some(topic) = self.find(name)? {
+            return Ok(topic);
         }
         creation_guard.check_open()?;
         creation_guard.check_name_is_not_reserved(name)?;

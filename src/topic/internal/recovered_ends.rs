@@ -16,9 +16,9 @@ use std::path::Path;
 
 use crate::collections::SortedMap;
 use crate::entries::{ChecksummedText, RECOVERED_ENDS, RECOVERED_ENDS_COPY};
-use crate::error::{Error, Result};
-use crate::log::{DamagedFile, LossRecorder};
-use crate::sys::{Disk, SyncPoint, if_exists, read_start, write_atomically};
+use crate::error::Result;
+use crate::log::DamagedFile;
+use crate::sys::{Disk, IoContext, SyncPoint, if_exists, read_start, write_atomically};
 use crate::topic::{Availability, RecoveryReport, Topics, is_internal};
 use crate::types::{Durability, Offset, TopicPartition};
 
@@ -138,7 +138,7 @@ enum StoredFile {
 fn read(topics: &Topics, name: &str) -> Result<StoredFile> {
     let (disk, dir) = (&*topics.layout.disk, &topics.layout.dir);
     let path = dir.join(name);
-    match read_start(disk, &path, FILE_BYTES_MAX).map_err(|error| Error::io("read", &path, error)) {
+    match read_start(disk, &path, FILE_BYTES_MAX).context("read", &path) {
         Ok(content) => Ok(parse(&String::from_utf8_lossy(&content)).map_or(StoredFile::Damaged, StoredFile::Valid)),
         Err(error) if error.is_not_found() => Ok(StoredFile::Absent),
         Err(error) if error.is_retriable() => Err(error),
@@ -149,9 +149,7 @@ fn read(topics: &Topics, name: &str) -> Result<StoredFile> {
 }
 
 fn record_damage(topics: &Topics, report: &mut RecoveryReport) -> Result<()> {
-    let (disk, dir, now) = (&*topics.layout.disk, &*topics.layout.dir, topics.layout.clock.now());
-    let losses = LossRecorder { disk, dir, reserve: topics.disk_space_reserve(), now };
-    losses.record(Path::new(RECOVERED_ENDS), RecoveredEnds::DAMAGE_MESSAGE)?;
+    topics.layout.loss_recorder().record(Path::new(RECOVERED_ENDS), RecoveredEnds::DAMAGE_MESSAGE)?;
     report.possible_losses = topics.possible_losses();
     Ok(())
 }
@@ -180,7 +178,7 @@ fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
     if kept.is_empty() {
         let remove = |path| if_exists(disk.remove_file(path)).map(drop);
         let removed = paths.iter().try_for_each(|path| remove(path)).and_then(|()| disk.sync_dir(dir, point));
-        return removed.map_err(|error| Error::io("remove", &path, error));
+        return removed.context("remove", &path);
     }
     let mut text = String::new();
     for (owner, ends) in kept {
@@ -193,7 +191,7 @@ fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
     let text = ChecksummedText::Properties.encode(&text);
     let _admin = topics.lock_admin()?; // it protects the temporary file
     let write = || paths.iter().try_for_each(|path| write_atomically(disk, path, text.as_bytes(), [point; 2]));
-    topics.disk_space_reserve().retry_io_releasing_space(write).map_err(|error| Error::io("write", &path, error))
+    topics.disk_space_reserve().retry_io_releasing_space(write).context("write", &path)
 }
 
 fn parse(text: &str) -> Option<EndsByStatePartition> {

@@ -8,7 +8,7 @@ use crate::types::Offset;
 /// The flushes that a partition has requested, and the batches that wait for its next sync.
 ///
 /// This only records what is pending. [`Partition`](super::Partition) decides when to flush, and performs the I/O.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FlushState {
     /// Whether an immediate flush is requested and has not started. Appends set it, and the flush thread clears it before
     /// it syncs.
@@ -38,20 +38,6 @@ pub(super) struct FlushState {
 }
 
 impl FlushState {
-    pub(super) fn new() -> Self {
-        FlushState {
-            immediate_flush_pending: AtomicBool::new(false),
-            delayed_flush_pending: AtomicBool::new(false),
-            delayed_sync_end_offset: AtomicI64::new(0),
-            requested_sync_end: AtomicI64::new(0),
-            segment_seal_pending: AtomicBool::new(false),
-            checkpoint_pending: AtomicBool::new(false),
-            batches_to_write: Mutex::default(),
-            written_batches_to_notify: Mutex::default(),
-            has_batches_to_notify: AtomicBool::new(false),
-        }
-    }
-
     fn pending_flag(&self, flush: FlushUrgency) -> &AtomicBool {
         match flush {
             FlushUrgency::Now => &self.immediate_flush_pending,

@@ -19,6 +19,12 @@ impl Partition {
         }
     }
 
+    /// Requests a flush that is due `after` from now, and that also seals the rolled segments.
+    pub(super) fn request_seal(self: &Arc<Self>, after: Duration) {
+        self.flush_state.request_segment_seal();
+        self.request_flush(FlushUrgency::Now, after);
+    }
+
     /// Schedules a delayed background sync of the records below `end`, which is skipped if a waiting caller syncs them
     /// first.
     pub(super) fn schedule_delayed_sync(self: &Arc<Self>, end: Offset) {
@@ -108,11 +114,11 @@ impl Partition {
         let Ok(log) = &self.log else { return };
         let synced = if log.has_unsynced_failed_write() { log.sync_undone_appends() } else { Ok(()) };
         if synced.and_then(|()| log.seal_rolled_segments()).is_err() {
-            let can_retry = log.check_not_failed().is_ok();
-            if can_retry {
-                self.flush_state.request_segment_seal();
+            if log.check_not_failed().is_ok() {
+                self.request_seal(FLUSH_RETRY_DELAY);
+            } else {
+                self.request_flush(FlushUrgency::Now, Duration::ZERO);
             }
-            self.request_flush(FlushUrgency::Now, if can_retry { FLUSH_RETRY_DELAY } else { Duration::ZERO });
         } else if log.config().get_cleanup_policy().compacts() {
             self.flusher.cleaner_signal.notify_segment_sealed();
         }
@@ -124,8 +130,7 @@ impl Partition {
         let log = self.log()?;
         let rolled = log.roll_if_due_by_wall_clock(self.clock.now());
         if log.has_unsealed_rolled_segments() {
-            self.flush_state.request_segment_seal();
-            self.request_flush(FlushUrgency::Now, Duration::ZERO);
+            self.request_seal(Duration::ZERO);
         }
         let outcome = rolled.and_then(|_| log.checkpoint_if_due());
         if outcome.is_err() {
@@ -165,8 +170,7 @@ impl Partition {
             self.flush_state.clear_pending_flush(FlushUrgency::Later);
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         } else if log.check_not_failed().is_ok() {
-            self.flush_state.request_segment_seal();
-            self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
+            self.request_seal(FLUSH_RETRY_DELAY);
         }
         synced
     }

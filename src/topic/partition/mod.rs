@@ -101,7 +101,7 @@ impl Partition {
             fetch_limits: Arc::clone(&layout.fetch_limits),
             flusher: Arc::clone(&layout.flusher),
             clock: Arc::clone(&layout.clock),
-            flush_state: FlushState::new(),
+            flush_state: FlushState::default(),
             deletion_observer: Arc::clone(&layout.deletion_observer),
             has_directory: AtomicBool::new(true),
             is_directory_unconfirmed: false,
@@ -320,12 +320,10 @@ impl Partition {
                     }
                 }
                 if log.has_unsynced_failed_write() {
-                    self.flush_state.request_segment_seal(); // or the next append would have to sync
-                    self.request_flush(FlushUrgency::Now, Duration::ZERO);
+                    self.request_seal(Duration::ZERO); // or the next append would have to sync
                 } else if log.has_unsealed_rolled_segments() {
                     // The append rolled a segment before it failed, and that segment still needs sealing.
-                    self.flush_state.request_segment_seal();
-                    self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
+                    self.request_seal(FLUSH_RETRY_DELAY);
                 }
                 return self.fail_if_topic_deleted(Err(error));
             }
