@@ -207,12 +207,16 @@ fn client_that_does_not_read_delays_no_other_and_is_disconnected() {
     let broker = Broker::open_with(dir.path(), config).unwrap();
     broker.queue("q").unwrap().push([7; 900_000]).unwrap().wait().unwrap();
     let other = Broker::connect(dir.path()).unwrap().queue("q").unwrap();
-    let mut stalled = RawClient::connect(dir.path());
+    let hello = encode_request(0, &RawClient::hello(dir.path(), PROTOCOL_VERSION));
     let request = encode_request(1, &ListJobs { queue: "q".into(), is_scheduled: false, max: 1 });
-    stalled.0.write_all(&request.repeat(500)).unwrap();
+    // One write sends everything, because the session could time out while this thread waits for the welcome.
+    let frames = [hello, request.repeat(500)].concat();
+    let mut stalled = RawClient::without_greeting(dir.path());
+    stalled.0.write_all(&frames).unwrap();
     other.push("job").unwrap().wait().unwrap();
     // The owner has stopped reading, so these writes fill the socket's buffer, and then fail.
     while stalled.0.write_all(&encode_request(2, &CountJobs { queue: "q".into() }).repeat(1000)).is_ok() {}
+    decode_response(&stalled.read_frame().unwrap()).unwrap().1.unwrap().read::<Welcome>().unwrap();
     assert!(std::iter::from_fn(|| stalled.read_frame()).filter(|frame| 900_000 < frame.len()).count() < 10);
     assert_eq!(other.len().unwrap(), 2, "heartbeats keep an idle client connected");
 }
