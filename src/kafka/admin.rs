@@ -14,7 +14,7 @@ use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
-use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
+use super::failure::{classify, cluster_error, config_failure, is_transient};
 use super::native::{NativeError, create_topic, describe_group_settings, describe_topic, list_offsets};
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
@@ -143,7 +143,7 @@ pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
 
 /// Returns a topic's partition count from a metadata response, or `None` if the topic does not exist or is still being
 /// created. Fails if the cluster rejects the request for this topic, for example because of a missing permission.
-pub(super) fn partition_count_in(metadata: &Metadata, name: &str) -> ClusterResult<Option<i32>> {
+pub(super) fn partition_count_in(metadata: &Metadata, name: &str) -> Result<Option<i32>> {
     let Some(topic) = metadata.topics().iter().find(|topic| topic.name() == name) else { return Ok(None) };
     match topic.error().map(RDKafkaErrorCode::from) {
         None => Ok(Some(i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX))),
@@ -166,7 +166,7 @@ fn list_offsets_with_refresh<C: ClientContext>(
 }
 
 impl ClusterAdmin {
-    pub(super) fn connect(properties: &[(String, String)]) -> ClusterResult<Self> {
+    pub(super) fn connect(properties: &[(String, String)]) -> Result<Self> {
         let mut client = consumer_config(properties);
         let consumer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
         client.set("isolation.level", "read_uncommitted"); // for `list_offsets`
@@ -175,7 +175,7 @@ impl ClusterAdmin {
 
     /// Classifies `error` as transient or permanent, and adds the latest connection error to its message. The message
     /// starts with "could not {operation}".
-    pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
+    pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> Error {
         // librdkafka delivers connection errors only while it is polled. Poll until its event queue is empty, to get
         // the most recent connection error.
         let lines = || self.consumer.context().log_line_count.load(Ordering::Relaxed);
@@ -200,7 +200,7 @@ impl ClusterAdmin {
     }
 
     /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
-    fn metadata(&self, topic: Option<&str>) -> ClusterResult<Metadata> {
+    fn metadata(&self, topic: Option<&str>) -> Result<Metadata> {
         let found = self
             .consumer
             .fetch_metadata(topic, REQUEST_TIMEOUT)
@@ -210,7 +210,7 @@ impl ClusterAdmin {
     }
 
     /// Unassigns all partitions from the consumer and discards the records that it has already fetched.
-    pub(super) fn unassign(&self) -> ClusterResult<()> {
+    pub(super) fn unassign(&self) -> Result<()> {
         let result = self.consumer.assign(&TopicPartitionList::new());
         result.map_err(|error| self.classify_error("unassign partitions", &error))?;
         while self.consumer.poll(Duration::ZERO).is_some() {}
@@ -218,7 +218,7 @@ impl ClusterAdmin {
     }
 
     /// Returns the partition count of a topic, or `None` if the topic does not exist.
-    pub(super) fn partition_count(&self, name: &str) -> ClusterResult<Option<i32>> {
+    pub(super) fn partition_count(&self, name: &str) -> Result<Option<i32>> {
         if check_topic_name(name).is_err() {
             return Ok(None); // the rdkafka crate panics on some invalid names
         }
@@ -226,30 +226,30 @@ impl ClusterAdmin {
     }
 
     /// Returns the name and partition count of every topic.
-    pub(super) fn topics(&self) -> ClusterResult<Vec<(String, i32)>> {
+    pub(super) fn topics(&self) -> Result<Vec<(String, i32)>> {
         let found = self.metadata(None)?;
         let count = |topic: &MetadataTopic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX);
         Ok(found.topics().iter().map(|topic| (topic.name().to_owned(), count(topic))).collect())
     }
 
     /// Returns the low and high watermarks of a partition.
-    pub(super) fn watermarks(&self, topic: &str, partition: i32) -> ClusterResult<(Offset, Offset)> {
+    pub(super) fn watermarks(&self, partition: &TopicPartition) -> Result<(Offset, Offset)> {
         let watermarks = retry_until(
             REQUEST_TIMEOUT,
-            |remaining| self.consumer.fetch_watermarks(topic, partition, remaining),
+            |remaining| self.consumer.fetch_watermarks(partition.topic(), partition.partition(), remaining),
             |watermarks| !watermarks.as_ref().is_err_and(is_leader_change),
         );
         watermarks.map_err(|error| self.classify_error("fetch the watermarks of a partition", &error))
     }
 
     /// Returns those settings of a cluster topic that also apply to local topics.
-    pub(super) fn topic_config(&self, name: &str) -> ClusterResult<TopicConfig> {
+    pub(super) fn topic_config(&self, name: &str) -> Result<TopicConfig> {
         Self::parse_topic_config(&self.describe_topic_config_with_retry(name)?)
     }
 
     /// Returns a topic's settings without retrying, or the defaults if the cluster does not disclose them. Returns
     /// `None` if the topic no longer exists.
-    pub(super) fn topic_config_or_default(&self, name: &str) -> ClusterResult<Option<TopicConfig>> {
+    pub(super) fn topic_config_or_default(&self, name: &str) -> Result<Option<TopicConfig>> {
         match self.describe_topic_config_once(name) {
             Ok(entries_by_key) if !entries_by_key.is_empty() => Self::parse_topic_config(&entries_by_key).map(Some),
             _ if matches!(self.partition_count(name), Ok(None)) => Ok(None),
@@ -258,12 +258,12 @@ impl ClusterAdmin {
     }
 
     /// Returns a topic's settings without retrying, or `None` if the cluster does not disclose them.
-    pub(super) fn disclosed_topic_config(&self, name: &str) -> ClusterResult<Option<TopicConfig>> {
+    pub(super) fn disclosed_topic_config(&self, name: &str) -> Result<Option<TopicConfig>> {
         let entries = self.describe_topic_config_once(name)?;
         (!entries.is_empty()).then(|| Self::parse_topic_config(&entries)).transpose()
     }
 
-    fn parse_topic_config(entries_by_key: &HashMap<String, String>) -> ClusterResult<TopicConfig> {
+    fn parse_topic_config(entries_by_key: &HashMap<String, String>) -> Result<TopicConfig> {
         const COPIED_TOPIC_CONFIG_KEYS: [&str; 6] = [
             "cleanup.policy",
             "max.message.bytes",
@@ -274,7 +274,7 @@ impl ClusterAdmin {
         ];
         let settings =
             COPIED_TOPIC_CONFIG_KEYS.iter().filter_map(|key| Some((*key, entries_by_key.get(*key)?.as_str())));
-        TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
+        TopicConfig::from_properties(settings)
     }
 
     /// Returns whether `offsets` has a committed record, or reaches into an open transaction. The caller must have exclusive use of
@@ -283,7 +283,7 @@ impl ClusterAdmin {
         &self,
         partition: &TopicPartition,
         offsets: std::ops::Range<Offset>,
-    ) -> ClusterResult<bool> {
+    ) -> Result<bool> {
         let bounds = self.consumer.fetch_watermarks(partition.topic(), partition.partition(), REQUEST_TIMEOUT);
         let (start, last_stable) = bounds.map_err(|error| self.classify_error("look up an offset", &error))?;
         Ok(last_stable < offsets.end
@@ -305,14 +305,14 @@ impl ClusterAdmin {
         &self,
         partition: &TopicPartition,
         offset: Offset,
-    ) -> ClusterResult<Option<(Offset, Timestamp)>> {
+    ) -> Result<Option<(Offset, Timestamp)>> {
         let to_failure = |error: KafkaError| self.classify_error("read a record", &error);
         self.assign_at(partition, offset).map_err(to_failure)?;
         let found = match self.poll(REQUEST_TIMEOUT) {
             Some(Ok(message)) => Ok(Some((message.offset(), message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)))),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => Err(to_failure(error)),
-            None => Err(ClusterFailure::transient("timed out while reading a record")),
+            None => Err(cluster_error("timed out while reading a record", true)),
         };
         self.unassign()?;
         found
@@ -325,12 +325,12 @@ impl ClusterAdmin {
         partition: &TopicPartition,
         offset: Offset,
         record: &Record<'_>,
-    ) -> ClusterResult<Option<bool>> {
+    ) -> Result<Option<bool>> {
         let to_failure = |error: KafkaError| self.classify_error("compare a record", &error);
         self.assign_at(partition, offset).map_err(to_failure)?;
         let is_same = match self.poll(REQUEST_TIMEOUT) {
             None => {
-                return Err(ClusterFailure::transient("timed out while reading a record for comparison"));
+                return Err(cluster_error("timed out while reading a record for comparison", true));
             }
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
@@ -345,7 +345,7 @@ impl ClusterAdmin {
     }
 
     /// Creates a topic on the cluster unless it exists, and returns its partition count there.
-    pub(super) fn ensure_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<i32> {
+    pub(super) fn ensure_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> Result<i32> {
         if let Some(existing) = self.partition_count(name)? {
             return Ok(existing);
         }
@@ -357,13 +357,12 @@ impl ClusterAdmin {
     }
 
     /// Creates a topic. Returns `false` if it already exists.
-    pub(super) fn create_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<bool> {
+    pub(super) fn create_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> Result<bool> {
         // Pass only settings that every Kafka cluster supports. The retention settings must be included: replicated
         // records keep their timestamps, so a shorter default retention on the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
-        let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
-        let settings = settings.iter().filter(|(key, value)| is_kept(key) && !value.is_empty());
+        let settings = settings.iter().filter(|(key, value)| kept.contains(key) && !value.is_empty());
         let settings: Vec<_> = settings.map(|(key, value)| (*key, value.as_str())).collect();
         self.create_topic_with(name, partition_count, &settings)
     }
@@ -374,7 +373,7 @@ impl ClusterAdmin {
         name: &str,
         partition_count: i32,
         settings: &[(&str, &str)],
-    ) -> ClusterResult<bool> {
+    ) -> Result<bool> {
         let operation = format!("create topic {name} on the cluster");
         let is_new = match create_topic(self.admin.inner(), name, partition_count, settings, REQUEST_TIMEOUT) {
             Ok(()) => true,
@@ -396,7 +395,7 @@ impl ClusterAdmin {
     }
 
     /// Raises the partition count of a topic to `count`.
-    pub(super) fn add_partitions(&self, name: &str, count: i32) -> ClusterResult<()> {
+    pub(super) fn add_partitions(&self, name: &str, count: i32) -> Result<()> {
         let (operation, request) =
             (format!("add partitions to topic {name}"), NewPartitions::new(name, count.unsigned_abs() as usize));
         let added = crate::wait::block_on(self.admin.create_partitions([&request], &change_options()));
@@ -406,7 +405,7 @@ impl ClusterAdmin {
         }
     }
 
-    pub(super) fn delete_topic(&self, name: &str) -> ClusterResult<()> {
+    pub(super) fn delete_topic(&self, name: &str) -> Result<()> {
         let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &change_options()));
         match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {
             None | Some(Ok(_)) => Ok(()),
@@ -415,7 +414,7 @@ impl ClusterAdmin {
     }
 
     /// Returns all settings of a topic, retrying briefly while the response is empty.
-    pub(super) fn describe_topic_config_with_retry(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+    pub(super) fn describe_topic_config_with_retry(&self, name: &str) -> Result<HashMap<String, String>> {
         let found = retry_until(
             STALE_METADATA_TIMEOUT,
             |_| self.describe_topic_config_once(name),
@@ -426,7 +425,7 @@ impl ClusterAdmin {
                 "could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
                  is missing"
             );
-            return Err(ClusterFailure::transient(text));
+            return Err(cluster_error(text, true));
         }
         Ok(found)
     }
@@ -474,12 +473,12 @@ impl ClusterAdmin {
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
     /// that error.
-    fn describe_topic_config_once(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+    fn describe_topic_config_once(&self, name: &str) -> Result<HashMap<String, String>> {
         let (topic, options) =
             (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT)));
         let described = crate::wait::block_on(self.admin.describe_configs([&topic], &options));
         let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
-        let entries = described.into_iter().filter_map(|found| found.ok()).flat_map(|found| found.entries);
+        let entries = described.into_iter().flatten().flat_map(|found| found.entries);
         Ok(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect())
     }
 }

@@ -7,8 +7,8 @@
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 use super::admin::{ClusterAdmin, REQUEST_TIMEOUT};
-use super::failure::{ClusterFailure, ClusterResult};
-use crate::error::{Error, ErrorKind};
+use super::failure::cluster_error;
+use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Offset, TopicPartition};
 
 /// Returns whether `error` reports a batch that the client or the broker cannot read.
@@ -32,11 +32,11 @@ pub(super) fn corruption_reason(error: &KafkaError) -> Option<&'static str> {
 impl ClusterAdmin {
     /// Reads a partition at `offset`, and returns an error for the next batch if that batch is unreadable. The caller
     /// must have exclusive use of the consumer, with nothing assigned.
-    pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Option<Error>> {
+    pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>> {
         let failed = |error: KafkaError| self.classify_error("check a batch", &error);
         self.assign_at(partition, offset).map_err(failed)?;
         let found = match self.poll(REQUEST_TIMEOUT) {
-            None => Err(ClusterFailure::transient("timed out while checking a batch for corruption")),
+            None => Err(cluster_error("timed out while checking a batch for corruption", true)),
             Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => match corruption_reason(&error).map(str::to_owned) {
                 Some(reason) => {

@@ -2,33 +2,10 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::failure::{ClusterFailure, cluster_error, is_retriable};
+use super::failure::{cluster_error, is_retriable};
 use crate::error::{Error, ErrorKind};
 use crate::producer::TxnOperation;
 use crate::types::TopicPartition;
-
-impl ClusterFailure {
-    /// Returns a failure that a later attempt may not have.
-    pub(super) fn transient(reason: impl Into<String>) -> Self {
-        ClusterFailure::Transient(cluster_error(reason.into(), true))
-    }
-
-    pub(super) fn permanent(reason: impl Into<String>) -> Self {
-        ClusterFailure::Permanent(cluster_error(reason.into(), false))
-    }
-
-    pub(super) fn of(error: Error) -> Self {
-        if error.is_retriable() { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) }
-    }
-
-    /// Returns the underlying error, whether the failure is transient or permanent.
-    pub(super) fn into_error(self) -> Error {
-        match self {
-            ClusterFailure::Transient(error) | ClusterFailure::Permanent(error) => error,
-            ClusterFailure::Rejected(_) => cluster_error("a record was rejected", false),
-        }
-    }
-}
 
 /// Converts librdkafka's error for a consumer group request. `operation` is a verb phrase for the message "could not
 /// {operation}".

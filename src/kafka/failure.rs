@@ -17,6 +17,24 @@ pub(super) enum ClusterFailure {
     Rejected(Vec<RejectedRecord>),
 }
 
+impl ClusterFailure {
+    /// Returns a failure that a later attempt may not have.
+    pub(super) fn transient(reason: impl Into<String>) -> Self {
+        ClusterFailure::Transient(cluster_error(reason.into(), true))
+    }
+
+    pub(super) fn permanent(reason: impl Into<String>) -> Self {
+        ClusterFailure::Permanent(cluster_error(reason.into(), false))
+    }
+}
+
+/// Only a retriable error is transient.
+impl From<Error> for ClusterFailure {
+    fn from(error: Error) -> Self {
+        if error.is_retriable() { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) }
+    }
+}
+
 /// A record that the cluster or librdkafka rejected.
 pub(super) struct RejectedRecord {
     /// The record's index in the transaction.
@@ -184,9 +202,9 @@ fn is_limited_to_session(error: &KafkaError) -> bool {
 
 /// Classifies a failed call of a mirror or of the admin client as transient or permanent. `detail` is the latest
 /// connection error, if any. `operation` is a verb phrase for the message "could not {operation}".
-pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> ClusterFailure {
+pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> Error {
     if is_unreadable_batch_error(error) {
-        return ClusterFailure::permanent(format!("could not {operation}: a batch is corrupt or unreadable: {error}"));
+        return cluster_error(format!("could not {operation}: a batch is corrupt or unreadable: {error}"), false);
     }
     let is_fatal = matches!(error, KafkaError::Transaction(error) if error.is_fatal());
     let is_rejected = detail.as_deref().is_some_and(is_connection_rejected);
@@ -205,8 +223,7 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
         (_, Some(detail)) => format!("could not {operation}: {detail}"),
         (_, None) => format!("could not {operation}: {error}"),
     };
-    let error = cluster_error(text, !is_permanent);
-    if is_permanent { ClusterFailure::Permanent(error) } else { ClusterFailure::Transient(error) }
+    cluster_error(text, !is_permanent)
 }
 
 /// Returns whether a connection error without any advice means that the broker closed the connection. Its text depends on
@@ -217,7 +234,7 @@ fn is_closed_by_peer(detail: &str) -> bool {
 }
 
 /// Converts the error from creating a librdkafka client, which means that the configuration is invalid.
-pub(super) fn config_failure(error: KafkaError) -> ClusterFailure {
+pub(super) fn config_failure(error: KafkaError) -> Error {
     const NEEDS_SSL: &str = "the cargo feature `kafka-ssl` (or `ssl` for the thalweg command)";
     let text = match &error {
         KafkaError::ClientConfig(_, detail, key, _) if detail.contains("OpenSSL not available") => {
@@ -232,7 +249,7 @@ pub(super) fn config_failure(error: KafkaError) -> ClusterFailure {
         }
         error => error.to_string(),
     };
-    ClusterFailure::Permanent(Error::illegal_argument(format!("invalid cluster client settings: {text}")))
+    Error::illegal_argument(format!("invalid cluster client settings: {text}"))
 }
 
 /// Explains why librdkafka rejected a setting. The value may be a password, so only the parts of librdkafka's message
@@ -258,7 +275,7 @@ mod tests {
     #[test]
     fn connection_that_the_broker_closes_suggests_the_security_protocol() {
         let error = KafkaError::MessageConsumption(RDKafkaErrorCode::BrokerTransportFailure);
-        let has_hint = |operation, detail: &str| match classify(operation, &error, Some(detail.to_owned())) {
+        let has_hint = |operation, detail: &str| match classify(operation, &error, Some(detail.to_owned())).into() {
             ClusterFailure::Transient(error) => error.to_string().contains("check security.protocol"),
             _ => panic!("{detail} should be transient"),
         };
@@ -269,8 +286,9 @@ mod tests {
     #[test]
     fn authentication_error_is_permanent_only_if_cluster_rejected_login() {
         let error = KafkaError::MessageConsumption(RDKafkaErrorCode::Authentication);
-        let is_permanent =
-            |detail: &str| matches!(classify("connect", &error, Some(detail.to_owned())), ClusterFailure::Permanent(_));
+        let is_permanent = |detail: &str| {
+            matches!(classify("connect", &error, Some(detail.to_owned())).into(), ClusterFailure::Permanent(_))
+        };
         assert!(is_permanent("h:1: SASL authentication error: Authentication failed: Invalid username or password"));
         assert!(is_permanent("h:1: SASL PLAIN mechanism handshake failed: Broker: Unsupported SASL mechanism"));
         assert!(!is_permanent("h:1: Disconnected: verify security.protocol, broker might require SASL authentication"));

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
-use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::sync::Arc;
 use crate::wait::{Deadlines, Timer, contain_panic};
 
 /// Timeout of each poll on a polling thread, and the longest backoff between retries.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type QueuedTask = Box<dyn FnOnce() + Send>;
 
@@ -53,20 +53,6 @@ impl Drop for TimerThread {
     fn drop(&mut self) {
         self.timer.stop();
     }
-}
-
-/// Spawns a thread that calls `poll` repeatedly until `stop` is set. The argument of `poll` is its timeout.
-pub(super) fn spawn_poll_loop(
-    name: &str,
-    stop: &Arc<AtomicBool>,
-    poll: impl Fn(Duration) + Send + 'static,
-) -> Result<()> {
-    let stop = Arc::clone(stop);
-    spawn(name, move || {
-        while !stop.load(Ordering::Acquire) {
-            poll(POLL_INTERVAL);
-        }
-    })
 }
 
 /// Repeats `request` with exponential backoff until its result satisfies `is_final` or `time` has elapsed, and returns

@@ -14,7 +14,7 @@ use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::ClusterAdmin;
-use crate::kafka::failure::{ClusterFailure, cluster_error, is_transient};
+use crate::kafka::failure::{cluster_error, is_transient};
 use crate::kafka::native::NativeError;
 use crate::kafka::threads::{TimerThread, WorkerThread};
 use crate::producer::Producer;
@@ -223,8 +223,8 @@ impl Cluster {
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
         crate::kafka::admin::check_addresses(&properties)?;
-        let admin = ClusterAdmin::connect(&properties).map_err(ClusterFailure::into_error)?;
-        admin.topics().map_err(ClusterFailure::into_error)?;
+        let admin = ClusterAdmin::connect(&properties)?;
+        admin.topics()?;
         Ok(Cluster(Arc::new(ClusterConnection {
             properties,
             admin: Arc::new(admin),
@@ -285,7 +285,7 @@ impl Cluster {
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.0.check_open()?;
         check_topic_name(name)?;
-        if self.0.admin.create_topic(name, partitions, &config).map_err(ClusterFailure::into_error)? {
+        if self.0.admin.create_topic(name, partitions, &config)? {
             return Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config));
         }
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))
@@ -315,9 +315,9 @@ impl Cluster {
     /// request fails.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.0.check_open()?;
-        let partitions = self.0.admin.partition_count(name).map_err(ClusterFailure::into_error)?;
+        let partitions = self.0.admin.partition_count(name)?;
         let partitions = partitions.ok_or_else(|| Error::unknown_topic(name))?;
-        let config = self.0.admin.topic_config(name).map_err(ClusterFailure::into_error)?;
+        let config = self.0.admin.topic_config(name)?;
         Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
     }
 
@@ -332,8 +332,8 @@ impl Cluster {
         // The lookup comes first, so that the call can be repeated if it fails.
         let retry = QueueTopics::of(name).retry;
         let is_queue = retry_topic_exists(&retry, self.0.admin.topic_id_and_partitions(&retry).map(drop))?;
-        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)?;
-        if is_queue { self.0.admin.delete_topic(&retry).map_err(ClusterFailure::into_error) } else { Ok(()) }
+        self.0.admin.delete_topic(name)?;
+        if is_queue { self.0.admin.delete_topic(&retry) } else { Ok(()) }
     }
 
     /// Closes the connection. Its producers then accept no more records, and its consumers and queues return

@@ -26,7 +26,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{REQUEST_TIMEOUT, is_group_denied};
 use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::error_mapping::{general_error, group_error, is_leader_change};
-use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure, is_connection_rejected, is_transient};
+use crate::kafka::failure::{cluster_error, config_failure, is_connection_rejected, is_transient};
 use crate::kafka::threads::{WorkerThread, retry_until};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
@@ -157,7 +157,7 @@ impl KafkaReader {
             client.set("group.id", "thalweg"); // a placeholder: this consumer never joins or commits
         }
         let created = BaseConsumer::from_config_and_context(&client, KafkaReaderContext::default());
-        let mut client = created.map_err(|error| config_failure(error).into_error())?;
+        let mut client = created.map_err(config_failure)?;
         let waiter = Arc::clone(waiter);
         client.set_nonempty_callback(move || waiter.wake_catching_panic());
         let group = config.get_group_id().unwrap_or_default().into();
@@ -302,12 +302,13 @@ impl ConsumerTransport for KafkaReader {
     }
 
     fn unsubscribe(&self) -> Result<()> {
-        let (events, count) =
-            (self.client.context(), |list: KafkaResult<TopicPartitionList>| list.map_or(0, |list| list.count()));
+        let events = self.client.context();
         events.decline_rebalance(&self.client);
         if events.is_subscribed.swap(false, Ordering::AcqRel) {
             self.client.unsubscribe();
-            self.poll_until(|| count(self.client.subscription()) == 0 && self.assigned().count() == 0);
+            self.poll_until(|| {
+                self.client.subscription().unwrap_or_default().count() == 0 && self.assigned().count() == 0
+            });
         }
         events.rebalance_events.lock().clear();
         let left = self.assigned();
@@ -501,26 +502,26 @@ impl ConsumerTransport for KafkaReader {
 
     fn record_timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
         let _reading = self.connection.admin_consumer_lock.lock();
-        let first = self.connection.admin.first_record_from(partition, offset).map_err(ClusterFailure::into_error)?;
+        let first = self.connection.admin.first_record_from(partition, offset)?;
         Ok(first.map_or(NO_TIMESTAMP, |(_, timestamp)| timestamp))
     }
 
     fn may_have_records(&self, partition: &TopicPartition, offsets: std::ops::Range<Offset>) -> Result<bool> {
         let _reading = self.connection.admin_consumer_lock.lock();
-        self.connection.admin.may_have_records(partition, offsets).map_err(ClusterFailure::into_error)
+        self.connection.admin.may_have_records(partition, offsets)
     }
 
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>> {
         let _reading = self.connection.admin_consumer_lock.lock();
-        self.connection.admin.check_readable(partition, offset).map_err(ClusterFailure::into_error)
+        self.connection.admin.check_readable(partition, offset)
     }
 
     fn partition_count(&self, topic: &str) -> Result<Option<i32>> {
-        self.connection.admin.partition_count(topic).map_err(ClusterFailure::into_error)
+        self.connection.admin.partition_count(topic)
     }
 
     fn topic_names(&self) -> Result<Vec<Arc<str>>> {
-        let topics = self.connection.admin.topics().map_err(ClusterFailure::into_error)?;
+        let topics = self.connection.admin.topics()?;
         Ok(topics.into_iter().map(|(name, _)| name.into()).collect())
     }
 
@@ -530,8 +531,7 @@ impl ConsumerTransport for KafkaReader {
             let config = admin.topic_config_or_default(&name).transpose()?;
             Some(config.map(|config| TopicDescription::new(name.into(), Uuid::nil(), partitions, config)))
         };
-        let topics = admin.topics().and_then(|topics| topics.into_iter().filter_map(describe).collect());
-        topics.map_err(ClusterFailure::into_error)
+        admin.topics()?.into_iter().filter_map(describe).collect()
     }
 
     fn run_in_background(&self, task: Box<dyn FnOnce() + Send>) {

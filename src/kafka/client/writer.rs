@@ -17,9 +17,9 @@ use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{REQUEST_TIMEOUT, partition_count_in};
 use crate::kafka::error_mapping::{fatal_producer_error, general_error, is_fenced, record_error, transaction_error};
-use crate::kafka::failure::{ClusterFailure, config_failure};
+use crate::kafka::failure::config_failure;
 use crate::kafka::flush::flush;
-use crate::kafka::threads::spawn_poll_loop;
+use crate::kafka::threads::{POLL_INTERVAL, spawn};
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
 use crate::queue::{RetryTopic, delayed_record, is_retry_header};
 use crate::schedule::ScheduledId;
@@ -73,7 +73,6 @@ pub(super) struct KafkaWriter {
     role: ProducerRole,
     client: Arc<BaseProducer<DeliveryContext>>,
     connection: Arc<ClusterConnection>,
-    is_dropped: Arc<AtomicBool>,
     /// Counters of records that have no delivery report yet. Each counter covers the records sent between two flushes,
     /// and new records are added to the last counter.
     in_flight_counters_by_flush: Mutex<Vec<InFlightCounter>>,
@@ -99,6 +98,8 @@ struct DeliveryContext {
     unknown_partition_count: AtomicU64,
     /// The thread that receives the delivery reports. Tasks that it wakes may run on it, and cannot wait for more reports.
     polling_thread: OnceLock<ThreadId>,
+    /// Set when the writer is dropped, which stops the polling thread.
+    is_dropped: AtomicBool,
     /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,
     /// Empty if the producer is not transactional.
@@ -133,17 +134,16 @@ impl ProducerContext for DeliveryContext {
 
     fn delivery(&self, result: &DeliveryResult<'_>, sent: Box<InFlightRecord>) {
         let InFlightRecord { in_flight_counter: generation, delivery, key_size, value_size } = *sent;
-        let metadata = |message: &rdkafka::message::BorrowedMessage<'_>| RecordMetadata {
-            partition: TopicPartition::new(message.topic(), message.partition()),
-            offset: message.offset().max(-1), // unknown with acks=0
-            timestamp: message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP),
-            key_size,
-            value_size,
-            durability: Durability::Os,
-            durable_offset: 0,
-        };
         delivery.complete(match result {
-            Ok(message) => Ok(metadata(message)),
+            Ok(message) => Ok(RecordMetadata {
+                partition: TopicPartition::new(message.topic(), message.partition()),
+                offset: message.offset().max(-1), // unknown with acks=0
+                timestamp: message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP),
+                key_size,
+                value_size,
+                durability: Durability::Os,
+                durable_offset: 0,
+            }),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::PurgeQueue), _))
                 if self.is_in_transaction.load(Ordering::Acquire) =>
             {
@@ -234,14 +234,16 @@ impl KafkaWriter {
             }),
             false => create(&client),
         };
-        let client = Arc::new(created.map_err(|error| config_failure(error).into_error())?);
-        let (is_dropped, own) = (Arc::default(), Arc::clone(&client));
-        spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| {
+        let client = Arc::new(created.map_err(config_failure)?);
+        let own = Arc::clone(&client);
+        spawn("thalweg-kafka-sent", move || {
             own.context().polling_thread.get_or_init(|| thread::current().id());
-            own.poll(time);
+            while !own.context().is_dropped.load(Ordering::Acquire) {
+                own.poll(POLL_INTERVAL);
+            }
         })?;
         let generations = Mutex::new(vec![InFlightCounter::default()]);
-        Ok(KafkaWriter { role, client, connection, is_dropped, in_flight_counters_by_flush: generations })
+        Ok(KafkaWriter { role, client, connection, in_flight_counters_by_flush: generations })
     }
 }
 
@@ -252,7 +254,7 @@ impl ProducerTransport for KafkaWriter {
         let client = Arc::downgrade(&self.client);
         let count = move || {
             // The admin client asks first, because the producer's request would create a missing topic.
-            if admin.partition_count(&topic).map_err(ClusterFailure::into_error)?.is_none() {
+            if admin.partition_count(&topic)?.is_none() {
                 return Ok(None);
             }
             // librdkafka rejects a partition that is not in the producer's own metadata, which it refreshes only every
@@ -260,10 +262,9 @@ impl ProducerTransport for KafkaWriter {
             let client = client.upgrade().ok_or_else(|| Error::new(ErrorKind::Closed))?;
             let metadata = client.client().fetch_metadata(Some(&topic), REQUEST_TIMEOUT);
             let metadata = metadata.map_err(|error| general_error("fetch the metadata of a topic", &error))?;
-            partition_count_in(&metadata, &topic).map_err(ClusterFailure::into_error)
+            partition_count_in(&metadata, &topic)
         };
-        let request = move || result.complete(count());
-        self.connection.metadata_worker.submit(request);
+        self.connection.metadata_worker.submit(move || result.complete(count()));
         outcome
     }
 
@@ -279,9 +280,8 @@ impl ProducerTransport for KafkaWriter {
             generation.fetch_add(1, Ordering::AcqRel); // under the lock, so a concurrent flush sees this record
             generation
         };
-        let counter = Arc::clone(&generation);
         let sent = Box::new(InFlightRecord {
-            in_flight_counter: generation,
+            in_flight_counter: Arc::clone(&generation),
             delivery: Arc::clone(delivery),
             key_size,
             value_size,
@@ -297,7 +297,7 @@ impl ProducerTransport for KafkaWriter {
         }
         let enqueued = self.client.send(out);
         if enqueued.is_err() {
-            counter.fetch_sub(1, Ordering::AcqRel);
+            generation.fetch_sub(1, Ordering::AcqRel);
             // After a fatal error, every call fails with the same generic code. Only the client has the cause.
             if let Some((code, text)) = self.client.client().fatal_error() {
                 return Err(fatal_producer_error(&self.client.context().transactional_id, code, &text));
@@ -397,6 +397,6 @@ impl ProducerTransport for KafkaWriter {
 
 impl Drop for KafkaWriter {
     fn drop(&mut self) {
-        self.is_dropped.store(true, Ordering::Release);
+        self.client.context().is_dropped.store(true, Ordering::Release);
     }
 }

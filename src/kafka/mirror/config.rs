@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::broker::Engine;
 use crate::client_types::TopicPattern;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::{QueueView, Tracker};
 use crate::kafka::admin::{REQUIRED_SETTINGS, check_addresses};
 use crate::sync::Arc;
@@ -215,7 +215,7 @@ impl MirrorConfig {
 
     pub(super) fn check(&self) -> Result<()> {
         check_addresses(&self.properties)?;
-        let invalid = |reason: &str| Err(Error::new(ErrorKind::IllegalArgument { reason: reason.to_owned() }));
+        let invalid = |reason: &str| Err(Error::illegal_argument(reason));
         if self.properties.iter().any(|(key, _)| key == "transactional.id") {
             return invalid("transactional.id is set by the mirror: set the mirror's id instead");
         }

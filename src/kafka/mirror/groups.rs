@@ -48,24 +48,23 @@ pub(super) fn translate_group_offsets_to_cluster(
         let (cluster, name, mut offsets) = (session.cluster(), &group.listing.group, TopicPartitionList::new());
         let to_failure = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => active_members_error(name),
-            _ => cluster.classify_error(&format!("commit offsets for group {name}"), &error),
+            _ => cluster.classify_error(&format!("commit offsets for group {name}"), &error).into(),
         };
         let mut finished = Vec::new();
         for offset in &group.offsets {
             let (Some(part), Some(committed)) = (source.partitions.get(&offset.partition), &offset.committed) else {
                 continue;
             };
-            let number = offset.partition.partition();
             let at = if is_compacted(engine, &offset.partition) {
                 KafkaOffset::Beginning
             } else {
                 let unread = local_digests(&part.partition, committed.offset(), part.replicated_end_offset)
                     .map_err(ClusterFailure::Permanent)?;
                 finished.extend(unread.is_empty().then_some(part));
-                let at = find_offset_of_matching_tail(cluster, &part.target_topic, number, &unread)?;
+                let at = find_offset_of_matching_tail(cluster, &part.target, &unread)?;
                 KafkaOffset::Offset(at.ok_or_else(|| records_differ_error(name, &offset.partition))?)
             };
-            offsets.add_partition_offset(&part.target_topic, number, at).map_err(to_failure)?;
+            offsets.add_partition_offset(part.target.topic(), part.target.partition(), at).map_err(to_failure)?;
         }
         if offsets.count() == 0 {
             continue;
@@ -90,7 +89,7 @@ pub(super) fn translate_group_offsets_to_cluster(
         let mut is_ahead =
             offsets.elements().iter().any(|at| at.offset().to_raw() < remote(at.topic(), at.partition()));
         for part in finished {
-            if let Some(at) = remote(&part.target_topic, part.partition.name().partition()) {
+            if let Some(at) = remote(part.target.topic(), part.target.partition()) {
                 is_ahead = is_ahead || cluster_has_records_from_other_sources(cluster, part, at)?;
             }
         }
@@ -118,9 +117,8 @@ fn cluster_has_records_from_other_sources(
     part: &SourcePartition,
     from: Offset,
 ) -> ClusterResult<bool> {
-    let remote = TopicPartition::new(part.target_topic.as_str(), part.partition.name().partition());
-    let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
-    let unread = cluster_digests(cluster, &remote, from.max(start).min(end))?;
+    let (start, end) = cluster.watermarks(&part.target)?;
+    let unread = cluster_digests(cluster, &part.target, from.max(start).min(end))?;
     let unread: Vec<_> = unread.into_iter().map(|(_, digest)| digest).collect();
     Ok(!unread.is_empty()
         && !local_digests(&part.partition, 0, part.replicated_end_offset)
@@ -184,7 +182,7 @@ pub(super) fn translate_group_offsets_from_cluster(
             let position = if is_compacted(engine, local.name()) {
                 local.log_start().map_err(ClusterFailure::Permanent)?
             } else {
-                let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
+                let (start, end) = cluster.watermarks(remote)?;
                 let unread = cluster_digests(cluster, remote, at.max(start).min(end))?;
                 let unread: Vec<_> =
                     unread.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
@@ -246,11 +244,10 @@ fn local_digests(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<
 /// offset of the first of those records. Otherwise returns `None`.
 fn find_offset_of_matching_tail(
     cluster: &ClusterAdmin,
-    topic: &str,
-    partition: i32,
+    partition: &TopicPartition,
     tail_digests: &[u32],
 ) -> ClusterResult<Option<Offset>> {
-    let (start, end) = cluster.watermarks(topic, partition)?;
+    let (start, end) = cluster.watermarks(partition)?;
     if tail_digests.is_empty() {
         return Ok(Some(end));
     }
@@ -258,7 +255,7 @@ fn find_offset_of_matching_tail(
         MIN_BACKWARD_SEARCH_OFFSETS.max(i64::try_from(tail_digests.len()).unwrap_or(i64::MAX).saturating_mul(2));
     loop {
         let from = end.saturating_sub(back).max(start);
-        let found = cluster_digests(cluster, &TopicPartition::new(topic, partition), from)?;
+        let found = cluster_digests(cluster, partition, from)?;
         match found.len().checked_sub(tail_digests.len()).and_then(|at| found.get(at..)) {
             Some(last) => {
                 let is_same = last.iter().map(|(_, digest)| digest).eq(tail_digests);

@@ -31,7 +31,7 @@ use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, Topic};
+use crate::topic::{FetchOptions, Partition, Topic, none_if_unknown};
 use crate::types::{ConsumedRecord, Durability, Offset, Timestamp, TopicPartition};
 
 /// The record header that holds the next offset to read on the cluster.
@@ -94,7 +94,7 @@ impl<'a> InboundSession<'a> {
 
     /// Starts copying new topics and partitions that match the pattern. Returns whether there were any.
     pub(super) fn refresh_topics(&mut self) -> ClusterResult<bool> {
-        let pattern = self.config.pattern().map_err(ClusterFailure::Permanent)?;
+        let pattern = self.config.pattern()?;
         let found: HashMap<_, _> = self.cluster.topics()?.into_iter().collect();
         // If a copied partition has disappeared from the cluster, fail so that the session restarts. If the topic is
         // recreated, the new session compares its records with the local copy.
@@ -157,22 +157,21 @@ impl<'a> InboundSession<'a> {
         }
         // A queue of release `58814e4d` has no retry topic. Its migration fails until it is upgraded.
         Ok(topics.contains_key(&*QueueTopics::of(name).retry)
-            || topics.contains_key(&format!("dlq.{name}"))
-                && self.cluster.share_lock_duration(name).map_err(ClusterFailure::of)?.is_some())
+            || topics.contains_key(&format!("dlq.{name}")) && self.cluster.share_lock_duration(name)?.is_some())
     }
 
     /// Returns the local copy of a topic, creating the topic or missing partitions if necessary.
     fn local_topic(&self, name: &str, target: &str, partition_count: i32) -> ClusterResult<Arc<Topic>> {
         let topics = &self.engine.topics;
-        let mut topic = match topics.get(target) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
+        let mut topic = match none_if_unknown(topics.get(target)).map_err(ClusterFailure::Permanent)? {
+            Some(topic) => topic,
+            None => {
                 let created = topics
                     .create(target, partition_count, self.config_for_local_copy(name)?)
                     .map_err(ClusterFailure::Permanent)?;
                 self.engine.coordinator.commit_start_offsets_for_new_partitions(&created);
                 created
             }
-            topic => topic.map_err(ClusterFailure::Permanent)?,
         };
         if topic.partition_count() < partition_count {
             topic = topics.create_partitions(target, partition_count).map_err(ClusterFailure::Permanent)?;
@@ -182,7 +181,7 @@ impl<'a> InboundSession<'a> {
 
     /// Returns the configuration for a new copy. It accepts any batch size and future timestamps, because the cluster
     /// has already validated the records.
-    fn config_for_local_copy(&self, name: &str) -> ClusterResult<TopicConfig> {
+    fn config_for_local_copy(&self, name: &str) -> Result<TopicConfig> {
         let known = self.cluster.describe_topic_config_with_retry(name)?;
         let mut settings =
             vec![("message.timestamp.after.max.ms", i64::MAX.to_string()), ("max.message.bytes", i32::MAX.to_string())];
@@ -192,18 +191,18 @@ impl<'a> InboundSession<'a> {
             settings.extend(known.get(key).map(|value| (key, normalize(value))));
         }
         let settings = settings.iter().map(|(key, value)| (*key, value.as_str()));
-        TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
+        TopicConfig::from_properties(settings)
     }
 
     /// Returns the cluster offset at which to resume copying, after checking that the cluster still has the records
     /// that were copied.
     fn resume_offset(&mut self, remote: &TopicPartition, partition: &Arc<Partition>) -> ClusterResult<Offset> {
         let (Some(known), last) = self.stored_resume_offset(partition).map_err(ClusterFailure::Permanent)? else {
-            return Ok(self.cluster.watermarks(remote.topic(), remote.partition())?.0);
+            return Ok(self.cluster.watermarks(remote)?.0);
         };
         let (start, end) = retry_until(
             STALE_METADATA_TIMEOUT, // a new leader may briefly report an older end offset
-            |_| self.cluster.watermarks(remote.topic(), remote.partition()),
+            |_| self.cluster.watermarks(remote),
             |ends| !ends.as_ref().is_ok_and(|(_, end)| *end < known),
         )?;
         if end < known || (start < known && !self.record_matches(remote, known - 1, last.as_ref())?) {
@@ -250,7 +249,7 @@ impl<'a> InboundSession<'a> {
     }
 
     /// Assigns these partitions to the consumer, each at its resume offset.
-    fn assign<'t>(&self, partitions: impl Iterator<Item = &'t TopicPartition>) -> ClusterResult<()> {
+    fn assign<'t>(&self, partitions: impl Iterator<Item = &'t TopicPartition>) -> Result<()> {
         let failed = |error: KafkaError| self.cluster.classify_error("assign partitions", &error);
         let mut all = TopicPartitionList::new();
         for name in partitions {
@@ -386,7 +385,7 @@ impl<'a> InboundSession<'a> {
     pub(super) fn assign_all(&mut self) -> ClusterResult<()> {
         self.append_all_buffered()?;
         self.cluster.unassign()?;
-        self.assign(self.unblocked_partitions())
+        Ok(self.assign(self.unblocked_partitions())?)
     }
 
     /// Copies records for up to `LINGER`, or until none arrives within `wait`. Returns the number of appended records.
@@ -476,7 +475,7 @@ pub(super) fn is_copy_of(
     while let Ok(records) = local.fetch(from, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)) {
         let marked = records.iter().filter_map(|record| Some((resume_offset_of(&record)?, record)));
         let Some((next, record)) = marked.last() else { break };
-        let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
+        let (start, end) = cluster.watermarks(remote)?;
         if end < next {
             break;
         }
@@ -539,8 +538,7 @@ impl PartitionCopy {
                 (self.next_cluster_offset, self.needs_checkpoint) = (next, true);
                 Ok(messages.len() as u64)
             }
-            Err(error) if error.is_retriable() => Err(ClusterFailure::Transient(error)),
-            Err(error) if !is_caused_by_record(&error) => Err(ClusterFailure::Permanent(error)),
+            Err(error) if error.is_retriable() || !is_caused_by_record(&error) => Err(error.into()),
             Err(error) if messages.len() == 1 => {
                 self.blocking_error = Some(error.in_partition(self.partition.name()));
                 Ok(0)

@@ -187,7 +187,7 @@ impl JobMover<'_> {
         let (topic_id, name) = (QueueView::topic_id(queue), &target.queue.topics.jobs);
         let is_mirrored = QueueView::partitions(queue)?
             .iter()
-            .any(|(first, _)| self.stored.contains_key(&checkpoint_key(topic_id.into_bytes(), first.partition)));
+            .any(|(first, _)| self.stored.contains_key(&checkpoint_key(topic_id, first.partition)));
         let checked = format!("checked-{name}-{}", topic_id.simple());
         if !(is_from_cluster || is_mirrored) || self.stored.contains_key(&checked) {
             return Ok(());
@@ -195,7 +195,7 @@ impl JobMover<'_> {
         let (retry, mut has_records) = (&target.queue.topics.retry, false);
         for topic in [name, retry] {
             for number in 0..target.queue.transport.describe(topic)?.partitions {
-                has_records |= 0 < self.session.cluster().watermarks(topic, number).map_err(to_error)?.1;
+                has_records |= 0 < self.session.cluster().watermarks(&TopicPartition::new(&**topic, number))?.1;
             }
         }
         if has_records {
@@ -375,14 +375,14 @@ fn job_of_letter(engine: &Engine, target: &Target, dead: &DeadLetter) -> Result<
 }
 
 fn partition_key(target: &Target, partition: &Partition) -> String {
-    let source = checkpoint_key(partition.topic_id().into_bytes(), partition.name().partition());
-    format!("jobs-{}-{source}", target.queue.topics.jobs)
+    let source = checkpoint_key(partition.topic_id(), partition.name().partition());
+    format!("jobs-{}-{source}", target.name())
 }
 
 /// Returns the key of a scheduled job's checkpoint. It covers the content, because a restored directory can reuse the id.
 fn scheduled_key(target: &Target, PortableJob { id, record, .. }: &PortableJob) -> String {
     let content = RecordFingerprint::new(0, 0, record.key.as_deref(), record.value.as_deref());
-    format!("job-{}-{id}-{:08x}", target.queue.topics.jobs, content.crc)
+    format!("job-{}-{id}-{:08x}", target.name(), content.crc)
 }
 
 /// Returns the key of the checkpoint of a dead job that was moved before its letter was stored.
@@ -410,7 +410,10 @@ fn record_of(
 }
 
 fn to_error(failure: ClusterFailure) -> Error {
-    let ClusterFailure::Rejected(records) = failure else { return failure.into_error() };
+    let records = match failure {
+        ClusterFailure::Transient(error) | ClusterFailure::Permanent(error) => return error,
+        ClusterFailure::Rejected(records) => records,
+    };
     let reason = records.first().map_or("its transaction was aborted", |record| &record.reason);
     cluster_error(format!("could not store the progress of the migration: {reason}"), records.is_empty())
 }

@@ -38,12 +38,11 @@ pub(super) struct RejectionTracker {
 
 impl Default for RejectionTracker {
     fn default() -> Self {
-        let (limits, attempts, dead_lettered) = (HashMap::new(), HashMap::new(), HashSet::new());
         RejectionTracker {
             max_batch_bytes: DEFAULT_BATCH_BYTES,
-            records_per_transaction_limits: limits,
-            attempt_counts_and_reasons: attempts,
-            dead_lettered,
+            records_per_transaction_limits: HashMap::new(),
+            attempt_counts_and_reasons: HashMap::new(),
+            dead_lettered: HashSet::new(),
         }
     }
 }

@@ -20,8 +20,7 @@ use crate::kafka::failure::{
     ClusterFailure, ClusterResult, RejectedRecord, RejectionCause, cluster_error, is_no_response,
 };
 use crate::log::Fetched;
-use crate::record::Record;
-use crate::record::RecordFingerprint;
+use crate::record::{Record, RecordFingerprint};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
@@ -459,8 +458,7 @@ impl Mirror {
                     self.update_stats(|stats| stats.dead_letters_migrated += letters);
                 }
                 self.on_jobs_moved(jobs)
-            });
-            let queues = queues.map_err(ClusterFailure::of)?;
+            })?;
             self.update_stats(|stats| stats.topics += queues);
         }
         if self.config.groups && !source.partitions.is_empty() {
@@ -623,8 +621,7 @@ impl Mirror {
         if mode == RunMode::Once && self.config.groups && self.should_continue() {
             move_queues_from_cluster(&self.engine, &config, &self.id, &inbound.queues, &|count| {
                 self.on_jobs_moved(count)
-            })
-            .map_err(ClusterFailure::of)?;
+            })?;
             self.update_stats(|stats| stats.topics += inbound.queues.len() as u64);
             let groups = groups::translate_group_offsets_from_cluster(&self.engine, &self.config, &inbound)?;
             self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.translated, groups.already_ahead));
@@ -704,7 +701,6 @@ impl Mirror {
             source.block_partition(name, error);
             return Ok(());
         }
-        let target = part.target_topic.clone();
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut remaining_records) =
             (fetched.batches(true), transaction.remaining_record_allowance(rejections, name));
@@ -731,7 +727,7 @@ impl Mirror {
                     Ok(true) => {}
                     Ok(false) => {
                         transaction.on_sent(name, &record);
-                        session.send(&target, name.partition(), &record)?;
+                        session.send(&part.target, &record)?;
                         (sent, remaining_records) = (Some(record), remaining_records - 1);
                     }
                     Err(error) => {

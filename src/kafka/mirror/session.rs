@@ -24,7 +24,7 @@ use crate::kafka::failure::{
 use crate::kafka::flush::flush;
 use crate::kafka::threads::retry_until;
 use crate::record::Record;
-use crate::types::NO_TIMESTAMP;
+use crate::types::{NO_TIMESTAMP, TopicPartition};
 
 /// Poll timeout while waiting for the producer. It bounds how long a stop request goes unnoticed.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -118,12 +118,6 @@ impl OutboundSession {
         &self.cluster
     }
 
-    /// Returns the latest connection error since the transaction began.
-    fn connection_error(&self) -> Option<String> {
-        self.producer.poll(Duration::ZERO);
-        self.producer.context().connection_error()
-    }
-
     fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // The cluster aborts a timed-out transaction by fencing its producer, which gives the same error as when
         // another mirror takes over. So treat any error after the transaction timeout as transient. If the cause is
@@ -138,7 +132,8 @@ impl OutboundSession {
         if self.is_fenced() {
             return ClusterFailure::permanent(FENCED_MESSAGE); // a retry would fence the other mirror
         }
-        classify(operation, error, self.connection_error())
+        self.producer.poll(Duration::ZERO); // delivers the connection errors
+        classify(operation, error, self.producer.context().connection_error()).into()
     }
 
     /// Returns whether the cluster has fenced the producer. This checks the client's fatal error, because a call or a
@@ -215,8 +210,9 @@ impl OutboundSession {
     }
 
     /// Sends a record in the open transaction, tagged with its index in that transaction.
-    pub(super) fn send(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> ClusterResult<()> {
-        let mut out = BaseRecord::with_opaque_to(topic, self.records_sent_in_transaction).partition(partition);
+    pub(super) fn send(&mut self, target: &TopicPartition, record: &Record<'_>) -> ClusterResult<()> {
+        let mut out =
+            BaseRecord::with_opaque_to(target.topic(), self.records_sent_in_transaction).partition(target.partition());
         (out.key, out.payload) = (record.key(), record.value());
         out.timestamp = Some(record.timestamp()).filter(|time| *time != NO_TIMESTAMP);
         let mut headers = record.headers().filter(|header| header.key() != RESUME_OFFSET_HEADER).peekable();
@@ -312,7 +308,8 @@ impl OutboundSession {
             None if rejected.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
             None => Err(ClusterFailure::Rejected(Vec::new())),
             Some(code) => {
-                Err(classify("send", &KafkaError::MessageProduction(*code), self.producer.context().connection_error()))
+                Err(classify("send", &KafkaError::MessageProduction(*code), self.producer.context().connection_error())
+                    .into())
             }
         }
     }

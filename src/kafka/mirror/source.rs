@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
 use super::inbound::is_copy_of;
@@ -69,8 +71,8 @@ impl TargetTopicConstraints {
 #[derive(Debug)]
 pub(super) struct SourcePartition {
     pub(super) partition: Arc<Partition>,
-    /// The name of the target topic on the cluster.
-    pub(super) target_topic: String,
+    /// The target partition on the cluster.
+    pub(super) target: TopicPartition,
     pub(super) constraints: TargetTopicConstraints,
     /// The key of this partition's checkpoint on the cluster.
     checkpoint_key: String,
@@ -92,9 +94,9 @@ impl SourcePartition {
     /// Returns an error if this local partition was copied from the cluster partition that it would be replicated to.
     /// Replicating it would write those records to the cluster partition a second time.
     pub(super) fn replication_loop_error(&self, cluster: &ClusterAdmin) -> ClusterResult<Option<Error>> {
-        let (name, target) = (self.partition.name(), &self.target_topic);
-        let remote = TopicPartition::new(target.as_str(), name.partition());
-        if self.last_sent_record.is_some() || !is_copy_of(cluster, &remote, &self.partition, self.sent_end_offset)? {
+        let (name, target) = (self.partition.name(), self.target.topic());
+        if self.last_sent_record.is_some() || !is_copy_of(cluster, &self.target, &self.partition, self.sent_end_offset)?
+        {
             return Ok(None);
         }
         let text = format!(
@@ -175,8 +177,7 @@ impl MirrorSource {
             for partition in topic.partitions() {
                 if !self.partitions.contains_key(partition.name()) {
                     let name = partition.name();
-                    self.add_partition(partition, target.clone(), constraints, described.id(), backlog)
-                        .map_err(ClusterFailure::Permanent)?;
+                    self.add_partition(partition, &target, constraints, backlog).map_err(ClusterFailure::Permanent)?;
                     let Some(part) = self.partitions.get(name) else { continue };
                     let age = timestamp_at(partition, part.sent_end_offset)
                         .map(|time| engine.clock.now().saturating_sub(time));
@@ -186,7 +187,7 @@ impl MirrorSource {
                              cluster will delete them soon after they arrive"
                         );
                     }
-                    if part.last_replicated_record.is_some() && cluster.watermarks(&target, name.partition())?.1 == 0 {
+                    if part.last_replicated_record.is_some() && cluster.watermarks(&part.target)?.1 == 0 {
                         // The target partition is empty although records were replicated earlier. Stop the mirror,
                         // because it would otherwise delete local records that the cluster does not have.
                         let text = format!(
@@ -206,12 +207,11 @@ impl MirrorSource {
     fn add_partition(
         &mut self,
         partition: &Arc<Partition>,
-        target: String,
+        target: &str,
         constraints: TargetTopicConstraints,
-        topic_id: [u8; 16],
         backlog: &ReplicationBacklog,
     ) -> Result<()> {
-        let key = checkpoint_key(topic_id, partition.name().partition());
+        let key = checkpoint_key(partition.topic_id(), partition.name().partition());
         let stored = self.checkpoints.get(&key).map(|text| parse_checkpoint(text));
         let (checkpoint, last) = stored.unwrap_or((0, None));
         let (start, end) = (partition.log_start()?, partition.log_end()?);
@@ -233,7 +233,7 @@ impl MirrorSource {
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
         let source = SourcePartition {
             partition: Arc::clone(partition),
-            target_topic: target,
+            target: TopicPartition::new(target, partition.name().partition()),
             constraints,
             checkpoint_key: key,
             replicated_end_offset: checkpoint,
@@ -316,7 +316,7 @@ impl MirrorSource {
         let is_deleted = |error: &&Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
         let blocked = self.partitions.values().filter_map(|part| part.blocking_error.as_ref());
         // Deleted partitions are not an error: the next topic refresh drops them.
-        blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition().cloned()).cloned()
+        blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition()).cloned()
     }
 
     /// Records that everything below `offset` has been sent, and the fingerprint of the last sent record.
@@ -375,8 +375,8 @@ impl MirrorSource {
     }
 }
 
-pub(super) fn checkpoint_key(topic_id: [u8; 16], partition: i32) -> String {
-    format!("{:032x}-{partition}", u128::from_be_bytes(topic_id))
+pub(super) fn checkpoint_key(topic_id: Uuid, partition: i32) -> String {
+    format!("{:032x}-{partition}", topic_id.as_u128())
 }
 
 pub(super) fn format_checkpoint(next: Offset, last: Option<RecordFingerprint>) -> String {

@@ -83,9 +83,8 @@ pub(super) fn consumer_config(connection: &ClusterConnection, group: &str, defau
 }
 
 pub(super) fn create_consumer(config: &ClientConfig, waiter: &Arc<Waiter>) -> Result<QueueConsumer> {
-    let created = config.create_with_context(EventCollector::default());
-    let (mut consumer, waiter): (QueueConsumer, _) =
-        (created.map_err(|error| config_failure(error).into_error())?, Arc::clone(waiter));
+    let mut consumer: QueueConsumer = config.create_with_context(EventCollector::default()).map_err(config_failure)?;
+    let waiter = Arc::clone(waiter);
     consumer.set_nonempty_callback(move || waiter.wake());
     Ok(consumer)
 }

@@ -14,7 +14,6 @@ use crate::broker::Broker;
 use crate::client_types::OwnedRecord;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::failure::ClusterFailure;
 use crate::queue::{
     ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven, RetryTopic,
     record_of_new_retry_topic, start_record_of_empty_queue,
@@ -50,8 +49,8 @@ impl Cluster {
         self.connection().check_open()?;
         let settings = ClusterQueueSettings::new(name, config)?;
         let admin = &self.connection().admin;
-        admin.ensure_topic(name, 1, &settings.topic_config()).map_err(ClusterFailure::into_error)?;
-        let topic = admin.topic_config(name).map_err(ClusterFailure::into_error)?;
+        admin.ensure_topic(name, 1, &settings.topic_config())?;
+        let topic = admin.topic_config(name)?;
         check_not_compacted(name, &topic)?;
         warn_of_retention(name, &topic);
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());

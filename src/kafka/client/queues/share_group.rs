@@ -53,7 +53,7 @@ impl ShareGroupMember {
             .set("group.id", queue)
             .set("share.acknowledgement.mode", "explicit")
             .set("max.poll.interval.ms", "86400000");
-        let mut consumer = NativeShareConsumer::new(&config).map_err(|error| config_failure(error).into_error())?;
+        let mut consumer = NativeShareConsumer::new(&config).map_err(config_failure)?;
         consumer.subscribe(queue).map_err(|error| share_error(queue, &error))?;
         Ok(ShareGroupMember { consumer, queue: queue.to_owned(), acquired: Vec::new() })
     }

@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::kafka::Cluster;
 use crate::kafka::client::reader::{partition_offset_list, retry_during_leader_change};
 use crate::kafka::client::writer::ProducerRole;
-use crate::kafka::failure::{ClusterFailure, cluster_error};
+use crate::kafka::failure::cluster_error;
 use crate::kafka::threads::spawn;
 use crate::producer::Producer;
 use crate::queue::{
@@ -43,27 +43,26 @@ impl QueueTransport for KafkaQueueTransport {
     }
 
     fn topic_config(&self, topic: &str) -> Result<TopicConfig> {
-        self.0.connection().admin.topic_config(topic).map_err(ClusterFailure::into_error)
+        self.0.connection().admin.topic_config(topic)
     }
 
     fn create_own_topics(&self, topics: &QueueTopics) -> Result<bool> {
         let (admin, classes) = (&self.0.connection().admin, QueueTopics::RETRY_PARTITIONS);
         let max_job_bytes = self.topic_config(&topics.jobs)?.get_max_message_bytes();
         let (config, mut is_new) = (ClusterQueueSettings::config_of_copies(max_job_bytes), false);
-        let existing = admin.partition_count(&topics.retry).map_err(ClusterFailure::into_error)?;
+        let existing = admin.partition_count(&topics.retry)?;
         if existing.is_none() {
             let wanted = retry_partitions_for(self.describe(&topics.jobs)?.partitions);
             is_new = match admin.create_topic(&topics.retry, wanted, &config) {
                 // A policy may limit the partitions. The workers then warn that delayed jobs do not scale.
-                Err(ClusterFailure::Permanent(_)) if classes < wanted => {
+                Err(error) if !error.is_retriable() && classes < wanted => {
                     admin.create_topic(&topics.retry, classes, &config)
                 }
                 created => created,
-            }
-            .map_err(ClusterFailure::into_error)?;
+            }?;
         }
-        if admin.partition_count(&topics.state).map_err(ClusterFailure::into_error)?.is_none() {
-            admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS).map_err(ClusterFailure::into_error)?;
+        if admin.partition_count(&topics.state)?.is_none() {
+            admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS)?;
         }
         // An administrator may have created them.
         let [retry, state] = [&topics.retry, &topics.state].map(|topic| self.topic_config(topic));
@@ -88,12 +87,12 @@ impl QueueTransport for KafkaQueueTransport {
     }
 
     fn add_partitions(&self, topic: &str, count: i32) -> Result<()> {
-        self.0.connection().admin.add_partitions(topic, count).map_err(ClusterFailure::into_error)
+        self.0.connection().admin.add_partitions(topic, count)
     }
 
     fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()> {
         let config = ClusterQueueSettings::config_of_copies(self.topic_config(queue)?.get_max_message_bytes());
-        self.0.connection().admin.ensure_topic(topic, 1, &config).map(drop).map_err(ClusterFailure::into_error)
+        self.0.connection().admin.ensure_topic(topic, 1, &config).map(drop)
     }
 
     fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>> {
