@@ -5,7 +5,7 @@ use crate::broker::Broker;
 use crate::collections::HashSet;
 use crate::error::{Error, Result};
 use crate::ipc::{calls, wire_struct};
-use crate::queue::{DeadLetter, JobPosition, Redriven};
+use crate::queue::{DeadLetter, JobPosition, Redriven, content_bytes};
 use crate::types::{ConsumedRecord, Offset, Timestamp};
 
 /// The size at which the owner ends a page, and how many letters it reads at a time until then.
@@ -67,13 +67,6 @@ calls! {
     };
 }
 
-fn content_bytes(record: &ConsumedRecord) -> usize {
-    let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-    len(&record.key)
-        + len(&record.value)
-        + record.headers.iter().map(|(name, value)| name.len() + len(value)).sum::<usize>()
-}
-
 fn is_one_of(positions: Vec<LetterPosition>) -> impl Fn(&DeadLetter) -> bool {
     let positions: HashSet<_> = positions.into_iter().collect();
     move |dead| positions.contains(&LetterPosition::of(dead))
@@ -122,12 +115,10 @@ impl Connection {
         let (mut total, mut first_error) = (Redriven::default(), None::<Error>);
         for letters in self.split_into_requests(selected) {
             match self.administer(RedriveDeadLetters { group: group.to_owned(), letters, to: to.map(str::to_owned) }) {
-                Ok(Redriven { sent, missing, conflicts }) => {
-                    total = Redriven {
-                        sent: total.sent + sent,
-                        missing: total.missing + missing,
-                        conflicts: total.conflicts + conflicts,
-                    };
+                Ok(part) => {
+                    total.sent += part.sent;
+                    total.missing += part.missing;
+                    total.conflicts += part.conflicts;
                 }
                 Err(error) if error.is_owner_unreachable() => return Err(error),
                 Err(error) => _ = first_error.get_or_insert(error),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::session::{Session, SessionContext};
 use crate::broker::Broker;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::ipc::{FrameWriter, encode_response};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Ordering};
@@ -172,7 +172,7 @@ impl Acceptor {
         let limit = self.context.broker.engine().config.get_local_socket_max_connections();
         if limit <= self.sessions.len() {
             let what = format!("all {limit} connections are in use: close some, or raise local.socket.max.connections");
-            return Err(Error::new(ErrorKind::Timeout { what }));
+            return Err(Error::timeout(what));
         }
         Ok(())
     }

@@ -222,7 +222,7 @@ impl<'env> Session<'env> {
             let what = format!(
                 "the client has not responded for {timeout:?} (local.socket.timeout.ms); its jobs are released"
             );
-            return Err(Error::new(ErrorKind::Timeout { what }));
+            return Err(Error::timeout(what));
         }
         Ok(true)
     }
@@ -387,7 +387,7 @@ impl<'env> Session<'env> {
             self.waiting.of(Requester::Other).remove(size);
             self.start_blocking_call(id, call);
         }
-        while self.output.len() < OUTPUT_BYTES_MAX.get()
+        while self.can_handle_requests()
             && let Poll::Ready(Some(response)) = self.tasks.poll_next_unpin(&mut Context::from_waker(waker))
         {
             if let Some((_, requester, size)) = self.task_handles.remove(&response.0) {

@@ -90,9 +90,7 @@ impl Deliveries {
     pub(super) fn acquire(&self, is_for_handler: bool) -> Result<Option<Delivery>> {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire(is_for_handler)?.map(Delivery::local)),
-            Source::Ipc(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
-            #[cfg(feature = "kafka")]
-            Source::Cluster(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::cluster)),
+            _ => self.acquire_within(Duration::ZERO, is_for_handler),
         }
     }
 

@@ -107,6 +107,13 @@ pub(crate) fn owned_headers(headers: Headers<'_>) -> Vec<(String, Option<Vec<u8>
     headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect()
 }
 
+/// Returns the total length of a record's key, value and headers.
+pub(crate) fn content_bytes(record: &ConsumedRecord) -> usize {
+    let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+    let headers = record.headers.iter().map(|(name, value)| name.len() + len(value));
+    len(&record.key) + len(&record.value) + headers.sum::<usize>()
+}
+
 /// Prints the record's position and size, but not its content.
 impl fmt::Debug for JobRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -251,6 +251,7 @@ pub use delivery::Delivery;
 pub use end::{End, IntoEnd};
 pub(crate) use ipc::{LentJobs, WorkerProcesses};
 pub use job_record::JobRecord;
+pub(crate) use job_record::content_bytes;
 #[cfg(feature = "kafka")]
 pub(crate) use job_record::{owned_headers, to_consumed_record};
 #[cfg(feature = "kafka")]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
+use super::calls::{ChangeQueueTopics, CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
 #[cfg(feature = "kafka")]
 use super::cluster::{ClusterBackend, ClusterPool, ClusterQueueSettings, EmptyCheck, RetryTopic, unsupported};
 use super::deliveries::{Deliveries, Source, run_handler};
@@ -10,7 +10,7 @@ use super::delivery::Delivery;
 use super::end::IntoEnd;
 use super::ipc::IpcPool;
 use super::local::WorkerPool;
-use super::topic_settings::{change_remote_queue_topics, changed_settings};
+use super::topic_settings::changed_settings;
 use crate::broker::{Broker, Engine};
 use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
@@ -359,7 +359,8 @@ impl Queue {
         let topic = to_owned_properties(config.topic_settings().to_stored_properties());
         let mut max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
         if config.topic.has_given_settings() {
-            max_message_bytes = change_remote_queue_topics(client, &name, &config.topic)?;
+            let changes = to_owned_properties(config.topic.to_stored_properties());
+            max_message_bytes = client.call(&ChangeQueueTopics { queue: Arc::clone(&name), changes })?;
         }
         let config = producer_config(max_message_bytes);
         let max_block = config.get_max_block().max(client.reconnect_timeout()); // a push waits for the owner like any call

@@ -48,14 +48,13 @@ impl<'a> DeadLetterRedrive<'a> {
             }
             Ok(true)
         };
-        let results: Vec<_> = appended.into_iter().map(finish).collect();
         let is_handled = |result: Result<bool>| {
             result.unwrap_or_else(|error| {
                 self.first_error.get_or_insert(error);
                 false
             })
         };
-        results.into_iter().map(is_handled).collect()
+        appended.into_iter().map(finish).map(is_handled).collect()
     }
 
     pub(super) fn finish(self) -> Result<Redriven> {

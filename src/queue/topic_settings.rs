@@ -1,12 +1,9 @@
 //! Changes to the settings of an existing queue's topics.
 
-use super::calls::ChangeQueueTopics;
 use crate::broker::Engine;
 use crate::config::TopicConfig;
 use crate::error::Result;
-use crate::ipc::{Client, to_owned_properties};
 use crate::share::Priority;
-use crate::sync::Arc;
 
 impl Engine {
     /// Applies the settings that are given in `changes` to the topics of all priorities, and returns the resulting ones.
@@ -20,13 +17,6 @@ impl Engine {
         }
         Ok(topic.config().clone())
     }
-}
-
-/// Does the same through the local socket, and returns the queue's `max.message.bytes`.
-pub(super) fn change_remote_queue_topics(client: &Client, queue: &Arc<str>, changes: &TopicConfig) -> Result<usize> {
-    let call =
-        ChangeQueueTopics { queue: Arc::clone(queue), changes: to_owned_properties(changes.to_stored_properties()) };
-    client.call(&call)
 }
 
 /// Returns the settings that the topic of `queue` must get, or `None` if its `current` ones are right.

@@ -105,7 +105,7 @@ impl ConnectionThread {
             self.shared.requests.lock().check_open()?;
             let Some(remaining) = deadline.checked_duration_since(SystemClock.instant()) else {
                 let what = format!("the process that has {} open does not respond", self.shared.directory.display());
-                return Err(Error::new(ErrorKind::Timeout { what }));
+                return Err(Error::timeout(what));
             };
             if self.shared.poller.wait_for_stream(stream, true, false, remaining) {
                 self.input.read_from(stream).map_err(|error| self.connect_error(error))?;

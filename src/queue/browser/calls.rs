@@ -10,6 +10,7 @@ use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
 use crate::share::Priority;
 use crate::sync::Arc;
+use crate::topic::none_if_unknown;
 
 calls! {
     90 Idempotent SummarizeQueues {} -> Vec<QueueSummary> = |engine: &Engine| {
@@ -48,9 +49,8 @@ fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
     if !engine.share_groups.has_share_group(queue)? {
         return Err(unknown_queue_error(queue));
     }
-    match engine.topics.get(queue) {
-        Ok(topic) if topic.config().get_retention_share_hold() => engine.jobs.tracker(queue),
-        Err(error) if !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Err(error),
+    match none_if_unknown(engine.topics.get(queue))? {
+        Some(topic) if topic.config().get_retention_share_hold() => engine.jobs.tracker(queue),
         _ => Err(unknown_queue_error(queue)),
     }
 }

@@ -11,6 +11,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobId, QueueTag};
+use crate::queue::content_bytes;
 use crate::schedule::ScheduledId;
 use crate::share::attempts::DeliveryCount;
 use crate::share::{
@@ -137,9 +138,7 @@ impl PortableJob {
 
     /// Returns an upper bound for the size of the key, the value and the headers, in bytes.
     pub(crate) fn size(&self) -> usize {
-        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        let headers = self.record.headers.iter().map(|(name, value)| name.len() + len(value) + 10);
-        len(&self.record.key) + len(&self.record.value) + headers.sum::<usize>()
+        content_bytes(&self.record) + 10 * self.record.headers.len()
     }
 
     /// Returns whether the job has not entered the queue yet, unlike one that waits for a retry.

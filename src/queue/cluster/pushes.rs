@@ -134,11 +134,12 @@ impl Pushes {
 
     /// Waits up to `timeout` until the producer has the pushes that are deferred now.
     pub(super) fn finish(&self, timeout: Duration) {
-        let (mut deferred, deadline) = (self.deferred.lock(), SystemClock.instant() + timeout);
+        let mut deferred = self.deferred.lock();
         let Some(last) = deferred.back().cloned() else { return };
-        while deferred.iter().any(|push| Arc::ptr_eq(push, &last)) {
-            let Some(left) = deadline.checked_duration_since(SystemClock.instant()) else { return };
-            self.on_removed.wait_for(&mut deferred, left);
-        }
+        self.on_removed.wait_while_for(
+            &mut deferred,
+            |deferred| deferred.iter().any(|push| Arc::ptr_eq(push, &last)),
+            timeout,
+        );
     }
 }

@@ -63,10 +63,10 @@ fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 
     let tag = |topic| transport.describe(topic).map(|topic| topic.tag);
     let jobs = tag(&topics.jobs)?;
     let all = || Ok([jobs, tag(&topics.retry)?, tag(&topics.state)?]);
-    all().or_else(|error: Error| match error.kind() {
-        ErrorKind::UnknownTopicOrPartition { .. } => transport.create_own_topics(topics).and_then(|_| all()),
-        _ => Err(error),
-    })
+    match none_if_unknown(all())? {
+        Some(tags) => Ok(tags),
+        None => transport.create_own_topics(topics).and_then(|_| all()),
+    }
 }
 
 impl QueueReader {

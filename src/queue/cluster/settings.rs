@@ -45,7 +45,7 @@ pub(crate) struct ClusterQueueSettings {
 }
 
 /// Returns the settings of `group` that differ from the defaults.
-fn changed_settings(group: &ShareConsumerConfig) -> impl Iterator<Item = (&'static str, String)> {
+fn changed_settings(group: &ShareConsumerConfig) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let defaults = ShareConsumerConfig::new().to_properties();
     group.to_properties().into_iter().filter(move |setting| !defaults.contains(setting))
 }
@@ -95,9 +95,7 @@ impl ClusterQueueSettings {
 
     /// Returns the settings of `group` that a cluster cannot honour.
     pub(crate) fn unsupported_in(group: &ShareConsumerConfig) -> impl Iterator<Item = (&'static str, String)> + use<> {
-        Vec::from_iter(changed_settings(group))
-            .into_iter()
-            .filter(|(key, _)| !SUPPORTED_KEYS.contains(key) && !UNUSED_KEYS.contains(key))
+        changed_settings(group).filter(|(key, _)| !SUPPORTED_KEYS.contains(key) && !UNUSED_KEYS.contains(key))
     }
 
     /// Returns `group` without the settings that a cluster cannot honour.
