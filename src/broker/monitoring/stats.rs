@@ -167,9 +167,10 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::broker::BackgroundMode;
     use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
-    use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
+    use crate::config::{BrokerConfig, ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::sync::Arc;
     use crate::sys::{Faults, FaultyDisk};
     use crate::types::{Durability, TopicPartition};
@@ -187,10 +188,12 @@ mod tests {
         );
     }
 
+    /// Starts no threads, because they would consume an injected fault, and apply retention after a full disk.
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        (Broker::open_with_disk_and_clock(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+        let (disk, clock) = (Arc::new(disk), Arc::new(SystemClock));
+        (Broker::open_configured(dir, disk, clock, BrokerConfig::new(), BackgroundMode::Manual).unwrap(), faults)
     }
 
     fn config() -> TopicConfig {
@@ -247,14 +250,7 @@ mod tests {
         }
         assert!(counted() > 20_000);
         let before = counted();
-        // Wait for background sealing, whose index writes could otherwise hit the injected fault.
-        for topic in broker.engine().topics.all() {
-            for partition in topic.partitions() {
-                while partition.log().unwrap().has_unsealed_rolled_segments() {
-                    std::thread::yield_now();
-                }
-            }
-        }
+        broker.flush_manually(); // seals the rolled segments
         *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
         send(&broker, "t", 1);
         assert_eq!(counted(), before, "a failed append must not be counted");
