@@ -264,7 +264,7 @@ impl Error {
 
 /// Returns whether an I/O error is transient: the call was interrupted or would block, or memory or file handles ran
 /// out.
-fn is_transient(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     // Windows: `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`. Unix: `ENFILE` and `EMFILE`. The lists must
     // be separate, because 23 means a bad sector on Windows.
     const TOO_MANY_OPEN_FILES_OS_CODES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };

@@ -9,6 +9,7 @@ use super::handle::EvictableFile;
 use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
 use crate::cap::Cap;
+use crate::error::is_transient;
 use crate::sync::native::AtomicU32 as NativeAtomicU32;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
@@ -131,7 +132,7 @@ pub(crate) enum WriteFailure {
     /// The append failed and left none of its bytes in the file. Earlier appends are unchanged, and the file accepts
     /// further appends. The file may have lost its preallocated space.
     RolledBack(io::Error),
-    /// The append failed, and the bytes that it may have partly written could not be truncated. No further append is
+    /// The append failed, and the bytes that it may have written could not be truncated safely. No further append is
     /// allowed.
     Torn(io::Error),
 }
@@ -345,22 +346,10 @@ impl AppendFile {
             _ => false,
         };
         let written = if is_stored { Ok(()) } else { file.write_parts_at(parts, u64::from(start)) };
-        let written = written.map_err(|PartialWrite { complete_len, error }| {
-            end = start + complete_len as FilePos;
-            // The failed write may have been partial. Readers cannot see those bytes, but they must be truncated before
-            // the next append. Truncating also drops the preallocated space, so the file grows with each append from
-            // now on.
-            if !is_disk_full_error(&error) {
-                self.handle.open_files.running_marker.remove();
-            }
-            match reserve.truncate(&*file, u64::from(end)) {
-                Ok(()) => {
-                    self.journal_tail.on_append_undone();
-                    tail.on_truncated(u64::from(end));
-                    WriteFailure::RolledBack(error)
-                }
-                Err(_) => WriteFailure::Torn(error),
-            }
+        let written = written.or_else(|failed| {
+            let (kept_end, outcome) = self.settle_failed_write(&*file, &mut tail, parts, failed, reserve);
+            end = kept_end;
+            outcome
         });
         if end == start {
             return written;
@@ -379,6 +368,43 @@ impl AppendFile {
             self.write_zeros(&*file, &mut tail, end);
         }
         written
+    }
+
+    /// Removes the incomplete part that a failed write has left. Returns the new end of the appended bytes, and the result of the append.
+    ///
+    /// The write may have completed more parts than it reports, for example if it lacked only zeros that the tail already held. Those
+    /// are never removed, because another process may have mapped them. They count as appended if the system has only refused the
+    /// rest. After any other error, recovery must decide.
+    #[cold]
+    fn settle_failed_write(
+        &self,
+        file: &dyn DiskFile,
+        tail: &mut PreallocatedTail,
+        parts: &[IoSlice<'_>],
+        PartialWrite { complete_len, error }: PartialWrite,
+        reserve: &DiskSpaceReserve,
+    ) -> (FilePos, Result<(), WriteFailure>) {
+        if !is_disk_full_error(&error) {
+            self.handle.open_files.running_marker.remove();
+        }
+        let mut end = self.published_len();
+        let reported_end = end + complete_len as FilePos;
+        for part in parts {
+            if reported_end <= end {
+                match contains_at(file, part, u64::from(end)) {
+                    Ok(true) if is_disk_full_error(&error) || is_transient(&error) => {}
+                    // Truncating also drops the preallocated space, so the file grows with each append from now on.
+                    Ok(false) if reserve.truncate(file, u64::from(end)).is_ok() => {
+                        self.journal_tail.on_append_undone();
+                        tail.on_truncated(u64::from(end));
+                        return (end, Err(WriteFailure::RolledBack(error)));
+                    }
+                    _ => return (end, Err(WriteFailure::Torn(error))),
+                }
+            }
+            end += part.len() as FilePos;
+        }
+        (end, Ok(()))
     }
 
     /// Writes zeros after `end`, the end of the appended data, so that later appends overwrite existing blocks. Syncing
@@ -596,6 +622,19 @@ impl AppendFile {
         self.bytes_in_last_sync.store(len.saturating_sub(synced_before), Ordering::Relaxed);
         self.journal_tail.on_sync_started(point == SyncPoint::Commit)
     }
+}
+
+/// Returns whether `file` has exactly `bytes` at `pos`. It does not allocate, because memory may have run out.
+fn contains_at(file: &dyn DiskFile, bytes: &[u8], mut pos: u64) -> io::Result<bool> {
+    let mut buffer = [0; PAGE_BYTES as usize];
+    for expected in bytes.chunks(buffer.len()) {
+        let len = file.read_at(&mut buffer, pos)?;
+        if len < expected.len() || !buffer.starts_with(expected) {
+            return Ok(false);
+        }
+        pos += expected.len() as u64;
+    }
+    Ok(true)
 }
 
 fn earlier_sync_error() -> io::Error {

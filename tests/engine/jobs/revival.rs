@@ -380,12 +380,12 @@ fn reset_does_not_revive_a_dead_job_whose_record_is_removed() {
 }
 
 #[test]
-fn scheduled_job_whose_write_was_undone_does_not_return_after_the_deletion_of_its_queue() {
-    for seed in 0..16 {
+fn scheduled_job_whose_write_has_failed_does_not_return_after_the_deletion_of_its_queue() {
+    for (seed, is_complete) in (0..16).flat_map(|seed| [(seed, false), (seed, true)]) {
         let w = World::new();
         w.q.push_after(SECOND, "acknowledged").unwrap().wait().unwrap();
-        w.disk.fail(Fault::of(OperationKind::Write).errno(12).written(1000));
-        w.q.push_after(SECOND, "failed").unwrap_err();
+        w.disk.fail(Fault::of(OperationKind::Write).errno(12).written(if is_complete { 1000 } else { 70 }));
+        assert_eq!(w.q.push_after(SECOND, "failed").is_ok(), is_complete);
         w.broker.delete_topic("q").unwrap();
         let dir = tempfile::tempdir().unwrap();
         let cut = Cut { at: w.disk.operations(), survival: Survival::Some, seed };

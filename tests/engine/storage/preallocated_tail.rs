@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 use thalweg::{
     Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, Severity,
     TopicConfig, verify,
 };
 
 use crate::search_size::search_size;
-use crate::support::{Random, SimulatedBroker, TestDir, Watchdog, send_each, tp, values_by_offset};
+use crate::support::{Random, SimulatedBroker, TestDir, Watchdog, all_values, send_each, tp, values_by_offset};
 
 /// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
 #[test]
@@ -88,4 +88,34 @@ fn tail_that_a_killed_process_has_trimmed_does_not_return_after_a_power_cut() {
     let after = SimulatedBroker { broker, disk, store }.after_power_cut();
     let first = after.store.dir.path().join("t-0/00000000000000000000.log");
     assert!((3000..3200).contains(&std::fs::metadata(first).unwrap().len()));
+}
+
+/// A read-only broker delivers and maps a batch as soon as it is complete, so the writer must not remove it.
+#[test]
+fn batch_that_a_failed_write_has_completed_stays_in_the_log() {
+    const EIO: i32 = 5;
+    const ENOMEM: i32 = 12;
+    const ENOSPC: i32 = 28;
+    const BATCH_BYTES: usize = 69;
+    // The last byte is the count of headers, which the zeros of the tail supply.
+    for (errno, missing) in
+        [ENOSPC, ENOMEM, EIO].into_iter().flat_map(|errno| [0, 1, 2].map(|missing| (errno, missing)))
+    {
+        let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, TopicConfig::new());
+        let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+        let send = |value: &str| producer.send(ProducerRecord::new("t", value)).and_then(thalweg::Ack::wait).is_ok();
+        assert!(send("a"));
+        disk.fail(Fault::of(OperationKind::Write).errno(errno).written(BATCH_BYTES - missing).for_ever());
+        let is_acknowledged = send("b");
+        disk.heal();
+        let outcomes = (is_acknowledged, send("c"));
+        _ = broker.close();
+        let stored = all_values(&disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap()).concat();
+        let expected = match (errno, missing) {
+            (_, 2) => ((false, true), "ac"),
+            (EIO, _) => ((false, false), "ab"),
+            _ => ((true, true), "abc"),
+        };
+        assert_eq!((outcomes, str::from_utf8(&stored).unwrap()), expected, "errno {errno}, {missing} bytes missing");
+    }
 }
