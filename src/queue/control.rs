@@ -284,7 +284,8 @@ impl Queue {
     /// # Errors
     ///
     /// The errors of [`status`](Queue::status). After a disk error or a crash, some jobs may be left, and you can repeat the call.
-    /// If such a job succeeds instead, its status can become `Unknown`.
+    /// If such a job succeeds instead, its status can become `Unknown`. [`IllegalState`](crate::ErrorKind::IllegalState) if a dead job waits
+    /// for its letter in a group without stored settings, until a worker starts.
     pub fn purge(&self) -> Result<u64> {
         self.producer().write_open_batches();
         self.call("purging", PurgeQueue { queue: self.shared_name() })

@@ -117,7 +117,8 @@ impl SharePartition {
     }
 
     /// Locks the state once no record below `end` waits for its dead letter, or once that letter cannot be written. In that case it
-    /// also returns the cause, so that a purge can free a full disk. It fails instead if the cause is a transient I/O error.
+    /// also returns the cause, so that a purge can free a full disk. It fails instead if the cause is a transient I/O error, or if the
+    /// write cannot be attempted now.
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
         end: Offset,
@@ -133,8 +134,19 @@ impl SharePartition {
                 state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
             } else if let Some(error) = failure.filter(|_| is_pending) {
                 return if error.is_transient_io() { Err(error) } else { Ok((state, Some(error))) };
-            } else if !is_pending || !can_write || state.is_closing || state.dead_letter_thread.is_some() {
+            } else if !is_pending {
                 return Ok((state, None));
+            } else if state.is_closing {
+                return Err(Error::new(ErrorKind::Closed));
+            } else if !can_write {
+                return Err(Error::illegal_state(format!(
+                    "cannot purge {}, because its settings are unknown and dead jobs wait for their letters; start a worker first",
+                    self.group.name
+                )));
+            } else if state.dead_letter_thread.is_some() {
+                return Err(Error::illegal_state(
+                    "cannot purge a queue from a task that the writer of its dead letters has woken; use another thread",
+                ));
             }
         }
     }

@@ -10,6 +10,7 @@ use thalweg::{
 };
 
 use super::world::{DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
+use crate::support::SimulatedBroker;
 
 /// Adds a retrying, a redriven, a waiting, an urgent, an overdue and a scheduled job, and returns them after one that is done.
 fn fill(w: &World) -> (JobId, Vec<JobId>) {
@@ -312,6 +313,40 @@ fn purge_waits_for_a_running_retry_of_a_dead_letter() {
         });
         assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
     });
+}
+
+#[test]
+fn purge_during_a_close_keeps_a_dead_job() {
+    crate::support::with_schedules(crate::search_size::search_size(60, 600), || {
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        let queue = w.q.clone();
+        let (disk, dir) = thread::scope(|scope| {
+            scope.spawn(|| queue.purge().map_err(|error| assert_eq!(*error.kind(), ErrorKind::Closed)));
+            thread::sleep(Duration::from_micros(1));
+            w.stop(Restart::Close)
+        });
+        let w = World::open(disk, dir);
+        w.advance(SECOND);
+        assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+    });
+}
+
+#[test]
+fn purge_fails_while_a_dead_job_waits_for_the_settings_of_its_group() {
+    let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, TopicConfig::new());
+    let config = ShareConsumerConfig::new().group_id("t");
+    crate::support::send_each(&broker, ["dead"]);
+    let jobs = crate::share::delivery::consumer(&broker, config).into_deliveries();
+    crate::share::delivery::take(&jobs).reject("no").wait().unwrap();
+    disk.kill_broker(broker);
+    drop(jobs);
+    let broker = disk.open_broker(store.dir.path(), thalweg::BrokerConfig::new()).unwrap();
+    let queue = broker.queue("t").unwrap();
+    assert!(queue.purge().unwrap_err().to_string().contains("start a worker"));
+    assert!(queue.take(Duration::ZERO).unwrap().is_none());
+    assert_eq!((queue.purge().unwrap(), broker.dead_letters("t").unwrap().len()), (0, 1));
 }
 
 #[test]
