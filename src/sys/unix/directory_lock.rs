@@ -54,28 +54,28 @@ impl DirectoryLock {
         }
     }
 
-    /// Returns the present identity of the lock file, for [`is_lock_file_in_place`].
-    pub(super) fn current_file_id(&self) -> Option<DeviceAndInode> {
-        device_and_inode(&self.file)
+    /// Returns the names and present identities of the locked files, for [`is_in_place`].
+    pub(super) fn current_file_ids(&self, files: LockFiles) -> Option<Vec<LockedFileId>> {
+        let marker = self.locked_marker_file.iter().map(|file| (files.marker, file));
+        marker.chain([(files.lock, &self.file)]).map(|(name, file)| Some((name, device_and_inode(file)?))).collect()
     }
 
-    /// Creates and locks the lock file again if it was removed or replaced. This is done only if `meta.properties`
-    /// (`files.marker`), the second file that this process has locked, is still the same file.
+    /// Creates and locks the lock file again if it was removed or replaced.
     ///
     /// # Errors
     ///
     /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if `meta.properties`
-    /// was removed or replaced too.
+    /// was removed or replaced. The lock file alone proves nothing, because `rm -r data/*` leaves it.
     pub(super) fn relock_if_lock_file_replaced(
         &mut self,
         dir: BorrowedFd<'_>,
         files: LockFiles,
     ) -> Result<(), LockFailure> {
-        if is_same_file(&self.file, self.file_id, dir, files.lock) {
-            return Ok(());
-        }
         if self.locked_marker_file.as_ref().is_some_and(|marker| !is_same_file(marker, None, dir, files.marker)) {
             return Err(LockFailure::Io(io::ErrorKind::NotFound.into()));
+        }
+        if is_same_file(&self.file, self.file_id, dir, files.lock) {
+            return Ok(());
         }
         match lock_file(dir, files.lock) {
             Ok(file) => {
@@ -179,10 +179,10 @@ fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
     Ok(File::from(retry_on_intr(open)?))
 }
 
-/// Returns whether the lock file still has the identity `known`. It treats errors like [`is_same_file`].
+/// Returns whether the file `name` still has the identity `known`. It treats errors like [`is_same_file`].
 #[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
-pub(super) fn is_lock_file_in_place(dir: BorrowedFd<'_>, files: LockFiles, known: DeviceAndInode) -> bool {
-    statat(dir, files.lock, AtFlags::empty())
+pub(super) fn is_in_place(dir: BorrowedFd<'_>, (name, known): LockedFileId) -> bool {
+    statat(dir, name, AtFlags::empty())
         .map_or_else(|error| error != Errno::NOENT, |found| known == (found.st_dev as u64, found.st_ino as u64))
 }
 
@@ -198,6 +198,9 @@ fn is_same_file(file: &File, known: Option<DeviceAndInode>, dir: BorrowedFd<'_>,
 
 /// The device and inode numbers of a file.
 pub(super) type DeviceAndInode = (u64, u64);
+
+/// The name and identity of a locked file.
+pub(super) type LockedFileId = (&'static str, DeviceAndInode);
 
 pub(super) fn device_and_inode(file: &File) -> Option<DeviceAndInode> {
     file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
@@ -278,7 +281,7 @@ mod tests {
         locked.relock_if_lock_file_replaced(handle.as_fd(), FILES).unwrap();
         std::fs::remove_file(dir.path().join("mark")).unwrap(); // simulates a program that ignores the marker
         assert_held(lock(&dir), Some(std::process::id()));
-        locked.relock_if_lock_file_replaced(handle.as_fd(), FILES).unwrap();
+        assert!(matches!(locked.relock_if_lock_file_replaced(handle.as_fd(), FILES), Err(LockFailure::Io(_))));
 
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         let _other = lock(&dir).unwrap();

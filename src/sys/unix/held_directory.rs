@@ -14,7 +14,7 @@ use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
 use super::directory_lock::{
-    DeviceAndInode, DirectoryLock, SharedLock, device_and_inode, is_lock_file_in_place, is_other_file,
+    DeviceAndInode, DirectoryLock, LockedFileId, SharedLock, device_and_inode, is_in_place, is_other_file,
 };
 use super::directory_scope::DirectoryScope;
 use super::file_system_type::{BCACHEFS, BTRFS, EXT4, F2FS, TMPFS, XFS, ZFS, file_system_type};
@@ -39,10 +39,10 @@ pub(crate) struct PinnedDirectory {
     files: LockFiles,
     /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
-    /// The identity of the lock file, written under `lock`. The frequent checks of the ownership compare it instead of taking
+    /// The identities of the locked files, written under `lock`. The frequent checks of the ownership compare them instead of taking
     /// `lock`, because a child that is forked while that mutex is held can never close its copies of the locked files. A stale
     /// value only sends a check to the mutex.
-    lock_file_id: ArcSwapOption<DeviceAndInode>,
+    locked_file_ids: ArcSwapOption<Vec<LockedFileId>>,
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
     /// Set once the data directory was replaced or this process lost its lock, and describes what happened. All further
@@ -92,7 +92,7 @@ impl PinnedDirectory {
             dir,
             files,
             lock: Mutex::new(None),
-            lock_file_id: ArcSwapOption::empty(),
+            locked_file_ids: ArcSwapOption::empty(),
             subdirs: Mutex::default(),
             ownership_lost_reason: OnceLock::new(),
             fork_guard: ForkGuard::current(),
@@ -113,7 +113,7 @@ impl PinnedDirectory {
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
         let acquired = DirectoryLock::acquire(self.dir.as_fd(), self.files)?;
-        self.publish_lock_file_id(self.lock.lock().insert(acquired));
+        self.publish_locked_file_ids(self.lock.lock().insert(acquired));
         Ok(())
     }
 
@@ -122,8 +122,8 @@ impl PinnedDirectory {
         SharedLock::acquire(self.dir.as_fd(), self.files)
     }
 
-    fn publish_lock_file_id(&self, lock: &DirectoryLock) {
-        self.lock_file_id.store(lock.current_file_id().map(Arc::new));
+    fn publish_locked_file_ids(&self, lock: &DirectoryLock) {
+        self.locked_file_ids.store(lock.current_file_ids(self.files).map(Arc::new));
     }
 
     /// Locks `meta.properties` as a second lock on the data directory, if that file was created after the directory was
@@ -131,6 +131,7 @@ impl PinnedDirectory {
     pub(crate) fn lock_marker(&self) {
         if let Some(lock) = self.lock.lock().as_mut() {
             lock.lock_marker_file_if_missing(self.dir.as_fd(), self.files);
+            self.publish_locked_file_ids(lock);
         }
     }
 
@@ -169,9 +170,8 @@ impl PinnedDirectory {
     /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
-        let known = self.lock_file_id.load().as_deref().copied();
-        if known.is_some_and(|known| !self.is_replaced() && is_lock_file_in_place(self.dir.as_fd(), self.files, known))
-        {
+        let are_in_place = |ids: &Vec<_>| ids.iter().all(|id| is_in_place(self.dir.as_fd(), *id));
+        if !self.is_replaced() && self.locked_file_ids.load().as_deref().is_some_and(are_in_place) {
             return Ok(());
         }
         let _no_fork = self.fork_guard.delay_forks(); // a child could close neither the old nor the new lock file
@@ -193,7 +193,7 @@ impl PinnedDirectory {
         } else {
             match lock.relock_if_lock_file_replaced(self.dir.as_fd(), self.files) {
                 Ok(()) => {
-                    self.publish_lock_file_id(lock);
+                    self.publish_locked_file_ids(lock);
                     return Ok(());
                 }
                 Err(LockFailure::Io(_)) => "the files of the data directory were removed or replaced".to_owned(),

@@ -77,23 +77,24 @@ fn open_broker_does_not_follow_retargeted_symlink() {
 /// Defends D18.
 #[test]
 fn running_broker_does_not_modify_backup_files_moved_into_its_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
-    let broker = with_backup(&data, &backup);
-    // While this file exists, the periodic directory check would recreate a removed lock file.
-    fs::remove_file(data.join("meta.properties")).unwrap();
-    for entry in fs::read_dir(&data).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() { fs::remove_dir_all(path).unwrap() } else { fs::remove_file(path).unwrap() }
+    // A shell's `*` does not match the lock file.
+    for kept in ["", ".lock"] {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
+        let broker = with_backup(&data, &backup);
+        let entries =
+            |dir| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap()).filter(|entry| entry.file_name() != kept);
+        for path in entries(&data).map(|entry| entry.path()) {
+            if path.is_dir() { fs::remove_dir_all(path).unwrap() } else { fs::remove_file(path).unwrap() }
+        }
+        for entry in entries(&backup) {
+            fs::rename(entry.path(), data.join(entry.file_name())).unwrap();
+        }
+        assert!(send(&broker).is_err(), "kept: {kept}");
+        broker.create_topic("new", 1, TopicConfig::new()).unwrap_err();
+        assert!(broker.close().is_err());
+        assert_untouched(&data);
     }
-    for entry in fs::read_dir(&backup).unwrap() {
-        let entry = entry.unwrap();
-        fs::rename(entry.path(), data.join(entry.file_name())).unwrap();
-    }
-    assert!(send(&broker).is_err());
-    broker.create_topic("new", 1, TopicConfig::new()).unwrap_err();
-    assert!(broker.close().is_err());
-    assert_untouched(&data);
 }
 
 /// Defends D18.
