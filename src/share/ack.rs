@@ -61,6 +61,14 @@ impl Completion for AckStateLogWrite {
             AckStateLogWrite::Remote(reply) => reply.unregister(waiter),
         }
     }
+
+    fn wait_timeout(&self, timeout: Duration) -> Option<Result<()>> {
+        match self {
+            AckStateLogWrite::Local(Ok(Some(write))) => write.wait_timeout(timeout),
+            AckStateLogWrite::Local(_) => self.try_get(),
+            AckStateLogWrite::Remote(reply) => reply.wait_timeout(timeout), // fails on the thread that delivers replies
+        }
+    }
 }
 
 impl ShareAck {

@@ -129,8 +129,14 @@ fn callback_that_waits_gets_an_error_instead_of_a_deadlock() {
     let (mut pair, producer) = with_topic(1, no_fsync(), ProducerConfig::new());
     let (queue, (sender, results)) = (pair.connection.queue("q").unwrap(), mpsc::channel());
     send(&producer, "first").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    let job = queue.take(LONG).unwrap().unwrap();
     pair.stop(); // so that the callback runs on the connection's thread
-    let wait = move |_| sender.send([queue.len().map(drop), queue.job("a").push().wait().map(drop)]).unwrap();
+    let wait = move |_| {
+        sender
+            .send([queue.len().map(drop), queue.job("a").push().wait().map(drop), job.accept().wait_timeout(LONG)])
+            .unwrap()
+    };
     producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(wait);
     pair.start();
     for result in results.recv_timeout(LONG).unwrap() {
