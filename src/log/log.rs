@@ -22,7 +22,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{Segment, SegmentContext, SegmentEnd};
 use crate::sync::{Arc, ArcSwap, LockRank, Mutex, OnceLock, RankedMutex};
-use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, SyncPoint, is_out_of_handles};
+use crate::sys::{Disk, DiskSpaceReserve, IoContext, OpenFiles, SyncPoint, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
 /// The smallest `index.interval.bytes` that takes effect under a `store.max.bytes`. It keeps the indexes below 0.5 % of
@@ -230,7 +230,7 @@ impl Log {
             return Ok(first(&self.leader_epochs));
         }
         let (epochs, _) = LeaderEpochs::load(&*self.context.disk, &self.context.dir)
-            .map_err(|error| Error::io("read the leader epochs", &self.context.dir, error))?;
+            .context("read the leader epochs", &self.context.dir)?;
         Ok(first(&epochs))
     }
 

@@ -12,7 +12,7 @@ use crate::collections::SharedSort;
 use crate::entries::{ChecksummedText, REPLICA_WRITER_FILE, REPLICA_WRITER_TEMP};
 use crate::error::{Error, Result};
 use crate::random::{random_u64, random_uuid};
-use crate::sys::{Disk, SyncPoint, if_exists, join, read_start, write_via_temporary};
+use crate::sys::{Disk, IoContext, SyncPoint, if_exists, join, read_start, write_via_temporary};
 
 /// A manifest, and the last of the points that build on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -250,7 +250,7 @@ impl Identity {
     /// Returns `None` if the file is missing or damaged. Such a directory can claim only an empty replica.
     pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(REPLICA_WRITER_FILE);
-        let content = if_exists(read_start(disk, &path, 1024)).map_err(|error| Error::io("read", &path, error))?;
+        let content = if_exists(read_start(disk, &path, 1024)).context("read", &path)?;
         Ok(content.and_then(|content| Identity::parse(&String::from_utf8_lossy(&content))))
     }
 

@@ -14,7 +14,7 @@ use crate::config::{BrokerConfig, ReplicaLocation};
 use crate::entries::{REPLICA_WRITER_FILE, RESTORES_FILE};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, RealDisk};
+use crate::sys::{Disk, IoContext, RealDisk};
 
 /// The disks and the clock of a machine, which a simulation replaces.
 #[derive(Clone)]
@@ -57,7 +57,7 @@ pub(crate) fn open_broker(path: &Path, host: &Host, mut config: BrokerConfig, mo
         Some(ReplicaLocation::S3 { .. }) => {}
         Some(ReplicaLocation::Directory(root)) => {
             // Commands take the path from the stored settings, and have another working directory.
-            let root = std::path::absolute(&root).map_err(|error| Error::io("find the replica", &root, error))?;
+            let root = std::path::absolute(&root).context("find the replica", &root)?;
             // The replica's volume may hang, so its path is not resolved.
             if root.starts_with(path) || root.starts_with(resolve_symlinks(path)) {
                 return Err(Error::illegal_argument("replica.url must be outside the data directory").at_file(&root));
@@ -78,7 +78,7 @@ pub(crate) fn open_broker(path: &Path, host: &Host, mut config: BrokerConfig, mo
         }
     }
     let broker = open(config)?;
-    start_writer(broker.engine(), objects, mode).map_err(|error| Error::io("start the replica", path, error))?;
+    start_writer(broker.engine(), objects, mode).context("start the replica", path)?;
     Ok(broker)
 }
 

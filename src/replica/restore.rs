@@ -22,7 +22,7 @@ use crate::ipc::encode;
 use crate::log::create_segment_copy;
 use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, segment_path};
 use crate::sync::{Arc, thread};
-use crate::sys::{Disk, OpenMode, SyncPoint, map_in_parallel};
+use crate::sys::{Disk, IoContext, OpenMode, SyncPoint, map_in_parallel};
 use crate::topic::{ImageTopics, create_partition_copy, is_internal};
 use crate::types::{Timestamp, whole_millis};
 
@@ -226,9 +226,7 @@ impl Replica {
             if topics.needs_leader_epoch(topic, log.metadata.checkpoint.log_end) {
                 log.metadata.start_leader_epoch();
             }
-            log.metadata
-                .write_to(&**disk, &dir)
-                .map_err(|error| Error::io("write the log's metadata to", &dir, error))?;
+            log.metadata.write_to(&**disk, &dir).context("write the log's metadata to", &dir)?;
             expiring_topics.extend(self.is_expiring(&**disk, &dir, &topics, (topic, log)).then(|| topic.to_owned()));
         }
         expiring_topics.dedup();
@@ -245,7 +243,7 @@ impl Replica {
         let paused_queues = if options.pauses_queues { self.pause_queues(dir)? } else { Vec::new() };
         if let Some(knowledge) = knowledge {
             let path = dir.join(REPLICA_STATE_FILE);
-            NoteFile::create(&**disk, &path, &knowledge).map_err(|error| Error::io("write", &path, error))?;
+            NoteFile::create(&**disk, &path, &knowledge).context("write", &path)?;
         }
         let point = Point::new(chain.last, info.time, info.gap_records, true);
         Ok(RestoreReport { point, topics: topics.len(), bytes, paused_queues, expiring_topics })
@@ -259,7 +257,7 @@ impl Replica {
             for (base, segment) in &log.segments {
                 segment.extents.iter().for_each(|it| by_source.entry(it.source).or_default().push((paths.len(), it)));
                 let path = create_segment_copy(disk, &dir, *base, &segment.txn_index);
-                paths.push(path.map_err(|error| Error::io("create a segment", &dir, error))?);
+                paths.push(path.context("create a segment", &dir)?);
             }
         }
         let len_of =
@@ -280,7 +278,7 @@ impl Replica {
                     file.start_writeback(extent.start.into()..extent.end().into());
                     Ok(())
                 });
-                write.map_err(|error| Error::io("write", path, error))?;
+                write.context("write", path)?;
             }
             add_progress(len_of(extents));
             Ok(())
@@ -290,7 +288,7 @@ impl Replica {
         map_in_parallel(&increments, self.objects.parallelism(), copy)?;
         map_in_parallel(&paths, disk.parallelism(), |path| {
             let synced = disk.open(path, OpenMode::Write).and_then(|file| file.sync(SyncPoint::Backup));
-            synced.map_err(|error| Error::io("sync", path, error))
+            synced.context("sync", path)
         })?;
         Ok(total)
     }

@@ -10,7 +10,7 @@ use crate::check::locked_directory::read_file;
 use crate::entries::{DATA_DIRECTORY, EntryKind, Format, PARTITION, leading_offset};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, OpenMode, RealDisk};
+use crate::sys::{Disk, IoContext, OpenMode, RealDisk};
 
 /// Options for [`dump`].
 #[derive(Clone, Debug, Default)]
@@ -97,7 +97,7 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     }
     let open_error = |error| Error::io("open", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(open_error)?;
-    let read_contents = || read_file(disk, path).map_err(|error| Error::io("read", path, error));
+    let read_contents = || read_file(disk, path).context("read", path);
     let write_error = |error| Error::io("write the dump", path, error);
     writeln!(out, "Dumping {}", name.escape_default()).map_err(write_error)?;
     let base = leading_offset(&name).unwrap_or(0);

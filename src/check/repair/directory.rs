@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
-use crate::sys::{Disk, RealDisk, SyncPoint};
+use crate::sys::{Disk, IoContext, RealDisk, SyncPoint};
 use crate::topic::{CORRUPT_RESTORES_MESSAGE, ExpectedTopic, TopicFile, is_restores_file_valid, read_topic_file_copy};
 use crate::types::{Offset, TopicPartition};
 
@@ -350,9 +350,9 @@ impl RepairContext<'_> {
         for mark in [RUNNING_MARKER_FILE].into_iter().chain(clean_marker).map(|name| path.join(name)) {
             match disk.remove_file(&mark) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed
-                    .and_then(|()| disk.sync_dir(path, SyncPoint::CleanMarkRemoved))
-                    .map_err(|error| Error::io("remove", &mark, error))?,
+                removed => {
+                    removed.and_then(|()| disk.sync_dir(path, SyncPoint::CleanMarkRemoved)).context("remove", &mark)?
+                }
             }
         }
         Ok(())

@@ -7,9 +7,9 @@ use uuid::Uuid;
 use super::directory::RepairContext;
 use crate::check::locked_directory::{LockedDirectory, read_file};
 use crate::entries::topic_file_name;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::random::random_uuid;
-use crate::sys::{SyncPoint, write_atomically};
+use crate::sys::{IoContext, SyncPoint, write_atomically};
 use crate::topic::{
     ExpectedTopic, MAX_PARTITIONS, TopicFile, TopicState, imported_topic_config, infer_partition_count,
     read_topic_file_copy, topic_id_in,
@@ -29,7 +29,7 @@ pub(super) fn rebuild_topic_file(
 ) -> Result<()> {
     let LockedDirectory { path, disk, .. } = context.directory;
     let path = path.join(topic_file_name(topic));
-    let content = read_file(&**disk, &path).map_err(|error| Error::io("read the topic file", &path, error))?;
+    let content = read_file(&**disk, &path).context("read the topic file", &path)?;
     let text = String::from_utf8_lossy(&content);
     let Err(damage) = TopicFile::from_text(&text) else { return Ok(()) };
     if let Some(version) = TopicFile::unsupported_version(&text) {
@@ -114,14 +114,14 @@ pub(super) fn give_up_missing_topic(context: &mut RepairContext<'_>, topic: Expe
     } else if context.begin_step(None, &marker, format!("the missing topic {} is given up", topic.name))? {
         context.before_dropping_records(&TopicPartition::new(topic.name, 0), 0)?;
         let removed = disk.remove_file(&marker).and_then(|()| disk.sync_dir(path, SyncPoint::RepairName));
-        removed.map_err(|error| Error::io("remove", &marker, error))?;
+        removed.context("remove", &marker)?;
     }
     Ok(())
 }
 
 fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) -> Result<()> {
     write_atomically(&*directory.disk, path, file.to_text().as_bytes(), [SyncPoint::Repair, SyncPoint::RepairName])
-        .map_err(|error| Error::io("write the topic file", path, error))
+        .context("write the topic file", path)
 }
 
 fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) -> Uuid {
@@ -138,5 +138,5 @@ fn save_corrupt_file(directory: &LockedDirectory, topic: &str, content: &[u8]) -
     }
     let path = directory.path.join(name);
     write_atomically(&*directory.disk, &path, content, [SyncPoint::Repair, SyncPoint::RepairName])
-        .map_err(|error| Error::io("write", &path, error))
+        .context("write", &path)
 }

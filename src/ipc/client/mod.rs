@@ -21,7 +21,7 @@ use crate::clock::SystemClock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
 use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering, Weak, thread};
-use crate::sys::{ForkGuard, Poller, Stream};
+use crate::sys::{ForkGuard, IoContext, Poller, Stream};
 use crate::topic::SOCKET;
 use crate::wait::{Completion, Deadlines, Reply, Timer, Waiters, check_may_wait_for_replies};
 
@@ -106,7 +106,7 @@ impl Client {
         let shared = Shared {
             directory: directory.to_owned(),
             reconnect_timeout,
-            poller: Poller::new().map_err(|error| Error::io("connect", directory, error))?,
+            poller: Poller::new().context("connect", directory)?,
             requests: Mutex::default(),
             drained: Condvar::new(),
             ended_sessions: AtomicU64::new(0),
@@ -126,7 +126,7 @@ impl Client {
 
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
         let spawned = thread::spawn_named(name, run);
-        spawned.map(drop).map_err(|error| Error::io("start a thread for the connection", &self.shared.directory, error))
+        spawned.map(drop).context("start a thread for the connection", &self.shared.directory)
     }
 
     pub(crate) fn reconnect_timeout(&self) -> Duration {

@@ -22,7 +22,7 @@ use crate::log::log::Log;
 use crate::log::producer::manager::write_snapshot;
 use crate::segment::Segment;
 use crate::sync::{Arc, RankedGuard};
-use crate::sys::{DirectoryScope, Disk, DiskFile, ParallelParts, SyncPoint};
+use crate::sys::{DirectoryScope, Disk, DiskFile, IoContext, ParallelParts, SyncPoint};
 
 impl Log {
     /// Closes logs of the same data directory: rejects further appends, syncs everything, and writes the index files
@@ -81,7 +81,7 @@ fn sync_snapshot_names(logs: Vec<(&Log, &mut Result<()>)>) {
     let dirs: Vec<_> = logs.iter().map(|(log, _)| &*log.context.dir).collect();
     let synced = first.context.disk.sync_dirs_together(&dirs, SyncPoint::ProducerSnapshot);
     for ((log, result), synced) in logs.into_iter().zip(synced).filter(|((_, result), _)| result.is_ok()) {
-        *result = synced.map_err(|error| Error::io("sync", &log.context.dir, error));
+        *result = synced.context("sync", &log.context.dir);
     }
 }
 

@@ -24,7 +24,9 @@ use crate::entries::{CLEAN_SHUTDOWN, DEFERRED_JOURNAL, JOURNAL_DIRECTORY, name_m
 use crate::error::{Error, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
-use crate::sys::{BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoPacer, OpenMode, SyncPoint, if_exists};
+use crate::sys::{
+    BLOCK_BYTES, BlockBuffer, Disk, DiskFile, HugePage, IoContext, IoPacer, OpenMode, SyncPoint, if_exists,
+};
 
 const DEFERRED_SUFFIX: &str = ".deferred";
 
@@ -79,7 +81,7 @@ impl JournalDirectory {
     ///
     /// The I/O error from listing the data directory.
     pub(crate) fn find_all(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<Vec<Self>> {
-        let names = disk.names(data_dir).map_err(|error| Error::io("list", data_dir, error))?;
+        let names = disk.names(data_dir).context("list", data_dir)?;
         let at =
             |name: &String| JournalDirectory { path: data_dir.join(name), ..Self::new(Arc::clone(disk), data_dir) };
         Ok(names.iter().filter(|name| Self::is_journal_name(name)).map(at).collect())

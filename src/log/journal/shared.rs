@@ -12,7 +12,7 @@ use crate::cap::Cap;
 use crate::error::{Error, Result};
 use crate::log::DiskUsage;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
-use crate::sys::{BLOCK_BYTES, Disk, DiskSpaceReserve, OpenFiles};
+use crate::sys::{BLOCK_BYTES, Disk, DiskSpaceReserve, IoContext, OpenFiles};
 
 /// The journal is created once it would have saved this many fsyncs between two [ticks](SharedJournal::tick). Creating
 /// and removing it takes about half as many.
@@ -346,7 +346,7 @@ impl<O: LogOwner> SharedJournal<O> {
             }
         }
         if lifecycle.may_exist {
-            self.context.directory.remove().map_err(|error| Error::io("remove the journal", path, error))?;
+            self.context.directory.remove().context("remove the journal", path)?;
         }
         lifecycle.may_exist = false;
         self.writer.store(None);

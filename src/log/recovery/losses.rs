@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use crate::entries::LOSSES_FILE;
-use crate::error::{Error, Result};
-use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, open_or_create, read_start};
+use crate::error::Result;
+use crate::sys::{Disk, DiskSpaceReserve, IoContext, SyncPoint, open_or_create, read_start};
 use crate::types::Timestamp;
 
 pub(crate) const EMPTIED_LOG_MESSAGE: &str =
@@ -67,7 +67,7 @@ impl PossibleLoss {
         let (losses, path) = (Self::read_all(disk, dir), dir.join(LOSSES_FILE));
         let removed = if losses.is_empty() { Ok(()) } else { disk.remove_file(&path) };
         let synced = removed.and_then(|()| disk.sync_dir(dir, SyncPoint::PossibleLoss));
-        synced.map(|()| losses).map_err(|error| Error::io("remove", &path, error))
+        synced.map(|()| losses).context("remove", &path)
     }
 
     fn parse(line: &str) -> Option<Self> {
@@ -99,7 +99,7 @@ impl LossRecorder<'_> {
         let (path, line) = (self.dir.join(LOSSES_FILE), format!("{}\t{file}\t{what}\n", self.now));
         let appended =
             self.reserve.retry_io_releasing_space(|| append_loss_line(self.disk, self.dir, LOSSES_FILE, &line));
-        appended.map_err(|error| Error::io("record a possible loss", &path, error))
+        appended.context("record a possible loss", &path)
     }
 }
 

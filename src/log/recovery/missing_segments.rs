@@ -19,7 +19,7 @@ use crate::log::LogContext;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::leader_epochs::LeaderEpochs;
 use crate::segment::{SegmentEnd, SegmentFile, end_offset, segment_bases, segment_path};
-use crate::sys::{Disk, OpenMode, SyncPoint, if_exists};
+use crate::sys::{Disk, IoContext, OpenMode, SyncPoint, if_exists};
 use crate::types::{Offset, OnCorruption};
 
 /// A segment whose `.log` file is missing or was emptied.
@@ -148,7 +148,7 @@ pub(super) fn apply_policy_to_missing_segments(
         let what = format!("{}, and the log continues without it", segment.describe());
         losses.map_or(Ok(()), |losses| losses.record(&segment.path, &what))?;
         let accepted = segment.accept_loss(&*context.disk, &context.dir);
-        accepted.map_err(|error| Error::io("skip the segment", &segment.path, error))?;
+        accepted.context("skip the segment", &segment.path)?;
         Ok(DamagedFile::new(segment.path, what))
     };
     missing.drain(..).map(accept).collect::<Result<_>>().map_err(|error| error.in_partition(&context.partition))

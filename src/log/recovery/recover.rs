@@ -69,7 +69,7 @@ use crate::segment::{
     AppendOptions, Damage, Indexes, ReadFailure, Segment, SegmentContext, SegmentEnd, SegmentFile, open_segment_file,
 };
 use crate::sync::Arc;
-use crate::sys::{SyncPoint, describe_unparsable_file};
+use crate::sys::{IoContext, SyncPoint, describe_unparsable_file};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
@@ -307,7 +307,7 @@ fn remove_stray_files(context: &LogContext, strays: &[PathBuf], gets_new_checkpo
     if gets_new_checkpoint && !strays.is_empty() {
         // Beside the new checkpoint, an orphaned index would pass for a missing segment.
         let synced = context.disk.sync_dir(&context.dir, SyncPoint::RecoveredNames);
-        synced.map_err(|error| Error::io("sync the directory", &context.dir, error))?;
+        synced.context("sync the directory", &context.dir)?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::replica::claims::Identity;
 use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::{Arc, Mutex, Weak};
-use crate::sys::Disk;
+use crate::sys::{Disk, IoContext};
 use crate::topic::{ChangeMark, Topics};
 use crate::types::Timestamp;
 use crate::wait::{OneShot, Waiter};
@@ -143,7 +143,7 @@ impl Shared {
         let (_directory, layout) = (self.directory.lock(), self.topics.layout());
         self.objects.check_not_stopped()?;
         let path = layout.dir.join(name);
-        write(&*layout.disk, &path).map_err(|error| Error::io("write", &path, error))
+        write(&*layout.disk, &path).context("write", &path)
     }
 
     pub(super) fn write_identity(&self, identity: Identity) -> Result<()> {

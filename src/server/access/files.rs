@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use crate::error::{Error, Result};
 use crate::sync::{Arc, ArcSwap, Mutex};
+use crate::sys::IoContext;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
@@ -31,7 +32,7 @@ impl<T> Reloadable<T> {
         files: impl IntoIterator<Item = &'a Path>,
         load: impl Fn(&[PathBuf]) -> Result<T> + Send + Sync + 'static,
     ) -> Result<Self> {
-        let absolute = |file| std::path::absolute(file).map_err(|error| Error::io("resolve the path", file, error));
+        let absolute = |file| std::path::absolute(file).context("resolve the path", file);
         let files = files.into_iter().map(absolute).collect::<Result<Vec<_>>>()?;
         let metadata_at_last_load_and_check = Mutex::new([stamps(&files), Vec::new()]);
         Ok(Reloadable {
