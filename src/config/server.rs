@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keys::{
-    self, I32_MAX, SettingKey, SettingValue, accepts, invalid_config_error, is_count, is_int_millis,
-    is_positive_int_millis, satisfies, settings,
+    self, BOOLEAN, COUNT, I32_MAX, INT_MILLIS, POSITIVE_INT_MILLIS, SettingKey, SettingValue, accepts,
+    invalid_config_error, satisfies, settings,
 };
 use super::topic::settings::TopicConfig;
 use crate::error::Result;
@@ -52,11 +52,11 @@ settings! {
         /// `any.replication.factor` (not a Kafka key): whether a request for a topic with several replicas creates it with one,
         /// and logs a warning. Replica assignments, `min.insync.replicas` and `remote.storage.enable` are then accepted too,
         /// and have no effect. Default false: such a request is rejected.
-        "any.replication.factor" in "true or false";
+        "any.replication.factor" in BOOLEAN;
         any_replication_factor(is_accepted): bool = false, get_any_replication_factor;
 
         /// `auto.create.topics.enable`: whether a topic is created when a client first asks for it. Default true.
-        "auto.create.topics.enable" in "true or false";
+        "auto.create.topics.enable" in BOOLEAN;
         auto_create_topics_enable(enable): bool = true, get_auto_create_topics_enable;
 
         /// `num.partitions`: the number of partitions of a new topic if the client does not specify it. Default 1, range 1 to
@@ -70,13 +70,13 @@ settings! {
 
         /// `group.share.session.timeout.ms`: how long a remote member of a share group may send no heartbeat before it
         /// is removed and its records are released. A group can override it. Default 45000, range 1 to 2147483647.
-        "group.share.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.share.session.timeout.ms" in POSITIVE_INT_MILLIS;
         group_share_session_timeout(time): Duration = Duration::from_secs(45), get_group_share_session_timeout;
 
         /// `group.share.heartbeat.interval.ms`: the time between two heartbeats of a remote member of a share group. It
         /// determines how soon the member learns of new partitions or a restart. A group can override it. Default 5000,
         /// at least 1 and less than the session timeout.
-        "group.share.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.share.heartbeat.interval.ms" in POSITIVE_INT_MILLIS;
         group_share_heartbeat_interval(time): Duration = Duration::from_secs(5), get_group_share_heartbeat_interval;
 
         /// `socket.request.max.bytes`: the maximum size of a request. Default 17825792 (17 MiB, which is 16 MiB plus
@@ -95,75 +95,75 @@ settings! {
 
         /// `max.connections`: the maximum number of open connections. Further connections are closed immediately.
         /// Default 1024, range 1 to 2147483647.
-        "max.connections" in "1 to 2147483647" if is_count;
+        "max.connections" in COUNT;
         max_connections(count): usize = 1024, get_max_connections;
 
         /// `max.connections.per.ip`: the maximum number of connections from one remote address. Default 256, range 1 to
         /// 2147483647.
-        "max.connections.per.ip" in "1 to 2147483647" if is_count;
+        "max.connections.per.ip" in COUNT;
         max_connections_per_ip(count): usize = 256, get_max_connections_per_ip;
 
         /// `max.connection.creation.rate`: the maximum number of new connections per second from one address, not
         /// counting this machine's own. Further connections are closed immediately. Default 100, range 1 to 2147483647.
-        "max.connection.creation.rate" in "1 to 2147483647" if is_count;
+        "max.connection.creation.rate" in COUNT;
         max_connection_creation_rate(count): usize = 100, get_max_connection_creation_rate;
 
         /// `max.topics` (not a Kafka key): the number of topics at which clients can create no more. Internal topics do not
         /// count. Default 100000, range 1 to 2147483647.
-        "max.topics" in "1 to 2147483647" if is_count;
+        "max.topics" in COUNT;
         max_topics(count): usize = 100_000, get_max_topics;
 
         /// `max.partitions` (not a Kafka key): the number of partitions, in all topics together, up to which clients can
         /// create them. Internal topics do not count. Default 200000, range 1 to 2147483647.
-        "max.partitions" in "1 to 2147483647" if is_count;
+        "max.partitions" in COUNT;
         max_partitions(count): usize = 200_000, get_max_partitions;
 
         /// `max.groups` (not a Kafka key): the number of consumer groups and share groups at which clients can create no
         /// more. Default 100000, range 1 to 2147483647.
-        "max.groups" in "1 to 2147483647" if is_count;
+        "max.groups" in COUNT;
         max_groups(count): usize = 100_000, get_max_groups;
 
         /// `max.transactional.ids` (not a Kafka key): the number of transactional ids at which clients can use no new ones.
         /// An id counts until `transactional.id.expiration.ms` has passed. Default 1000000, range 1 to 2147483647.
-        "max.transactional.ids" in "1 to 2147483647" if is_count;
+        "max.transactional.ids" in COUNT;
         max_transactional_ids(count): usize = 1_000_000, get_max_transactional_ids;
 
         /// `max.producer.ids` (not a Kafka key): the number of idempotent and transactional producers at which partitions
         /// accept no new ones from clients. A producer counts once for each partition that it has written to, until
         /// `producer.id.expiration.ms` has passed. Default 1000000, range 1 to 2147483647.
-        "max.producer.ids" in "1 to 2147483647" if is_count;
+        "max.producer.ids" in COUNT;
         max_producer_ids(count): usize = 1_000_000, get_max_producer_ids;
 
         /// `max.committed.offset.bytes` (not a Kafka key): the size of the committed offsets of all groups at which clients
         /// can add no more. They can still replace offsets. An offset counts with its group id, its topic name, its
         /// metadata (at least 64 bytes) and 64 more bytes. Default 1073741824 (1 GiB), range 1 to 2147483647.
-        "max.committed.offset.bytes" in "1 to 2147483647" if is_count;
+        "max.committed.offset.bytes" in COUNT;
         max_committed_offset_bytes(bytes): usize = 1 << 30, get_max_committed_offset_bytes;
 
         /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or
         /// to read a response, before its connection is closed. Default 60000, range 1 to 2147483647.
-        "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "socket.transfer.timeout.ms" in POSITIVE_INT_MILLIS;
         socket_transfer_timeout(time): Duration = Duration::from_secs(60), get_socket_transfer_timeout;
 
         /// `connections.max.idle.ms`: how long a connection without requests stays open. Default 600000 (10 minutes), range 1
         /// to 2147483647.
-        "connections.max.idle.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "connections.max.idle.ms" in POSITIVE_INT_MILLIS;
         connections_max_idle(time): Duration = Duration::from_secs(600), get_connections_max_idle;
 
         /// `connection.failed.authentication.delay.ms`: the delay before the server responds to a failed
         /// authentication. Default 100, range 0 to 2147483647.
-        "connection.failed.authentication.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "connection.failed.authentication.delay.ms" in INT_MILLIS;
         connection_failed_authentication_delay(time): Duration = Duration::from_millis(100),
             get_connection_failed_authentication_delay;
 
         /// `authentication.timeout.ms` (not a Kafka key): how long a new connection may take for TLS and SASL together. Default
         /// 10000, range 1 to 2147483647.
-        "authentication.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "authentication.timeout.ms" in POSITIVE_INT_MILLIS;
         authentication_timeout(time): Duration = Duration::from_secs(10), get_authentication_timeout;
 
         /// `connections.max.reauth.ms`: the time after which a client must authenticate again. Default 0, which means never.
         /// Range 0 to 2147483647.
-        "connections.max.reauth.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "connections.max.reauth.ms" in INT_MILLIS;
         connections_max_reauth(time): Duration = Duration::ZERO, get_connections_max_reauth;
 
         /// `ssl.certificate.location` (librdkafka's name): a PEM file with the server's certificate, followed by its
@@ -196,7 +196,7 @@ settings! {
 
         /// `sasl.plain.without.tls` (not a Kafka key): whether PLAIN, which sends the password itself, is offered on connections
         /// that are not encrypted. Default false.
-        "sasl.plain.without.tls" in "true or false";
+        "sasl.plain.without.tls" in BOOLEAN;
         sasl_plain_without_tls(is_offered): bool = false, get_sasl_plain_without_tls;
 
         /// `acl.file` (not a Kafka key): a file of [rules](crate::manual::server) for what each principal may do. Without it,
@@ -207,7 +207,7 @@ settings! {
 
         /// `open.to.everyone` (not a Kafka key): whether other machines may connect without encryption or authentication.
         /// Default false: a listener that other machines can reach must have both.
-        "open.to.everyone" in "true or false";
+        "open.to.everyone" in BOOLEAN;
         open_to_everyone(is_open): bool = false, get_open_to_everyone;
     }
     without keys {

@@ -74,11 +74,6 @@ impl BrokerConfig {
         self.max_open_files.0
     }
 
-    /// Returns `group.consumer.assignors`. The first one is the default assignor.
-    pub(crate) fn get_group_consumer_assignors(&self) -> &[String] {
-        &self.group_consumer_assignors
-    }
-
     /// Returns `store.max.bytes`, or `None` for no limit.
     pub(crate) fn get_store_max_bytes(&self) -> Option<u64> {
         self.store_max_bytes.0

@@ -7,10 +7,9 @@ use super::config::StoreFullPolicy;
 use super::group_checks::{ASSIGNORS, is_valid_assignor_list};
 use super::replica::CredentialSource;
 use crate::config::keys::{
-    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis,
-    is_positive_int_millis, satisfies, settings,
+    BOOLEAN, ByteRate, COUNT, I32_MAX, INT_BYTES, INT_MILLIS, Limit, POSITIVE_INT_MILLIS, POSITIVE_LONG_MILLIS, Ratio,
+    SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings,
 };
-use crate::config::topic::config::in_whole_millis;
 use crate::types::{Durability, ReadMode};
 
 settings! {
@@ -58,7 +57,7 @@ settings! {
         /// let config = BrokerConfig::new().fetch_cross_segments(false);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "fetch.cross.segments" in "true or false";
+        "fetch.cross.segments" in BOOLEAN;
         fetch_cross_segments(cross): bool = true, get_fetch_cross_segments;
 
         /// `read.mode` (not a Kafka key): how segments are read. Default `mmap`.
@@ -99,7 +98,7 @@ settings! {
         /// let config = BrokerConfig::new().max_mapped_segments(100);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "max.mapped.segments" in "1 to 2147483647" if is_count;
+        "max.mapped.segments" in COUNT;
         max_mapped_segments(count): usize = 1024, get_max_mapped_segments;
 
         /// `max.open.files` (not a Kafka key): the maximum number of files that are open for writing. The default, `None` (-1),
@@ -132,7 +131,7 @@ settings! {
         /// let config = BrokerConfig::new().portable_topic_names(true);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "portable.topic.names" in "true or false";
+        "portable.topic.names" in BOOLEAN;
         portable_topic_names(portable): bool = false, get_portable_topic_names;
 
         /// `sync.barrier` (not a Kafka key): whether a sync on macOS only orders writes (`F_BARRIERFSYNC`) instead of flushing
@@ -146,7 +145,7 @@ settings! {
         /// let config = BrokerConfig::new().sync_barrier(true);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "sync.barrier" in "true or false";
+        "sync.barrier" in BOOLEAN;
         sync_barrier(barrier): bool = false, get_sync_barrier;
 
         /// `lock.timeout.ms` (not a Kafka key): how long an open waits for another broker to close the directory. Default 0,
@@ -159,7 +158,7 @@ settings! {
         /// let config = BrokerConfig::new().lock_timeout(std::time::Duration::from_secs(60));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "lock.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "lock.timeout.ms" in INT_MILLIS;
         lock_timeout(timeout): Duration = Duration::ZERO, get_lock_timeout;
 
         /// `local.socket.enable` (not a Kafka key): whether [other processes](crate::manual::processes) can use the
@@ -170,7 +169,7 @@ settings! {
         /// let config = BrokerConfig::new().local_socket_enable(false);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "local.socket.enable" in "true or false";
+        "local.socket.enable" in BOOLEAN;
         local_socket_enable(is_enabled): bool = true, get_local_socket_enable;
 
         /// `local.socket.max.connections` (not a Kafka key): how many connections the local socket accepts. Each has a
@@ -181,7 +180,7 @@ settings! {
         /// let config = BrokerConfig::new().local_socket_max_connections(500);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "local.socket.max.connections" in "1 to 2147483647" if is_count;
+        "local.socket.max.connections" in COUNT;
         local_socket_max_connections(count): usize = 100, get_local_socket_max_connections;
 
         /// `local.socket.request.max.bytes` (not a Kafka key): the size limit of a request on the local socket, and
@@ -216,7 +215,7 @@ settings! {
         /// let config = BrokerConfig::new().metrics_file(true);
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "metrics.file" in "true or false";
+        "metrics.file" in BOOLEAN;
         metrics_file(is_written): bool = false, get_metrics_file;
 
         /// `metrics.interval.ms` (not a Kafka key): how often the broker writes the metrics file and, with the feature
@@ -239,9 +238,8 @@ settings! {
         /// let config = BrokerConfig::new().log_flush_offset_checkpoint_interval(Duration::from_secs(10));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "log.flush.offset.checkpoint.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
-        checkpoint_interval: Duration = Duration::from_secs(60), get_checkpoint_interval;
-        fn log_flush_offset_checkpoint_interval(interval: Duration) = in_whole_millis(interval);
+        "log.flush.offset.checkpoint.interval.ms" in POSITIVE_LONG_MILLIS;
+        log_flush_offset_checkpoint_interval(interval): Duration = Duration::from_secs(60), get_checkpoint_interval;
 
         /// `log.retention.check.interval.ms`: how often the broker applies the retention settings of topics. Default 300000 (5
         /// minutes), range 1 ms to no limit, which also keeps rolls, a lack of space and a close from applying them.
@@ -255,9 +253,8 @@ settings! {
         /// let config = BrokerConfig::new().log_retention_check_interval(Duration::from_secs(30));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "log.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
-        retention_check_interval: Duration = Duration::from_secs(5 * 60), get_retention_check_interval;
-        fn log_retention_check_interval(interval: Duration) = in_whole_millis(interval);
+        "log.retention.check.interval.ms" in POSITIVE_LONG_MILLIS;
+        log_retention_check_interval(interval): Duration = Duration::from_secs(5 * 60), get_retention_check_interval;
 
         /// `log.cleaner.backoff.ms`: how long the cleaner sleeps when no log needs compaction. Default 15000, range 1 ms to no
         /// limit, which turns background compaction off.
@@ -271,7 +268,7 @@ settings! {
         /// let config = BrokerConfig::new().log_cleaner_backoff(Duration::from_secs(60));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "log.cleaner.backoff.ms" in "1 to 9223372036854775807 milliseconds" if |backoff| !backoff.is_zero();
+        "log.cleaner.backoff.ms" in POSITIVE_LONG_MILLIS;
         log_cleaner_backoff(backoff): Duration = Duration::from_secs(15), get_log_cleaner_backoff;
 
         /// `log.cleaner.dedupe.buffer.size`: the maximum memory for the keys of the log that is being compacted. Each key takes
@@ -357,7 +354,7 @@ settings! {
         /// let config = BrokerConfig::new().offsets_retention_check_interval(Duration::from_secs(3600));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "offsets.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
+        "offsets.retention.check.interval.ms" in POSITIVE_LONG_MILLIS;
         offsets_retention_check_interval(interval): Duration = Duration::from_secs(10 * 60),
             get_offsets_retention_check_interval;
 
@@ -365,14 +362,14 @@ settings! {
         /// 6000, range 0 to 2147483647.
         ///
         /// Shorter: a brief pause of a process can exceed a member's timeout. Longer: dead members are detected later.
-        "group.min.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "group.min.session.timeout.ms" in INT_MILLIS;
         group_min_session_timeout(time): Duration = Duration::from_secs(6), get_group_min_session_timeout;
 
         /// `group.max.session.timeout.ms`: the maximum `session.timeout.ms` of a member with the classic protocol. Default
         /// 1800000 (30 minutes), range [`group_min_session_timeout`](Self::group_min_session_timeout) to 2147483647.
         ///
         /// Longer: the partitions of a dead member can stay unread for longer.
-        "group.max.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "group.max.session.timeout.ms" in INT_MILLIS;
         group_max_session_timeout(time): Duration = Duration::from_secs(30 * 60), get_group_max_session_timeout;
 
         /// `group.initial.rebalance.delay.ms`: how long an empty group with the classic protocol waits for more members before
@@ -380,12 +377,12 @@ settings! {
         ///
         /// Kafka's default is 3000. Within one process, members join almost simultaneously and rebalances are cheap. Longer:
         /// fewer rebalances when many consumers start, but the first record arrives later.
-        "group.initial.rebalance.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "group.initial.rebalance.delay.ms" in INT_MILLIS;
         group_initial_rebalance_delay(time): Duration = Duration::ZERO, get_group_initial_rebalance_delay;
 
         /// `group.max.size`: the maximum number of members of a group with the classic protocol. Further members are rejected
         /// with [`GroupMaxSizeReached`](crate::ErrorKind::GroupMaxSizeReached). Default 2147483647, range 1 to 2147483647.
-        "group.max.size" in "1 to 2147483647" if is_count;
+        "group.max.size" in COUNT;
         group_max_size(count): usize = I32_MAX as usize, get_group_max_size;
 
         /// `group.consumer.session.timeout.ms`: how long a member may send no heartbeat before it is removed and its partitions
@@ -395,17 +392,17 @@ settings! {
         ///
         /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
         /// partitions of a dead member stay unread for longer.
-        "group.consumer.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.session.timeout.ms" in POSITIVE_INT_MILLIS;
         group_consumer_session_timeout(time): Duration = Duration::from_secs(45), get_group_consumer_session_timeout;
 
         /// `group.consumer.min.session.timeout.ms`: the lower bound of
         /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
-        "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.min.session.timeout.ms" in POSITIVE_INT_MILLIS;
         group_consumer_min_session_timeout(time): Duration = Duration::from_secs(45);
 
         /// `group.consumer.max.session.timeout.ms`: the upper bound of
         /// [`group.consumer.session.timeout.ms`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
-        "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.max.session.timeout.ms" in POSITIVE_INT_MILLIS;
         group_consumer_max_session_timeout(time): Duration = Duration::from_secs(60);
 
         /// `group.consumer.heartbeat.interval.ms`: the time between two heartbeats of a member. It must be less than the
@@ -414,28 +411,29 @@ settings! {
         /// [`group_consumer_max_heartbeat_interval`](Self::group_consumer_max_heartbeat_interval).
         ///
         /// Shorter: members learn of new assignments sooner. Longer: it takes fewer missed heartbeats to remove a member.
-        "group.consumer.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.heartbeat.interval.ms" in POSITIVE_INT_MILLIS;
         group_consumer_heartbeat_interval(time): Duration = Duration::from_secs(5),
             get_group_consumer_heartbeat_interval;
 
         /// `group.consumer.min.heartbeat.interval.ms`: the lower bound of
         /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
-        "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.min.heartbeat.interval.ms" in POSITIVE_INT_MILLIS;
         group_consumer_min_heartbeat_interval(time): Duration = Duration::from_secs(5);
 
         /// `group.consumer.max.heartbeat.interval.ms`: the upper bound of
         /// [`group.consumer.heartbeat.interval.ms`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
-        "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "group.consumer.max.heartbeat.interval.ms" in POSITIVE_INT_MILLIS;
         group_consumer_max_heartbeat_interval(time): Duration = Duration::from_secs(15);
 
         /// `group.consumer.max.size`: as [`group.max.size`](Self::group_max_size), for groups with the consumer protocol.
-        "group.consumer.max.size" in "1 to 2147483647" if is_count;
+        "group.consumer.max.size" in COUNT;
         group_consumer_max_size(count): usize = I32_MAX as usize, get_group_consumer_max_size;
 
         /// `group.consumer.assignors`: the assignors that the broker offers: `uniform`, `range` or both. The first one is used
         /// unless members choose another with `group.remote.assignor`. Default `uniform`, then `range`.
         "group.consumer.assignors" in "uniform, range or both" if |names| is_valid_assignor_list(names);
-        group_consumer_assignors: Vec<String> = ASSIGNORS.map(str::to_owned).to_vec();
+        group_consumer_assignors: Vec<String> = ASSIGNORS.map(str::to_owned).to_vec(),
+            get_group_consumer_assignors.as_slice() -> &[String];
         fn group_consumer_assignors(names: impl IntoIterator<Item = impl Into<String>>)
             = names.into_iter().map(Into::into).collect();
 
@@ -459,12 +457,12 @@ settings! {
         /// 2147483647. The format holds at most 32767 bytes, so a higher limit is accepted with a warning.
         ///
         /// Larger: committed offsets can take more memory, and more time at an open.
-        "offset.metadata.max.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
+        "offset.metadata.max.bytes" in INT_BYTES;
         offset_metadata_max_bytes(bytes): usize = 4096, get_offset_metadata_max_bytes;
 
         /// `offsets.commit.timeout.ms`: accepted, but has no effect. In Kafka it limits how long a commit waits for replicas.
         /// Here a commit waits for the disk without a limit. Default 5000, range 1 to 2147483647.
-        "offsets.commit.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "offsets.commit.timeout.ms" in POSITIVE_INT_MILLIS;
         offsets_commit_timeout(time): Duration = Duration::from_secs(5);
 
         /// `offsets.topic.num.partitions`: the number of partitions of `__consumer_offsets`. It is fixed when the directory
@@ -515,14 +513,14 @@ settings! {
         /// let config = BrokerConfig::new().producer_id_expiration(Duration::from_secs(3600));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "producer.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
+        "producer.id.expiration.ms" in POSITIVE_LONG_MILLIS;
         producer_id_expiration(idle): Duration = Duration::from_secs(24 * 3600), get_producer_id_expiration;
 
         /// `transaction.max.timeout.ms`: the maximum `transaction.timeout.ms` of a producer. Default 900000 (15 minutes), range
         /// 1 ms to no limit.
         ///
         /// Shorter: producers with long transactions are rejected. Longer: a stuck producer blocks readers for longer.
-        "transaction.max.timeout.ms" in "1 to 9223372036854775807 milliseconds" if |time| !time.is_zero();
+        "transaction.max.timeout.ms" in POSITIVE_LONG_MILLIS;
         transaction_max_timeout(time): Duration = Duration::from_secs(15 * 60), get_transaction_max_timeout;
 
         /// `transactional.id.expiration.ms`: how long the broker remembers a `transactional.id` without a transaction. The
@@ -530,7 +528,7 @@ settings! {
         ///
         /// Shorter: a producer that has been idle for longer must be recreated. Longer: more memory if there are many
         /// short-lived ids.
-        "transactional.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
+        "transactional.id.expiration.ms" in POSITIVE_LONG_MILLIS;
         transactional_id_expiration(idle): Duration = Duration::from_secs(7 * 24 * 3600),
             get_transactional_id_expiration;
 
@@ -621,7 +619,7 @@ settings! {
         ///
         /// A directory that has never written to a replica, such as one that a command has created, opens only if the store shows that
         /// the replica has no point. A restored copy is exempt.
-        "replica.restore.if.missing" in "true or false";
+        "replica.restore.if.missing" in BOOLEAN;
         replica_restore_if_missing(restores): bool = false, get_replica_restore_if_missing;
 
         /// `replica.interval.ms` (not a Kafka key): the time between two points of the replica, while anything changes. Default 1000,
@@ -637,7 +635,7 @@ settings! {
         ///
         /// The number of partitions does not matter. Each pack adds a put. It has what the link carries in a second, up to 16 MiB. A
         /// consumer with automatic commits causes a point a day, because it renews its offsets.
-        "replica.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "replica.interval.ms" in POSITIVE_INT_MILLIS;
         replica_interval(interval): Duration = Duration::from_secs(1), get_replica_interval;
 
         /// `replica.retention.ms` (not a Kafka key): how long every point of the replica is kept at least. Default 86400000 (a day),
@@ -652,7 +650,7 @@ settings! {
 
         /// `replica.close.timeout.ms` (not a Kafka key): how long `close` tries to flush the replica. Default 10000, range 1 to
         /// 2147483647.
-        "replica.close.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "replica.close.timeout.ms" in POSITIVE_INT_MILLIS;
         replica_close_timeout(timeout): Duration = Duration::from_secs(10), get_replica_close_timeout;
 
         /// `replica.s3.endpoint` (not a Kafka key): the address of an S3-compatible store, such as `https://s3.example.org`. The
@@ -668,12 +666,12 @@ settings! {
 
         /// `replica.s3.allow.http` (not a Kafka key): whether the endpoint may use plain HTTP, which sends all records unencrypted.
         /// Default false.
-        "replica.s3.allow.http" in "true or false";
+        "replica.s3.allow.http" in BOOLEAN;
         replica_s3_allow_http(allows): bool = false;
 
         /// `replica.s3.instance.credentials` (not a Kafka key): whether to ask the metadata service of an EC2 instance for
         /// credentials, if the environment has none. Default false.
-        "replica.s3.instance.credentials" in "true or false";
+        "replica.s3.instance.credentials" in BOOLEAN;
         replica_s3_instance_credentials(asks): bool = false;
 
         /// `replica.s3.request.timeout.ms` (not a Kafka key): how long a request may make no progress. Default 60000, range 1 to
@@ -681,7 +679,7 @@ settings! {
         ///
         /// A point repeats an unanswered request after about two seconds in any case. A restore repeats a failing one for five times
         /// this long.
-        "replica.s3.request.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "replica.s3.request.timeout.ms" in POSITIVE_INT_MILLIS;
         replica_s3_request_timeout(timeout): Duration = Duration::from_secs(60);
     } without keys {
         replica_s3_credentials: Option<CredentialSource> = None;

@@ -7,10 +7,10 @@ use super::auto_offset_reset::AutoOffsetReset;
 use super::group_protocol::GroupProtocol;
 use super::isolation_level::IsolationLevel;
 use crate::client_types::ConsumerInterceptor;
-use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, is_valid_client_name};
+use crate::config::keys::client::{ClientKeys, PropertiesWithoutField};
 use crate::config::keys::{
-    SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis, is_positive_int_millis, satisfies,
-    settings,
+    BOOLEAN, CLIENT_NAME, COUNT, INT_BYTES, INT_MILLIS, LONG_MILLIS, OPTIONAL_INT_MILLIS, POSITIVE_INT_MILLIS,
+    SettingKey, SettingValue, accepts, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -52,13 +52,13 @@ settings! {
 
         /// `client.id`: the name of the consumer in log messages, and the prefix of its member id. Default
         /// `consumer-<group.id>-<group.instance.id>`, with a number if there is no instance id.
-        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
+        "client.id" in CLIENT_NAME;
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `client.rack`: the location of the consumer, for assignors that use it. Default empty. The built-in assignors ignore
         /// it, because all partitions are in this process.
-        "client.rack" in "at most 32700 bytes" if |rack| is_valid_client_name(rack);
+        "client.rack" in CLIENT_NAME;
         client_rack: String = String::new();
         fn client_rack(rack: impl Into<String>) = rack.into();
 
@@ -90,7 +90,7 @@ settings! {
         ///
         /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
         /// partitions of a dead member stay unread for longer.
-        "session.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        "session.timeout.ms" in OPTIONAL_INT_MILLIS;
         session_timeout: Option<Duration> = None;
         fn session_timeout(time: Duration) = Some(in_whole_millis(time));
 
@@ -99,7 +99,7 @@ settings! {
         /// 2147483647. Only with [`GroupProtocol::Classic`].
         ///
         /// Shorter: members learn of rebalances sooner. Longer: it takes fewer missed heartbeats to remove a member.
-        "heartbeat.interval.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        "heartbeat.interval.ms" in OPTIONAL_INT_MILLIS;
         heartbeat_interval: Option<Duration> = None;
         fn heartbeat_interval(time: Duration) = Some(in_whole_millis(time));
 
@@ -108,14 +108,14 @@ settings! {
         ///
         /// Shorter: a stuck consumer is detected sooner, but a slow one can be removed too. Longer: one slow member can delay a
         /// rebalance for longer.
-        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "max.poll.interval.ms" in POSITIVE_INT_MILLIS;
         max_poll_interval(time): Duration = Duration::from_secs(5 * 60), get_max_poll_interval;
 
         /// `max.poll.records`: the maximum number of records that one `poll` returns. It does not affect how much is fetched.
         /// Default 500, range 1 to 2147483647.
         ///
         /// Larger: fewer calls. Smaller: less time between two polls.
-        "max.poll.records" in "1 to 2147483647" if is_count;
+        "max.poll.records" in COUNT;
         max_poll_records(count): usize = 500, get_max_poll_records;
 
         /// `enable.auto.commit`: whether offsets are committed automatically. Every
@@ -130,7 +130,7 @@ settings! {
         /// `auto.commit.interval.ms`: the minimum time between two automatic commits. Default 5000, range 0 to 2147483647.
         ///
         /// Shorter: fewer records are redelivered after a crash, but each commit is a durable write.
-        "auto.commit.interval.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "auto.commit.interval.ms" in INT_MILLIS;
         auto_commit_interval(interval): Duration = Duration::from_secs(5);
 
         /// `auto.offset.reset`: where to start without a committed offset. Default [`Latest`](AutoOffsetReset::Latest).
@@ -141,7 +141,7 @@ settings! {
         /// [`fetch.max.wait.ms`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
         ///
         /// Larger: fewer and larger polls, but records arrive later.
-        "fetch.min.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
+        "fetch.min.bytes" in INT_BYTES;
         fetch_min_bytes(bytes): usize = 1, get_fetch_min_bytes;
 
         /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch.min.bytes`](Self::fetch_min_bytes)
@@ -149,21 +149,21 @@ settings! {
         /// to 2147483647.
         ///
         /// Shorter: records arrive sooner, in smaller polls.
-        "fetch.max.wait.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "fetch.max.wait.ms" in INT_MILLIS;
         fetch_max_wait(time): Duration = Duration::from_millis(500), get_fetch_max_wait;
 
         /// `fetch.max.bytes`: the maximum size of one fetch from all partitions together. The first batch is always returned
         /// whole. Default 52428800 (50 MiB), range 0 to 2147483647.
         ///
         /// Smaller: more fetches for the same records. Larger: a consumer that stops polling pins more of the log.
-        "fetch.max.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
+        "fetch.max.bytes" in INT_BYTES;
         fetch_max_bytes(bytes): usize = 52_428_800, get_fetch_max_bytes;
 
         /// `max.partition.fetch.bytes`: the maximum size of one fetch from one partition. The first batch is always returned
         /// whole. Default 1048576 (1 MiB), range 0 to 2147483647.
         ///
         /// Smaller: partitions take turns more often. Larger: fewer fetches for a partition with many records.
-        "max.partition.fetch.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
+        "max.partition.fetch.bytes" in INT_BYTES;
         max_partition_fetch_bytes(bytes): usize = 1_048_576, get_max_partition_fetch_bytes;
 
         /// `isolation.level`: which records of transactions are returned. Default
@@ -173,16 +173,16 @@ settings! {
 
         /// `check.crcs`: whether checksums are verified before records are returned. Default true. Turning it off saves a
         /// little time, but corrupt records can then be returned.
-        "check.crcs" in "true or false";
+        "check.crcs" in BOOLEAN;
         check_crcs(check): bool = true, get_check_crcs;
 
         /// `exclude.internal.topics`: whether patterns skip internal topics, such as `__consumer_offsets`. Default true. You
         /// can always subscribe to them by name.
-        "exclude.internal.topics" in "true or false";
+        "exclude.internal.topics" in BOOLEAN;
         exclude_internal_topics(exclude): bool = true, get_exclude_internal_topics;
 
         /// `allow.auto.create.topics`: default true. No effect: consumers never create topics.
-        "allow.auto.create.topics" in "true or false";
+        "allow.auto.create.topics" in BOOLEAN;
         allow_auto_create_topics(allow): bool = true;
 
         /// `default.api.timeout.ms`: how long [`commit_sync`](crate::Consumer::commit_sync) retries after transient disk
@@ -190,28 +190,28 @@ settings! {
         /// Default 60000 (1 minute), range 0 to 2147483647.
         ///
         /// Shorter: a full disk is reported sooner. Longer: the application sees fewer transient errors.
-        "default.api.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "default.api.timeout.ms" in INT_MILLIS;
         default_api_timeout(time): Duration = Duration::from_secs(60), get_default_api_timeout;
 
         /// `request.timeout.ms`: default 30000 (30 s), range 0 to 2147483647. No effect: the coordinator is in this process.
-        "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "request.timeout.ms" in INT_MILLIS;
         request_timeout(time): Duration = Duration::from_secs(30);
 
         /// `retry.backoff.ms`: the wait before the first retry of a failed request. It doubles with each retry. Default 100,
         /// range 0 to 9223372036854775807.
         ///
         /// Shorter: more load on a failing disk. Longer: the consumer resumes later after the disk has recovered.
-        "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
+        "retry.backoff.ms" in LONG_MILLIS;
         retry_backoff(time): Duration = Duration::from_millis(100);
 
         /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
-        "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
+        "retry.backoff.max.ms" in LONG_MILLIS;
         retry_backoff_max(time): Duration = Duration::from_secs(1);
 
         /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
         /// immediately.
-        "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
+        "metadata.max.age.ms" in LONG_MILLIS;
         metadata_max_age(time): Duration = Duration::from_secs(5 * 60);
 
         /// `share.acknowledgement.mode`: `implicit` or `explicit`. No default. Setting it fails with

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::other::{IgnoredKey, ignored_key, is_bool, is_integer_in_range};
+use super::other::{IgnoredKey, bool_key, ignored_key, is_integer_in_range, key_without_effect, millis_key};
 use crate::config::keys::{self, I32_MAX, SettingKey, invalid_config_error};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -94,15 +94,12 @@ impl<C> ClientKeys<C> {
             if self.no_effect.contains(&name) {
                 self.log_ignored_key(name);
             }
-        } else if let Some(key) = NETWORK_KEYS.iter().find(|key| key.name == name) {
+        } else if let Some(key) = network_keys().find(|key| key.name == name) {
             if !(key.accepts)(text) {
                 return Err(invalid_config_error(name, text, key.expected));
             }
             self.log_ignored_key(name);
             (self.others)(config).network.insert(key.name, text);
-        } else if let Some(key) = SECURITY_KEYS.iter().find(|key| **key == name) {
-            self.log_ignored_key(name);
-            (self.others)(config).network.insert(key, text);
         } else if let Some((_, instead)) = self.classes.iter().find(|(key, _)| *key == name) {
             if !is_empty_or_null_class_name(text) {
                 tracing::warn!(key = name, class = text, "{name} names Java classes and is ignored; {instead}");
@@ -124,7 +121,7 @@ impl<C> ClientKeys<C> {
     /// Returns the known key of which `name` could be a typo, or an empty string if there is none.
     fn suggest_key_for_typo(&self, name: &str) -> &'static str {
         let fields = self.fields.iter().map(|key| key.name);
-        let network = NETWORK_KEYS.iter().map(|key| key.name).chain(SECURITY_KEYS.iter().copied());
+        let network = network_keys().map(|key| key.name);
         let classes = self.classes.iter().map(|(key, _)| *key);
         keys::find_by_most_similar_key(fields.chain(classes).chain(network).map(|key| (key, key)), name)
             .unwrap_or_default()
@@ -140,10 +137,6 @@ pub(in crate::config) fn is_empty_or_null_class_name(text: &str) -> bool {
 /// member id is the client id plus 37 characters.
 pub(in crate::config) const CLIENT_NAME_LEN_MAX: usize = 32_700;
 
-pub(in crate::config) fn is_valid_client_name(name: &str) -> bool {
-    name.len() <= CLIENT_NAME_LEN_MAX
-}
-
 /// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
 const GROUP_ID_LEN_MAX: usize = 32_767;
 
@@ -157,9 +150,9 @@ pub(in crate::config) fn check_group_id(group: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns a key whose value is a duration.
-const fn millis_key(name: &'static str) -> IgnoredKey {
-    ignored_key(name, "0 to 9223372036854775807 milliseconds", |text| is_integer_in_range(text, 0, i64::MAX))
+/// Returns the keys that [`NetworkProperties`] stores.
+fn network_keys() -> impl Iterator<Item = IgnoredKey> {
+    NETWORK_KEYS.iter().copied().chain(SECURITY_KEYS.iter().copied().map(key_without_effect))
 }
 
 /// Returns a key whose value is a duration that may be negative.
@@ -188,19 +181,19 @@ const NETWORK_KEYS: &[IgnoredKey] = &[
         ["rebootstrap", "none"].contains(&text.to_ascii_lowercase().as_str())
     }),
     millis_key("metadata.recovery.rebootstrap.trigger.ms"),
-    ignored_key("metadata.cluster.check.enable", "true or false", is_bool),
-    ignored_key("enable.metrics.push", "true or false", is_bool),
+    bool_key("metadata.cluster.check.enable"),
+    bool_key("enable.metrics.push"),
     ignored_key("metrics.num.samples", "1 to 2147483647", |text| is_integer_in_range(text, 1, I32_MAX as i64)),
     millis_key("metrics.sample.window.ms"),
     ignored_key("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
-    ignored_key("metric.reporters", "any text", |_| true),
-    ignored_key("config.providers", "any text", |_| true),
+    key_without_effect("metric.reporters"),
+    key_without_effect("config.providers"),
     ignored_key("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL", |text| {
         ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&text.to_ascii_uppercase().as_str())
     }),
-    ignored_key("security.providers", "any text", |_| true),
+    key_without_effect("security.providers"),
     // Only consumers have this key.
-    ignored_key("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
+    bool_key("internal.throw.on.fetch.stable.offset.unsupported"),
 ];
 
 /// The TLS and SASL keys, from Kafka's `ProducerConfig.configNames` and `ConsumerConfig.configNames`. Their values are

@@ -15,6 +15,7 @@ pub(super) mod other;
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use self::client::CLIENT_NAME_LEN_MAX;
 use self::edit_distance::typo_distance;
 use self::other::IgnoredKeys;
 use super::broker::config::StoreFullPolicy;
@@ -65,6 +66,8 @@ pub(super) struct SettingKey<C: 'static> {
 /// fn setter(argument: Type) = what the field becomes;
 /// ```
 ///
+/// A [`ValueRange`] can replace both the range and the condition: `"its.key.ms" in INT_MILLIS;`.
+///
 /// Omit the condition if every value of the type is valid. Omit the getter if the engine does not read the field
 /// unchanged. A getter that borrows the field names the method and its result: `getter.as_deref() -> Option<&str>`.
 macro_rules! settings {
@@ -73,7 +76,7 @@ macro_rules! settings {
         pub struct $config:ident in $table:ident {
             $(
                 $(#[doc = $doc:literal])*
-                $key:literal in $range:literal $(if $accepts:expr)?;
+                $key:literal in $($shared:ident)? $($range:literal)? $(if $accepts:expr)?;
                 $field:ident $(($plain_arg:ident))?: $type:ty = $default:expr
                     $(, $getter:ident $(.$view:ident() -> $viewed:ty)?)?;
                 $(fn $setter:ident($arg:ident: $arg_type:ty) = $value:expr;)?
@@ -94,11 +97,11 @@ macro_rules! settings {
                 name: $key,
                 #[cfg(test)]
                 documentation: concat!($($doc),*),
-                range: $range,
+                range: $($shared.text)? $($range)?,
                 typo_hint: concat!("another key: the nearest is ", $key),
                 get: |config| config.$field.to_text(),
                 set: |config, text| SettingValue::from_text(text).map(|value| config.$field = value).is_some(),
-                accepts: accepts!($field $(, $accepts)?),
+                accepts: accepts!($field $(, $shared.contains)? $(, $accepts)?),
             },)*
             $($row)?
         ];
@@ -189,24 +192,39 @@ pub(super) fn satisfies<T>(value: &T, rule: impl Fn(&T) -> bool) -> bool {
 /// The upper bound of Kafka's sizes, which are of type `i32`.
 pub(super) const I32_MAX: u64 = i32::MAX as u64;
 
+/// A range of values that several keys share.
+pub(super) struct ValueRange<T> {
+    /// The range, as errors and the manual show it.
+    pub(super) text: &'static str,
+    pub(super) contains: fn(&T) -> bool,
+}
+
+// `INT` and `LONG` are Kafka's types. Parsing and the setters already limit every duration to a `long`.
+pub(super) const BOOLEAN: ValueRange<bool> = ValueRange { text: "true or false", contains: |_| true };
+pub(super) const COUNT: ValueRange<usize> = ValueRange { text: "1 to 2147483647", contains: is_count };
+pub(super) const INT_BYTES: ValueRange<usize> =
+    ValueRange { text: "0 to 2147483647 bytes", contains: |bytes| *bytes <= I32_MAX as usize };
+pub(super) const INT_MILLIS: ValueRange<Duration> =
+    ValueRange { text: "0 to 2147483647 milliseconds", contains: is_int_millis };
+pub(super) const OPTIONAL_INT_MILLIS: ValueRange<Option<Duration>> =
+    ValueRange { text: INT_MILLIS.text, contains: |time| time.as_ref().is_none_or(is_int_millis) };
+pub(super) const POSITIVE_INT_MILLIS: ValueRange<Duration> =
+    ValueRange { text: "1 to 2147483647 milliseconds", contains: |time| !time.is_zero() && is_int_millis(time) };
+pub(super) const LONG_MILLIS: ValueRange<Duration> =
+    ValueRange { text: "0 to 9223372036854775807 milliseconds", contains: |_| true };
+pub(super) const POSITIVE_LONG_MILLIS: ValueRange<Duration> =
+    ValueRange { text: "1 to 9223372036854775807 milliseconds", contains: |time| !time.is_zero() };
+pub(super) const CLIENT_NAME: ValueRange<String> =
+    ValueRange { text: "at most 32700 bytes", contains: |name| name.len() <= CLIENT_NAME_LEN_MAX };
+
 /// Returns whether `count` is from 1 to `i32::MAX`.
 pub(super) fn is_count(count: &usize) -> bool {
     (1..=I32_MAX as usize).contains(count)
 }
 
-/// Returns whether the size fits Kafka's type `int`.
-pub(super) fn is_int_bytes(bytes: &usize) -> bool {
-    *bytes <= I32_MAX as usize
-}
-
 /// Returns whether `time` fits into Kafka's `i32` of milliseconds.
 pub(super) fn is_int_millis(time: &Duration) -> bool {
     *time <= Duration::from_millis(I32_MAX)
-}
-
-/// Like [`is_int_millis`], but also rejects zero.
-pub(super) fn is_positive_int_millis(time: &Duration) -> bool {
-    !time.is_zero() && is_int_millis(time)
 }
 
 /// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check_value_ranges`].

@@ -12,12 +12,16 @@ use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
 
 /// The Kafka topic or broker settings that this engine recognizes but does not implement.
 pub(in crate::config) struct IgnoredKeys {
+    /// The settings that accept only some values.
     rows: &'static [IgnoredKey],
+    /// The names of the other settings, grouped by their [`reason`](IgnoredKey::reason).
+    with_any_value: &'static [(&'static str, &'static [&'static str])],
     /// Returns a hint for the error message about a completely unknown key.
     pub(in crate::config) unknown_key_hint: fn(&str) -> &'static str,
 }
 
 /// A Kafka setting that this engine recognizes but does not implement.
+#[derive(Clone, Copy)]
 pub(in crate::config) struct IgnoredKey {
     /// The key's name. A trailing `*` matches all keys with that prefix.
     pub(in crate::config) name: &'static str,
@@ -31,23 +35,32 @@ pub(in crate::config) struct IgnoredKey {
 
 impl IgnoredKeys {
     /// Returns the entry for the setting `name`. An exact match takes precedence over a prefix match.
-    pub(in crate::config) fn find(&self, name: &str) -> Option<&'static IgnoredKey> {
+    pub(in crate::config) fn find(&self, name: &str) -> Option<IgnoredKey> {
+        let unchecked = self.with_any_value.iter().flat_map(|&(reason, names)| {
+            names.iter().map(move |name| IgnoredKey { reason, ..key_without_effect(name) })
+        });
+        let mut keys = self.rows.iter().copied().chain(unchecked);
         let matches_prefix =
-            |key: &&IgnoredKey| key.name.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
-        self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(matches_prefix))
+            |key: &IgnoredKey| key.name.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
+        keys.clone().find(|key| key.name == name).or_else(|| keys.find(matches_prefix))
     }
 }
 
 pub(super) const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> IgnoredKey {
-    IgnoredKey { name, expected, accepts, reason: "there is only one broker, which is embedded in this process" }
+    IgnoredKey { name, expected, accepts, reason: SINGLE_BROKER_IGNORED_REASON }
 }
 
-const fn key_without_effect(name: &'static str) -> IgnoredKey {
+/// Returns a key whose value is a duration.
+pub(super) const fn millis_key(name: &'static str) -> IgnoredKey {
+    ignored_key(name, "0 to 9223372036854775807 milliseconds", |text| is_integer_in_range(text, 0, i64::MAX))
+}
+
+pub(super) const fn bool_key(name: &'static str) -> IgnoredKey {
+    ignored_key(name, "true or false", |text| is_true(text) || is_false(text))
+}
+
+pub(super) const fn key_without_effect(name: &'static str) -> IgnoredKey {
     ignored_key(name, "any text", |_| true)
-}
-
-const fn key_without_effect_with_reason(name: &'static str, reason: &'static str) -> IgnoredKey {
-    IgnoredKey { reason, ..key_without_effect(name) }
 }
 
 /// Builds the `IgnoredKey` for a Kafka broker setting that provides a default for all topics, such as
@@ -79,40 +92,37 @@ macro_rules! for_topics {
 pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
         ignored_key("min.insync.replicas", EXPECTED_ONE_REPLICA, is_one),
-        ignored_key("unclean.leader.election.enable", "true or false", is_bool),
+        bool_key("unclean.leader.election.enable"),
         IgnoredKey {
             reason: KAFKA_INTERNALS_IGNORED_REASON,
             ..ignored_key("segment.index.bytes", "4 to 2147483647 bytes", |text| {
                 is_integer_in_range(text, 4, I32_MAX as i64)
             })
         },
-        IgnoredKey {
-            reason: KAFKA_INTERNALS_IGNORED_REASON,
-            ..ignored_key("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| {
-                is_integer_in_range(text, 0, i64::MAX)
-            })
-        },
-        key_without_effect("leader.replication.throttled.replicas"),
-        key_without_effect("follower.replication.throttled.replicas"),
+        IgnoredKey { reason: KAFKA_INTERNALS_IGNORED_REASON, ..millis_key("file.delete.delay.ms") },
         ignored_key(
             "remote.storage.enable",
             "this setting to be false, because tiered storage is not supported",
             is_false,
         ),
-        ignored_key("remote.log.copy.disable", "true or false", is_bool),
-        ignored_key("remote.log.delete.on.disable", "true or false", is_bool),
+        bool_key("remote.log.copy.disable"),
+        bool_key("remote.log.delete.on.disable"),
         ignored_key("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| {
             is_integer_in_range(text, -2, i64::MAX)
         }),
         ignored_key("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| {
             is_integer_in_range(text, -2, i64::MAX)
         }),
-        // Kafka 4 removed the next two settings.
-        IgnoredKey {
-            reason: KAFKA_INTERNALS_IGNORED_REASON,
-            ..ignored_key("message.downconversion.enable", "true or false", is_bool)
-        },
-        key_without_effect_with_reason("message.format.version", KAFKA_INTERNALS_IGNORED_REASON),
+        // Kafka 4 removed this setting.
+        IgnoredKey { reason: KAFKA_INTERNALS_IGNORED_REASON, ..bool_key("message.downconversion.enable") },
+    ],
+    with_any_value: &[
+        (
+            SINGLE_BROKER_IGNORED_REASON,
+            &["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"],
+        ),
+        // Kafka 4 removed this setting.
+        (KAFKA_INTERNALS_IGNORED_REASON, &["message.format.version"]),
     ],
     unknown_key_hint: |name| {
         if BROKER_KEYS.iter().any(|key| key.name == name) {
@@ -149,9 +159,6 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         ),
         ignored_key("create.topic.policy.class.name", EXPECTED_NO_POLICY_CLASS, is_empty_or_null_class_name),
         ignored_key("alter.config.policy.class.name", EXPECTED_NO_POLICY_CLASS, is_empty_or_null_class_name),
-        key_without_effect_with_reason("log.dir", LOG_DIR_IGNORED_REASON),
-        key_without_effect_with_reason("log.dirs", LOG_DIR_IGNORED_REASON),
-        key_without_effect_with_reason("num.partitions", "the partition count is an argument of Broker::create_topic"),
         // Replication settings. Partitions have exactly one replica.
         ignored_key("default.replication.factor", EXPECTED_ONE_REPLICA, is_one),
         ignored_key("offsets.topic.replication.factor", EXPECTED_ONE_REPLICA, is_one),
@@ -205,115 +212,120 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         ),
         for_topics!("log.cleaner.delete.retention.ms", "86400000", "delete_retention", like "delete.retention.ms"),
         for_topics!("compression.type", "producer", "compression_type", like "compression.type"),
-        key_without_effect_with_reason("compression.*", "each topic has its own TopicConfig::compression_type"),
-        key_without_effect_with_reason(
-            "log.flush.interval.*",
+    ],
+    with_any_value: &[
+        ("the directory is an argument of Broker::open", &["log.dir", "log.dirs"]),
+        ("the partition count is an argument of Broker::create_topic", &["num.partitions"]),
+        ("each topic has its own TopicConfig::compression_type", &["compression.*"]),
+        (
             "each topic has its own TopicConfig::durability, which by default syncs before each acknowledgement",
+            &["log.flush.interval.*"],
         ),
-        key_without_effect_with_reason(
-            "log.index.interval.bytes",
-            "each topic has its own TopicConfig::index_interval_bytes",
-        ),
-        key_without_effect_with_reason("log.preallocate", "each topic has its own TopicConfig::preallocate"),
-        key_without_effect_with_reason("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
+        ("each topic has its own TopicConfig::index_interval_bytes", &["log.index.interval.bytes"]),
+        ("each topic has its own TopicConfig::preallocate", &["log.preallocate"]),
+        ("each topic has its own TopicConfig::segment_jitter", &["log.roll.jitter.*"]),
         // Tuning of Kafka's internals.
-        key_without_effect_with_reason("background.threads", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("config.providers", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("delete.records.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("fetch.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("group.coordinator.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("internal.metadata.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.cleaner.io.buffer.size", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.cleaner.threads", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.dir.failure.timeout.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.flush.scheduler.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.flush.start.offset.checkpoint.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.index.size.max.bytes", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.initial.task.delay.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.segment.delete.delay.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("num.recovery.threads.per.data.dir", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("offsets.load.buffer.size", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("offsets.topic.compression.codec", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("offsets.topic.segment.bytes", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("producer.id.expiration.check.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("producer.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("server.max.startup.time.ms", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("unstable.*", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("log.message.downconversion.enable", KAFKA_INTERNALS_IGNORED_REASON), // Kafka removed this key and the next in version 4
-        key_without_effect_with_reason("log.message.format.version", KAFKA_INTERNALS_IGNORED_REASON),
-        key_without_effect_with_reason("offsets.commit.required.acks", KAFKA_INTERNALS_IGNORED_REASON),
+        (
+            KAFKA_INTERNALS_IGNORED_REASON,
+            &[
+                "background.threads",
+                "config.providers",
+                "delete.records.purgatory.*",
+                "fetch.purgatory.*",
+                "group.coordinator.*",
+                "internal.metadata.*",
+                "log.cleaner.io.buffer.size",
+                "log.cleaner.threads",
+                "log.dir.failure.timeout.ms",
+                "log.flush.scheduler.interval.ms",
+                "log.flush.start.offset.checkpoint.interval.ms",
+                "log.index.size.max.bytes",
+                "log.initial.task.delay.ms",
+                "log.segment.delete.delay.ms",
+                "num.recovery.threads.per.data.dir",
+                "offsets.load.buffer.size",
+                "offsets.topic.compression.codec",
+                "offsets.topic.segment.bytes",
+                "producer.id.expiration.check.interval.ms",
+                "producer.purgatory.*",
+                "server.max.startup.time.ms",
+                "unstable.*",
+                // Kafka removed this key and the next in version 4.
+                "log.message.downconversion.enable",
+                "log.message.format.version",
+                "offsets.commit.required.acks",
+            ],
+        ),
         // Network and cluster settings, which do not apply to an embedded broker.
-        key_without_effect("advertised.*"),
-        key_without_effect("allow.everyone.if.no.acl.found"),
-        key_without_effect("alter.log.dirs.*"),
-        key_without_effect("auto.leader.rebalance.enable"),
-        key_without_effect("bootstrap.servers"),
-        key_without_effect("broker.*"),
-        key_without_effect("client.quota.callback.class"),
-        key_without_effect("connection.failed.authentication.delay.ms"),
-        key_without_effect("connections.max.*"),
-        key_without_effect("control.plane.*"),
-        key_without_effect("controlled.shutdown.*"),
-        key_without_effect("controller.*"),
-        key_without_effect("delegation.token.*"),
-        key_without_effect("early.start.listeners"),
-        key_without_effect("follower.replication.*"),
-        key_without_effect("host.name"),
-        key_without_effect("initial.broker.registration.timeout.ms"),
-        key_without_effect("inter.broker.*"),
-        key_without_effect("kafka.metrics.*"),
-        key_without_effect("leader.*"),
-        key_without_effect("listener.*"),
-        key_without_effect("listeners"),
-        key_without_effect("log.local.retention.*"),
-        key_without_effect("max.connection*"),
-        key_without_effect("max.incremental.*"),
-        key_without_effect("max.request.*"),
-        key_without_effect("metadata.*"),
-        key_without_effect("metric.reporters"),
-        key_without_effect("metrics.*"),
-        key_without_effect("node.id"),
-        key_without_effect("num.io.threads"),
-        key_without_effect("num.network.threads"),
-        key_without_effect("num.replica.*"),
-        key_without_effect("password.encoder.*"),
-        key_without_effect("port"),
-        key_without_effect("principal.builder.class"),
-        key_without_effect("process.roles"),
-        key_without_effect("queued.max.*"),
-        key_without_effect("quota.*"),
-        key_without_effect("remote.*"),
-        // These are listed apart, so that a misspelled key of the continuous backup is an error.
-        key_without_effect("replica.alter.*"),
-        key_without_effect("replica.fetch.*"),
-        key_without_effect("replica.high.*"),
-        key_without_effect("replica.lag.*"),
-        key_without_effect("replica.selector.*"),
-        key_without_effect("replica.socket.*"),
-        key_without_effect("replication.quota.*"),
-        key_without_effect("request.timeout.ms"),
-        key_without_effect("reserved.broker.max.id"),
-        key_without_effect("sasl.*"),
-        key_without_effect("security.*"),
-        key_without_effect("socket.*"),
-        key_without_effect("ssl.*"),
-        key_without_effect("super.users"),
-        key_without_effect("telemetry.*"),
-        key_without_effect("unclean.leader.election.*"),
-        key_without_effect("zookeeper.*"),
+        (
+            SINGLE_BROKER_IGNORED_REASON,
+            &[
+                "advertised.*",
+                "allow.everyone.if.no.acl.found",
+                "alter.log.dirs.*",
+                "auto.leader.rebalance.enable",
+                "bootstrap.servers",
+                "broker.*",
+                "client.quota.callback.class",
+                "connection.failed.authentication.delay.ms",
+                "connections.max.*",
+                "control.plane.*",
+                "controlled.shutdown.*",
+                "controller.*",
+                "delegation.token.*",
+                "early.start.listeners",
+                "follower.replication.*",
+                "host.name",
+                "initial.broker.registration.timeout.ms",
+                "inter.broker.*",
+                "kafka.metrics.*",
+                "leader.*",
+                "listener.*",
+                "listeners",
+                "log.local.retention.*",
+                "max.connection*",
+                "max.incremental.*",
+                "max.request.*",
+                "metadata.*",
+                "metric.reporters",
+                "metrics.*",
+                "node.id",
+                "num.io.threads",
+                "num.network.threads",
+                "num.replica.*",
+                "password.encoder.*",
+                "port",
+                "principal.builder.class",
+                "process.roles",
+                "queued.max.*",
+                "quota.*",
+                "remote.*",
+                // These are listed apart, so that a misspelled key of the continuous backup is an error.
+                "replica.alter.*",
+                "replica.fetch.*",
+                "replica.high.*",
+                "replica.lag.*",
+                "replica.selector.*",
+                "replica.socket.*",
+                "replication.quota.*",
+                "request.timeout.ms",
+                "reserved.broker.max.id",
+                "sasl.*",
+                "security.*",
+                "socket.*",
+                "ssl.*",
+                "super.users",
+                "telemetry.*",
+                "unclean.leader.election.*",
+                "zookeeper.*",
+            ],
+        ),
         // Features that work differently here or are not supported.
-        key_without_effect_with_reason("add.partitions.to.txn.*", TXN_COORDINATOR_IGNORED_REASON),
-        key_without_effect_with_reason("transaction.*", TXN_COORDINATOR_IGNORED_REASON),
-        key_without_effect_with_reason(
-            "errors.deadletterqueue.*",
-            "the application chooses the topics for its dead letters",
-        ),
-        key_without_effect_with_reason(
-            "group.share.*",
-            "share group settings are set for each group in ShareConsumerConfig, not on the broker",
-        ),
-        key_without_effect_with_reason("share.*", "the state of share groups is in this process and is not replicated"),
-        key_without_effect_with_reason("group.streams.*", "this version does not support Kafka Streams groups"),
+        (TXN_COORDINATOR_IGNORED_REASON, &["add.partitions.to.txn.*", "transaction.*"]),
+        ("the application chooses the topics for its dead letters", &["errors.deadletterqueue.*"]),
+        ("share group settings are set for each group in ShareConsumerConfig, not on the broker", &["group.share.*"]),
+        ("the state of share groups is in this process and is not replicated", &["share.*"]),
+        ("this version does not support Kafka Streams groups", &["group.streams.*"]),
     ],
     unknown_key_hint: |name| {
         if TOPIC_KEYS.iter().any(|key| key.name == name) {
@@ -326,7 +338,7 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
 
 const EXPECTED_ONE_REPLICA: &str = "this setting to be 1, because partitions are not replicated";
 const EXPECTED_NO_POLICY_CLASS: &str = "this setting to be empty, because topic policy classes are not supported";
-const LOG_DIR_IGNORED_REASON: &str = "the directory is an argument of Broker::open";
+const SINGLE_BROKER_IGNORED_REASON: &str = "there is only one broker, which is embedded in this process";
 const KAFKA_INTERNALS_IGNORED_REASON: &str = "the setting tunes Kafka internals that this engine does not have";
 const TXN_COORDINATOR_IGNORED_REASON: &str = "the transaction coordinator is in this process and needs no tuning";
 
@@ -338,10 +350,6 @@ fn is_topic_default_value(key: &str, text: &str) -> bool {
 
 pub(in crate::config) fn is_integer_in_range(text: &str, low: i64, high: i64) -> bool {
     text.parse().is_ok_and(|number: i64| (low..=high).contains(&number))
-}
-
-pub(in crate::config) fn is_bool(text: &str) -> bool {
-    is_true(text) || is_false(text)
 }
 
 fn is_true(text: &str) -> bool {

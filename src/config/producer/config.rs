@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::acks::Acks;
-use super::other_keys;
+use super::other_keys::{PARTITIONER_CLASS, PRODUCER_CLIENT_KEYS, ROUND_ROBIN, apply_partitioner_class};
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::UnknownKey;
@@ -46,7 +46,10 @@ impl ProducerConfig {
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ProducerConfig::new();
         for (name, text) in keys::normalize_properties(properties) {
-            other_keys::apply_property(&mut config, name, text)?;
+            match name {
+                PARTITIONER_CLASS => apply_partitioner_class(&mut config, text)?,
+                _ => PRODUCER_CLIENT_KEYS.apply_property(&mut config, name, text)?,
+            }
         }
         config.validate()?;
         Ok(config)
@@ -61,7 +64,12 @@ impl ProducerConfig {
     /// assert!(properties.contains(&("batch.size", "16384".to_owned())));
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        other_keys::to_properties(self)
+        let mut properties = keys::to_properties(PRODUCER_KEYS, self);
+        if self.round_robin_by_name {
+            properties.push((PARTITIONER_CLASS, ROUND_ROBIN.to_owned()));
+        }
+        properties.extend(self.others.network.0.iter().cloned());
+        properties
     }
 
     /// Returns the keys given to [`from_properties`](Self::from_properties) that are not producer settings, each with

@@ -3,11 +3,11 @@
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client_types::RoundRobinPartitioner;
 use crate::config::keys::client::{ClientKeys, is_empty_or_null_class_name};
-use crate::config::keys::{self, invalid_config_error};
+use crate::config::keys::invalid_config_error;
 use crate::error::Result;
 use crate::sync::Arc;
 
-const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
+pub(super) const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
     client: "producer",
     fields: PRODUCER_KEYS,
     no_effect: &[
@@ -26,29 +26,10 @@ const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
     others: |config| &mut config.others,
 };
 
-const PARTITIONER_CLASS: &str = "partitioner.class";
-
-/// Parses one property and stores it in `config`. Whether the value is in range is checked later, by
-/// `check_value_ranges`.
-pub(super) fn apply_property(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
-    if name == PARTITIONER_CLASS {
-        return apply_partitioner_class(config, text);
-    }
-    PRODUCER_CLIENT_KEYS.apply_property(config, name, text)
-}
-
-/// Returns all properties of `config`: first the keys that have a field, then the stored network keys.
-pub(super) fn to_properties(config: &ProducerConfig) -> Vec<(&'static str, String)> {
-    let mut properties = keys::to_properties(PRODUCER_KEYS, config);
-    if config.round_robin_by_name {
-        properties.push((PARTITIONER_CLASS, ROUND_ROBIN.to_owned()));
-    }
-    properties.extend(config.others.network.0.iter().cloned());
-    properties
-}
+pub(super) const PARTITIONER_CLASS: &str = "partitioner.class";
 
 /// Applies `partitioner.class`. The only Kafka partitioner class that is supported is `RoundRobinPartitioner`.
-fn apply_partitioner_class(config: &mut ProducerConfig, text: &str) -> Result<()> {
+pub(super) fn apply_partitioner_class(config: &mut ProducerConfig, text: &str) -> Result<()> {
     const EXPECTED: &str = "no value or RoundRobinPartitioner; pass other partitioners to ProducerConfig::partitioner";
     let class = text.trim();
     let is_round_robin = class.strip_prefix(JAVA_PRODUCER_PACKAGE).unwrap_or(class) == ROUND_ROBIN;
@@ -63,5 +44,5 @@ fn apply_partitioner_class(config: &mut ProducerConfig, text: &str) -> Result<()
     Ok(())
 }
 
-const ROUND_ROBIN: &str = "RoundRobinPartitioner";
+pub(super) const ROUND_ROBIN: &str = "RoundRobinPartitioner";
 const JAVA_PRODUCER_PACKAGE: &str = "org.apache.kafka.clients.producer.";

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::acks::Acks;
 use crate::client_types::{Partitioner, ProducerInterceptor};
-use crate::config::keys::client::{PropertiesWithoutField, is_valid_client_name};
+use crate::config::keys::client::PropertiesWithoutField;
 use crate::config::keys::{
-    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_bytes, is_int_millis, satisfies, settings,
+    BOOLEAN, CLIENT_NAME, COUNT, I32_MAX, INT_BYTES, INT_MILLIS, LONG_MILLIS, OPTIONAL_INT_MILLIS, SettingKey,
+    SettingValue, accepts, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -60,13 +61,13 @@ settings! {
         /// default is 120000 (2 minutes), or the minimum if that is higher.
         ///
         /// Shorter: records fail that might have succeeded. Longer: errors are reported later, and waiting records take memory.
-        "delivery.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        "delivery.timeout.ms" in OPTIONAL_INT_MILLIS;
         delivery_timeout: Option<Duration> = None;
         fn delivery_timeout(time: Duration) = Some(in_whole_millis(time));
 
         /// `request.timeout.ms`: the time limit of one request to a Kafka cluster, and with `linger.ms` the minimum of
         /// `delivery.timeout.ms`. Default 30000 (30 s), range 0 to 2147483647. It has no other effect on a local broker.
-        "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "request.timeout.ms" in INT_MILLIS;
         request_timeout(time): Duration = Duration::from_secs(30);
 
         /// `max.block.ms`: how long `send` may block. It waits for [`buffer_memory`](Self::buffer_memory), for a missing topic
@@ -74,14 +75,14 @@ settings! {
         /// [`block`](crate::config::StoreFullPolicy::Block). Default 60000 (1 minute), range 0 to 9223372036854775807.
         ///
         /// Shorter: `send` fails when the disk is briefly slow. Longer: the sending thread can block for longer.
-        "max.block.ms" in "0 to 9223372036854775807 milliseconds";
+        "max.block.ms" in LONG_MILLIS;
         max_block(time): Duration = Duration::from_secs(60), get_max_block;
 
         /// `batch.size`: a partition's batch is written when it reaches this many bytes. Default 16384, range 0 (a batch for
         /// each record) to 2147483647.
         ///
         /// Larger: fewer writes and checksums per record, and better compression. Smaller: records are written sooner.
-        "batch.size" in "0 to 2147483647 bytes" if is_int_bytes;
+        "batch.size" in INT_BYTES;
         batch_size(bytes): usize = 16_384, get_batch_size;
 
         /// `linger.ms`: a batch that is not full is written this long after its first record. Zero writes every record
@@ -89,7 +90,7 @@ settings! {
         /// values above 2147483647 are capped.
         ///
         /// Longer: fuller batches, but consumers see records later.
-        "linger.ms" in "0 to 9223372036854775807 milliseconds";
+        "linger.ms" in LONG_MILLIS;
         linger(time): Duration = Duration::from_millis(5);
 
         /// `buffer.memory`: the maximum total size of unwritten batches. A record larger than this is rejected. Default
@@ -104,7 +105,7 @@ settings! {
         /// `max.message.bytes` also applies. Default 1048576, range 0 (rejects every record) to 2147483647.
         ///
         /// Smaller: rejects records that the topic would accept. Larger: a single record can take more of the buffer.
-        "max.request.size" in "0 to 2147483647 bytes" if is_int_bytes;
+        "max.request.size" in INT_BYTES;
         max_request_size(bytes): usize = 1_048_576, get_max_request_size;
 
         /// `compression.type`: the codec that compresses each batch. Default none.
@@ -132,30 +133,30 @@ settings! {
         /// Default 5, range 1 to 2147483647, or 1 to 5 with idempotence.
         ///
         /// It has an effect only on a cluster. A local broker writes the batches of a partition one at a time.
-        "max.in.flight.requests.per.connection" in "1 to 2147483647" if is_count;
+        "max.in.flight.requests.per.connection" in COUNT;
         max_in_flight: usize = 5;
         fn max_in_flight_requests_per_connection(count: usize) = count;
 
         /// `partitioner.ignore.keys`: whether keys are ignored in the choice of partitions. Default false.
         ///
         /// With true, batches fill as if no record had a key, and records with the same key are not ordered.
-        "partitioner.ignore.keys" in "true or false";
+        "partitioner.ignore.keys" in BOOLEAN;
         partitioner_ignore_keys(ignore): bool = false, get_partitioner_ignore_keys;
 
         /// `partitioner.adaptive.partitioning.enable`: whether partitions with a write backlog get fewer records without a key.
         /// Default true.
         ///
         /// With false, all partitions get the same share, and a slow one holds up the producer.
-        "partitioner.adaptive.partitioning.enable" in "true or false";
+        "partitioner.adaptive.partitioning.enable" in BOOLEAN;
         partitioner_adaptive(enable): bool = true, get_partitioner_adaptive;
 
         /// `partitioner.availability.timeout.ms`: default 0, range 0 to 9223372036854775807. No effect: the partitions of an
         /// open broker are available.
-        "partitioner.availability.timeout.ms" in "0 to 9223372036854775807 milliseconds";
+        "partitioner.availability.timeout.ms" in LONG_MILLIS;
         partitioner_availability_timeout(time): Duration = Duration::ZERO;
 
         /// `partitioner.rack.aware`: default false. No effect: there are no racks.
-        "partitioner.rack.aware" in "true or false";
+        "partitioner.rack.aware" in BOOLEAN;
         partitioner_rack_aware(aware): bool = false;
 
         /// `transactional.id`: makes the producer transactional. No default. Such a producer can send only within
@@ -166,20 +167,20 @@ settings! {
 
         /// `transaction.timeout.ms`: how long a transaction may stay open. Default 60000 (1 minute), range 0 to 2147483647. It
         /// has no effect without transactions.
-        "transaction.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        "transaction.timeout.ms" in OPTIONAL_INT_MILLIS;
         transaction_timeout: Option<Duration> = None;
         fn transaction_timeout(time: Duration) = Some(in_whole_millis(time));
 
         /// `transaction.two.phase.commit.enable`: default false. Two-phase commit is not supported: true with a
         /// `transactional.id` is rejected with [`UnsupportedVersion`](ErrorKind::UnsupportedVersion). True also excludes a
         /// [`transaction_timeout`](Self::transaction_timeout).
-        "transaction.two.phase.commit.enable" in "true or false";
+        "transaction.two.phase.commit.enable" in BOOLEAN;
         two_phase_commit: bool = false;
         fn transaction_two_phase_commit_enable(enable: bool) = enable;
 
         /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
         /// immediately.
-        "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
+        "metadata.max.age.ms" in LONG_MILLIS;
         metadata_max_age(time): Duration = Duration::from_secs(5 * 60);
 
         /// `metadata.max.idle.ms`: default 300000, range 5000 to 9223372036854775807. No effect, as
@@ -191,21 +192,21 @@ settings! {
         /// 9223372036854775807.
         ///
         /// Shorter: more load on a failing disk. Longer: records are written later after the disk has recovered.
-        "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
+        "retry.backoff.ms" in LONG_MILLIS;
         retry_backoff(time): Duration = Duration::from_millis(100);
 
         /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry.backoff.ms`](Self::retry_backoff) is higher.
         /// Default 1000 (1 s), range 0 to 9223372036854775807.
-        "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
+        "retry.backoff.max.ms" in LONG_MILLIS;
         retry_backoff_max(time): Duration = Duration::from_secs(1);
 
         /// `client.id`: the name of the producer in logs. Default `producer-<n>`.
-        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
+        "client.id" in CLIENT_NAME;
         client_id: String = String::new(), get_client_id.as_str() -> &str;
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `client.rack`: default empty. No effect: there are no racks.
-        "client.rack" in "at most 32700 bytes" if |rack| is_valid_client_name(rack);
+        "client.rack" in CLIENT_NAME;
         client_rack: String = String::new();
         fn client_rack(rack: impl Into<String>) = rack.into();
     } without keys {

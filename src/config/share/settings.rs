@@ -5,11 +5,10 @@ use std::time::Duration;
 use super::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
 use crate::config::consumer::isolation_level::IsolationLevel;
-use crate::config::keys::client::{
-    ClientKeys, PropertiesWithoutField, UnknownKey, check_group_id, is_valid_client_name,
-};
+use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, UnknownKey, check_group_id};
 use crate::config::keys::{
-    self, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,
+    self, BOOLEAN, CLIENT_NAME, COUNT, INT_MILLIS, POSITIVE_INT_MILLIS, SettingKey, SettingValue, accepts, is_count,
+    is_int_millis, satisfies, settings,
 };
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -37,19 +36,19 @@ settings! {
         fn group_id(id: impl Into<String>) = Some(id.into());
 
         /// `client.id`: the name of the member in descriptions. Default empty.
-        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
+        "client.id" in CLIENT_NAME;
         client_id: String = String::new(), get_client_id.as_str() -> &str;
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `max.poll.records`: the maximum number of records that one `poll` returns. Default 500, range 1 to 2147483647.
-        "max.poll.records" in "1 to 2147483647" if is_count;
+        "max.poll.records" in COUNT;
         max_poll_records(count): usize = 500, get_max_poll_records;
 
         /// `max.poll.interval.ms`: how long a worker may hold a [`Delivery`](crate::queue::Delivery), from when it was taken or
         /// last renewed. The record then goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
         ///
         /// Shorter: a stuck worker is detected sooner, but a slow one can lose its record too.
-        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "max.poll.interval.ms" in POSITIVE_INT_MILLIS;
         max_poll_interval(time): Duration = Duration::from_secs(5 * 60), get_max_poll_interval;
 
         /// `share.acknowledgement.mode`: whether records are acknowledged by the next poll or by the application. Default
@@ -91,7 +90,7 @@ settings! {
         share_isolation_level(level): IsolationLevel = IsolationLevel::ReadUncommitted, get_share_isolation_level;
 
         /// `share.renew.acknowledge.enable`: whether members may renew the lock on a record. Default true.
-        "share.renew.acknowledge.enable" in "true or false";
+        "share.renew.acknowledge.enable" in BOOLEAN;
         share_renew_acknowledge_enable(enable): bool = true, get_share_renew_acknowledge_enable;
 
         /// `errors.deadletterqueue.topic.name`: the topic for records that have failed permanently. It is created when it is
@@ -104,18 +103,18 @@ settings! {
 
         /// `errors.deadletterqueue.copy.record.enable`: whether a dead letter includes the key, value and headers of the
         /// record. Otherwise it only gives the record's location. Default true; Kafka's default is false.
-        "errors.deadletterqueue.copy.record.enable" in "true or false";
+        "errors.deadletterqueue.copy.record.enable" in BOOLEAN;
         errors_deadletterqueue_copy_record_enable(copy): bool = true, get_errors_deadletterqueue_copy_record_enable;
 
         /// `share.retry.backoff.ms` (not a Kafka key): how long a record waits after its first failed delivery. After the nth
         /// it waits n⁴ times as long, plus or minus 10%, up to [`share_retry_backoff_max`](Self::share_retry_backoff_max). With
         /// the default of 1000, five attempts take six minutes. Range 0 (no wait) to 2147483647.
-        "share.retry.backoff.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "share.retry.backoff.ms" in INT_MILLIS;
         share_retry_backoff(time): Duration = Duration::from_secs(1), get_share_retry_backoff;
 
         /// `share.retry.backoff.max.ms` (not a Kafka key): the longest wait before a retry. Default 86400000 (1 day), range 0
         /// to 2147483647.
-        "share.retry.backoff.max.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "share.retry.backoff.max.ms" in INT_MILLIS;
         share_retry_backoff_max(time): Duration = Duration::from_secs(86_400), get_share_retry_backoff_max;
 
         /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting
@@ -147,12 +146,12 @@ settings! {
         share_rate_limit_records(count): usize = 0, get_share_rate_limit_records;
 
         /// `share.rate.limit.period.ms` (not a Kafka key): the period of the rate limit. Default 1000, range 1 to 2147483647.
-        "share.rate.limit.period.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        "share.rate.limit.period.ms" in POSITIVE_INT_MILLIS;
         share_rate_limit_period(time): Duration = Duration::from_secs(1), get_share_rate_limit_period;
 
         /// `share.rate.limit.burst` (not a Kafka key): how many deliveries may start at once after an idle time. Default 1,
         /// which spaces them evenly. Range 1 to 2147483647.
-        "share.rate.limit.burst" in "1 to 2147483647" if is_count;
+        "share.rate.limit.burst" in COUNT;
         share_rate_limit_burst(count): usize = 1, get_share_rate_limit_burst;
 
         /// `queue.outcome.retention.ms` (not a Kafka key): how long a queue remembers at least how a job has ended, and its
@@ -167,12 +166,12 @@ settings! {
 
         /// `queue.unique.max.keys` (not a Kafka key): how many keys the unique and replaceable jobs of a queue may hold. Each
         /// takes up to 64 bytes of memory. Default 1000000, range 1 to 2147483647.
-        "queue.unique.max.keys" in "1 to 2147483647" if is_count;
+        "queue.unique.max.keys" in COUNT;
         queue_unique_max_keys(count): usize = 1_000_000, get_queue_unique_max_keys;
 
         /// `queue.cancel.grace.ms` (not a Kafka key): how long an async handler may continue after its job was cancelled,
         /// before its future is dropped. Default 10000, range 0 to 2147483647.
-        "queue.cancel.grace.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        "queue.cancel.grace.ms" in INT_MILLIS;
         queue_cancel_grace(time): Duration = Duration::from_secs(10), get_queue_cancel_grace;
     } without keys {
         others: PropertiesWithoutField = PropertiesWithoutField::default();

@@ -7,7 +7,8 @@ use super::compression::TopicCompression;
 use super::config::{MAX_MESSAGE_BYTES_DEFAULT, NO_LIMIT, in_whole_millis};
 use super::explicit::ExplicitSettings;
 use crate::config::keys::{
-    I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_int_bytes, satisfies, settings,
+    BOOLEAN, I32_MAX, INT_BYTES, LONG_MILLIS, Limit, POSITIVE_LONG_MILLIS, Ratio, SettingKey, SettingValue, accepts,
+    satisfies, settings,
 };
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -80,7 +81,7 @@ settings! {
         /// let config = TopicConfig::new().segment_age(Duration::from_secs(3600));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "segment.ms" in "1 to 9223372036854775807 milliseconds" if |age| !age.is_zero();
+        "segment.ms" in POSITIVE_LONG_MILLIS;
         segment_age(age): Duration = Duration::from_secs(7 * 24 * 3600), get_segment_age;
 
         /// `segment.jitter.ms`: each segment rolls by age up to this much earlier, at random, so that partitions do not all
@@ -92,7 +93,7 @@ settings! {
         /// let config = TopicConfig::new().segment_jitter(Duration::from_secs(3600));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "segment.jitter.ms" in "0 to 9223372036854775807 milliseconds";
+        "segment.jitter.ms" in LONG_MILLIS;
         segment_jitter(jitter): Duration = Duration::ZERO, get_segment_jitter;
 
         /// `segment.roll.timer` (not a Kafka key): whether the active segment also rolls `segment.ms` after its first append,
@@ -106,7 +107,7 @@ settings! {
         /// let config = TopicConfig::new().segment_roll_timer(true);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "segment.roll.timer" in "true or false";
+        "segment.roll.timer" in BOOLEAN;
         segment_roll_timer(on): bool = false, get_segment_roll_timer;
 
         /// `preallocate`: whether the active segment's `.log` file reserves `segment.bytes` of disk space at its first append.
@@ -122,7 +123,7 @@ settings! {
         /// let config = TopicConfig::new().preallocate(true);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "preallocate" in "true or false";
+        "preallocate" in BOOLEAN;
         preallocate(on): bool = false, get_preallocate;
 
         /// `index.interval.bytes`: the number of log bytes between two entries of the offset and time indexes. Default 4096,
@@ -150,7 +151,7 @@ settings! {
         /// let config = TopicConfig::new().max_message_bytes(8 << 20);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "max.message.bytes" in "0 to 2147483647 bytes" if is_int_bytes;
+        "max.message.bytes" in INT_BYTES;
         max_message_bytes(bytes): usize = MAX_MESSAGE_BYTES_DEFAULT, get_max_message_bytes;
 
         /// `compression.type`: how stored batches are compressed. The values are `producer`, `uncompressed`, `gzip`, `snappy`,
@@ -232,7 +233,7 @@ settings! {
         /// let config = TopicConfig::new().message_timestamp_before_max(Duration::from_secs(86_400));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "message.timestamp.before.max.ms" in "0 to 9223372036854775807 milliseconds";
+        "message.timestamp.before.max.ms" in LONG_MILLIS;
         message_timestamp_before_max(limit): Duration = NO_LIMIT, get_message_timestamp_before_max;
 
         /// `message.timestamp.after.max.ms`: how far a record's timestamp may be in the future. Later records are rejected with
@@ -247,7 +248,7 @@ settings! {
         /// let config = TopicConfig::new().message_timestamp_after_max(Duration::from_secs(60));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "message.timestamp.after.max.ms" in "0 to 9223372036854775807 milliseconds";
+        "message.timestamp.after.max.ms" in LONG_MILLIS;
         message_timestamp_after_max(limit): Duration = Duration::from_secs(3600), get_message_timestamp_after_max;
 
         /// `cleanup.policy`: which records are deleted: old ones (`delete`), replaced ones (`compact`), both, or none.
@@ -315,7 +316,7 @@ settings! {
         /// let config = TopicConfig::new().delete_retention(Duration::from_secs(3600));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "delete.retention.ms" in "0 to 9223372036854775807 milliseconds";
+        "delete.retention.ms" in LONG_MILLIS;
         delete_retention(time): Duration = Duration::from_secs(24 * 3600), get_delete_retention;
 
         /// `min.cleanable.dirty.ratio`: with `cleanup.policy=compact`, a log is compacted when more than this share of its
@@ -345,7 +346,7 @@ settings! {
         /// let config = TopicConfig::new().min_compaction_lag(Duration::from_secs(3600));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "min.compaction.lag.ms" in "0 to 9223372036854775807 milliseconds";
+        "min.compaction.lag.ms" in LONG_MILLIS;
         min_compaction_lag(lag): Duration = Duration::ZERO, get_min_compaction_lag;
 
         /// `max.compaction.lag.ms`: with `cleanup.policy=compact`, a log is compacted when records outside its active segment
@@ -361,7 +362,7 @@ settings! {
         /// let config = TopicConfig::new().max_compaction_lag(Duration::from_secs(7 * 24 * 3600));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "max.compaction.lag.ms" in "1 to 9223372036854775807 milliseconds" if |lag| !lag.is_zero();
+        "max.compaction.lag.ms" in POSITIVE_LONG_MILLIS;
         max_compaction_lag(lag): Duration = NO_LIMIT, get_max_compaction_lag;
 
         /// `durability` (not a Kafka key): what an acknowledged record survives. The values are `os`, `interval` and `fsync`.
@@ -390,7 +391,7 @@ settings! {
         /// let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_millis(100));
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "flush.ms" in "0 to 9223372036854775807 milliseconds";
+        "flush.ms" in LONG_MILLIS;
         flush_interval(interval): Duration = Duration::from_secs(1), get_flush_interval;
 
         /// `flush.messages`: with `durability=interval`, the maximum number of unsynced records in a partition. The other modes
@@ -433,7 +434,7 @@ settings! {
         /// let config = TopicConfig::new().retention_share_hold(true);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "retention.share.hold" in "true or false";
+        "retention.share.hold" in BOOLEAN;
         retention_share_hold(hold): bool = false, get_retention_share_hold;
 
         /// `errors.deadletterqueue.group.enable`: accepted and stored, but has no effect. In Kafka it allows share groups to
@@ -444,7 +445,7 @@ settings! {
         /// let config = TopicConfig::new().errors_deadletterqueue_group_enable(true);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "errors.deadletterqueue.group.enable" in "true or false";
+        "errors.deadletterqueue.group.enable" in BOOLEAN;
         errors_deadletterqueue_group_enable(enable): bool = false, get_errors_deadletterqueue_group_enable;
     }
     without keys {
