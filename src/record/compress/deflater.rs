@@ -78,9 +78,6 @@ pub(in super::super) fn compress(
     input: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), Malformed> {
-    if compression == Compression::None {
-        return Compressor::default().compress(compression, level, input, out);
-    }
     let spare = POOL.lock().pop();
     let mut compressor = spare.unwrap_or_default();
     let result = compressor.compress(compression, level, input, out);

@@ -83,7 +83,7 @@ fn decompressed_size_bound(mut input: &[u8]) -> Option<usize> {
             MAGIC => bound = bound.saturating_add(frame_decompressed_size_bound(&mut input)?),
             magic if magic & !0x0f == SKIPPABLE_FRAME_MAGIC => {
                 let len = read_little_endian(&mut input, 4)?;
-                skip(&mut input, len as usize)?;
+                input.split_off(..len as usize)?;
             }
             _ => return None,
         }
@@ -100,7 +100,7 @@ fn frame_decompressed_size_bound(rest: &mut &[u8]) -> Option<usize> {
         0 => usize::from(is_single_segment),
         power => 1 << power,
     };
-    skip(rest, window_len + dictionary_id_len + content_size_len)?;
+    rest.split_off(..window_len + dictionary_id_len + content_size_len)?;
     let mut bound = 0_usize;
     loop {
         let block = read_little_endian(rest, 3)?;
@@ -111,25 +111,21 @@ fn frame_decompressed_size_bound(rest: &mut &[u8]) -> Option<usize> {
             2 => (len, BLOCK_BYTES_MAX),
             _ => return None,
         };
-        skip(rest, stored)?;
+        rest.split_off(..stored)?;
         bound = bound.saturating_add(possible.min(BLOCK_BYTES_MAX));
         if block & 1 != 0 {
             break;
         }
     }
     let has_checksum = descriptor & 0x04 != 0;
-    skip(rest, if has_checksum { 4 } else { 0 })?;
+    if has_checksum {
+        rest.split_off(..4)?;
+    }
     Some(bound)
-}
-
-fn skip(rest: &mut &[u8], len: usize) -> Option<()> {
-    *rest = rest.get(len..)?;
-    Some(())
 }
 
 /// Reads a little-endian number of up to four bytes.
 fn read_little_endian(rest: &mut &[u8], len: usize) -> Option<u32> {
-    let (bytes, tail) = rest.split_at_checked(len)?;
-    *rest = tail;
+    let bytes = rest.split_off(..len)?;
     Some(bytes.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte)))
 }

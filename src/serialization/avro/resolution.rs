@@ -32,8 +32,10 @@ pub(super) enum ResolutionStep {
     /// Copy this many bytes.
     CopyBytes(usize),
     Boolean,
-    /// Copy an `int` or a `long`, or promote it to a floating-point number.
-    Integer(NumberPromotion),
+    /// Copy an `int` or a `long`.
+    Integer,
+    IntegerToFloat,
+    IntegerToDouble,
     FloatToDouble,
     /// Copy a length prefix and that many bytes.
     LengthPrefixed,
@@ -49,13 +51,6 @@ pub(super) enum ResolutionStep {
     Record(usize),
     /// Fail with this reason, because the reader schema cannot represent the value.
     Incompatible(String),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum NumberPromotion {
-    Same,
-    Float,
-    Double,
 }
 
 /// The steps that convert the fields of a record.
@@ -170,10 +165,10 @@ impl SchemaResolver {
             (BaseType::Null, BaseType::Null) => ResolutionStep::CopyBytes(0),
             (BaseType::Boolean, BaseType::Boolean) => ResolutionStep::Boolean,
             (BaseType::Int, BaseType::Int | BaseType::Long) | (BaseType::Long, BaseType::Long) => {
-                ResolutionStep::Integer(NumberPromotion::Same)
+                ResolutionStep::Integer
             }
-            (BaseType::Int | BaseType::Long, BaseType::Float) => ResolutionStep::Integer(NumberPromotion::Float),
-            (BaseType::Int | BaseType::Long, BaseType::Double) => ResolutionStep::Integer(NumberPromotion::Double),
+            (BaseType::Int | BaseType::Long, BaseType::Float) => ResolutionStep::IntegerToFloat,
+            (BaseType::Int | BaseType::Long, BaseType::Double) => ResolutionStep::IntegerToDouble,
             (BaseType::Float, BaseType::Float) => ResolutionStep::CopyBytes(size_of::<f32>()),
             (BaseType::Float, BaseType::Double) => ResolutionStep::FloatToDouble,
             (BaseType::Double, BaseType::Double) => ResolutionStep::CopyBytes(size_of::<f64>()),

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::resolution::{FieldSource, NumberPromotion, RecordResolution, Resolution, ResolutionStep};
-use crate::record::write_varlong;
+use super::resolution::{FieldSource, RecordResolution, Resolution, ResolutionStep};
+use crate::record::{read_varlong, write_varlong};
 use crate::serialization::DeserializerError;
 
 /// The maximum number of zero-length elements, such as nulls, in one value. The input length does not bound their
@@ -15,12 +15,6 @@ const NESTING_DEPTH_MAX: usize = 128;
 
 /// Extra capacity in bytes for the output buffer, so that a slightly longer result needs no reallocation.
 const EXTRA_OUTPUT_CAPACITY_BYTES: usize = 64;
-
-/// The number of payload bits in each byte of a varint.
-const VARINT_PAYLOAD_BITS: u32 = 7;
-
-/// The maximum length of a varint in bytes.
-const VARINT_LEN_MAX: usize = 10;
 
 impl Resolution {
     /// Returns the value in `bytes` in the reader schema's encoding. The input is borrowed if it needs no change.
@@ -82,15 +76,15 @@ impl<'a> Translation<'a> {
                     return Err(format!("byte {byte:?} is not a valid boolean").into());
                 }
             }
-            ResolutionStep::Integer(NumberPromotion::Same) => {
+            ResolutionStep::Integer => {
                 self.read_long()?;
             }
-            ResolutionStep::Integer(NumberPromotion::Float) => {
+            ResolutionStep::IntegerToFloat => {
                 let value = self.read_long()?;
                 self.copy_unchanged_input_before(start);
                 self.out.extend((value as f32).to_le_bytes());
             }
-            ResolutionStep::Integer(NumberPromotion::Double) => {
+            ResolutionStep::IntegerToDouble => {
                 let value = self.read_long()?;
                 self.copy_unchanged_input_before(start);
                 self.out.extend((value as f64).to_le_bytes());
@@ -228,22 +222,12 @@ impl<'a> Translation<'a> {
 
 /// Consumes and returns the first `len` bytes of `rest`.
 pub(super) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
-    let Some((taken, remainder)) = rest.split_at_checked(len) else { return Err(truncated_error(len, rest.len())) };
-    *rest = remainder;
-    Ok(taken)
+    rest.split_off(..len).ok_or_else(|| truncated_error(len, rest.len()))
 }
 
 /// Reads an `int` or a `long`, which is a zigzag varint.
 pub(super) fn take_varint(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
-    let mut bits = 0;
-    for (index, byte) in rest.iter().take(VARINT_LEN_MAX).enumerate() {
-        bits |= u64::from(byte & 0x7f) << (VARINT_PAYLOAD_BITS * index as u32);
-        if byte & 0x80 == 0 {
-            *rest = rest.get(index + 1..).unwrap_or_default();
-            return Ok((bits >> 1) as i64 ^ -((bits & 1) as i64));
-        }
-    }
-    Err("a varint is truncated or longer than ten bytes".into())
+    read_varlong(rest).map_err(|_| "a varint is truncated or longer than ten bytes".into())
 }
 
 #[cold]
