@@ -26,9 +26,8 @@ impl AutoCommit {
         }
     }
 
-    /// Returns the commit interval, or `None` if automatic commits are off.
-    pub(super) fn interval(&self) -> Option<Duration> {
-        self.interval
+    pub(super) fn is_enabled(&self) -> bool {
+        self.interval.is_some()
     }
 
     /// Records that a position has changed.

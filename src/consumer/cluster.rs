@@ -262,7 +262,7 @@ impl ClusterConsumer {
     /// the Kafka client library rejects a subscription without topics.
     fn leave_group(&mut self) -> Result<()> {
         if !self.partitions.is_empty()
-            && self.auto_commit.interval().is_some()
+            && self.auto_commit.is_enabled()
             && let Err(error) = self.commit_uninterruptibly()
         {
             tracing::warn!("the automatic commit before leaving the group failed: {error}");
@@ -313,7 +313,7 @@ impl ClusterConsumer {
                 return Err(Error::unknown_partition(partition));
             }
         }
-        if self.auto_commit.has_uncommitted_positions() && self.auto_commit.interval().is_some() {
+        if self.auto_commit.has_uncommitted_positions() && self.auto_commit.is_enabled() {
             self.start_auto_commit();
         }
         self.mode = SubscriptionMode::Assigned;
@@ -528,7 +528,7 @@ impl ClusterConsumer {
     fn must_await_commits_before(&self, event: &ClientEvent) -> bool {
         match event {
             ClientEvent::Assigned(_) => !self.partitions.is_empty(),
-            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // the listener sees the automatic commit
+            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.is_enabled(), // the listener sees the automatic commit
             ClientEvent::Released(_) => true,
             _ => false,
         }
@@ -537,7 +537,7 @@ impl ClusterConsumer {
     /// Returns whether the automatic commit that precedes a revocation has yet to be sent. It is sent again if the
     /// application seeks while the revocation waits for it.
     fn must_commit_for_revocation(&self) -> bool {
-        self.auto_commit.interval().is_some() && self.committed_for_revocation != Some(self.positions())
+        self.auto_commit.is_enabled() && self.committed_for_revocation != Some(self.positions())
     }
 
     fn positions(&self) -> Vec<(TopicPartition, FetchPosition)> {
@@ -615,7 +615,7 @@ impl ClusterConsumer {
     pub(super) async fn close_async(mut self: Box<Self>) -> Result<()> {
         self.is_closing.store(true, Ordering::Release);
         let mut committed = Ok(());
-        if self.auto_commit.interval().is_some() {
+        if self.auto_commit.is_enabled() {
             committed = self.commit_async().await;
             self.has_tried_final_commit = true; // `close_now` would block on a second attempt
         }
@@ -634,7 +634,7 @@ impl ClusterConsumer {
         if std::mem::replace(&mut self.closed, true) {
             return Ok(());
         }
-        let committed = if self.auto_commit.interval().is_some() && !self.has_tried_final_commit {
+        let committed = if self.auto_commit.is_enabled() && !self.has_tried_final_commit {
             let consumed = self.consumed_offsets();
             self.commit_and_wait(&consumed, options.timeout.max(CLOSE_ON_DROP_TIMEOUT), false)
         } else {

@@ -44,12 +44,12 @@ pub(super) trait ApplicationCallbackRunner: Sized {
         if std::mem::replace(&mut self.callbacks().is_in_callback, true) {
             return; // a callback re-entered the consumer, for example by unsubscribing
         }
-        for commit in self.pending_commits().take_completed_awaiting_callback() {
+        for commit in std::mem::take(&mut self.pending_commits().completed_awaiting_callback) {
             if let Some(outcome) = commit.try_get() {
                 self.run_commit_callback(commit, &outcome); // recomputed, because closing changes the result
             }
         }
-        for _ in 0..self.pending_commits().in_flight() {
+        for _ in 0..self.pending_commits().in_flight.len() {
             let Some((commit, outcome)) = self.pending_commits().pop_completed() else { break };
             if outcome.is_ok() || commit.is_partly_committed() {
                 self.callbacks().interceptors.on_commit(commit.offsets());
@@ -61,7 +61,7 @@ pub(super) trait ApplicationCallbackRunner: Sized {
 
     fn run_commit_callback(&mut self, commit: Arc<AsyncCommit>, outcome: &Result<()>) {
         if !commit.report_to_callback(self, outcome) {
-            self.pending_commits().keep_until_callback_attached(commit); // the holder of the `CommitAck` may still ask
+            self.pending_commits().completed_awaiting_callback.push(commit); // the holder of the `CommitAck` may still ask
         }
     }
 

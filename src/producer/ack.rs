@@ -354,7 +354,7 @@ impl Ack {
 
     /// Polls for the result like the `Future` implementation, but lets the batch keep lingering.
     pub(super) fn poll_without_flushing(&mut self, context: &mut Context<'_>) -> Poll<Result<RecordMetadata>> {
-        if let Some(ready) = self.try_metadata().transpose() {
+        if let Some(ready) = self.try_wait() {
             return Poll::Ready(ready);
         }
         let waiter = Arc::clone(self.waiter.get_or_insert_default());

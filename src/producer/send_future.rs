@@ -34,10 +34,7 @@ enum SendFutureInner<'a> {
 
 impl std::fmt::Debug for SendFuture<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.0 {
-            SendFutureInner::Local(sending) => sending.fmt(f),
-            SendFutureInner::Transport(_) => f.debug_struct("SendFuture").finish_non_exhaustive(),
-        }
+        f.debug_struct("SendFuture").finish_non_exhaustive()
     }
 }
 
@@ -72,7 +69,6 @@ impl Future for SendFuture<'_> {
 }
 
 /// The state of an asynchronous send to a local broker.
-#[derive(Debug)]
 struct LocalSend<'a> {
     core: &'a ProducerCore,
     record: ProducerRecord<'a>,
@@ -87,7 +83,7 @@ struct LocalSend<'a> {
 }
 
 /// The values that are determined by the first poll and reused by later ones.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 struct SendState {
     timestamp: Timestamp,
     txn: TxnNumber,
@@ -97,7 +93,6 @@ struct SendState {
     deadline: Option<Instant>,
 }
 
-#[derive(Debug)]
 struct ResourceWait<'a> {
     resource: AwaitedResource<'a>,
     waiter: Arc<Waiter>,
@@ -105,7 +100,6 @@ struct ResourceWait<'a> {
     _deadline_timer: Option<Arc<DeadlineRegistration>>,
 }
 
-#[derive(Debug)]
 enum AwaitedResource<'a> {
     Memory(MemoryWait<'a>, usize),
     /// The send waits for the topic or partition that the error names as missing. The number is the change counter of

@@ -17,7 +17,7 @@ type CommitSendResult = Result<Option<Arc<OneShot<Result<()>>>>>;
 
 impl ClusterConsumer {
     pub(in crate::consumer) fn commit_token(&self) -> (Option<i32>, u64) {
-        (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.total_sent())
+        (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.total_sent)
     }
 
     /// Returns the current positions as offsets to commit, after resolving pending seeks to the beginning or end.
@@ -133,7 +133,7 @@ impl ClusterConsumer {
         if offsets.is_empty() && late_offsets.is_none() {
             return Ok(None);
         }
-        self.commits.count_sent_commit();
+        self.commits.total_sent += 1;
         let (sent_generation, generation) = (self.generation.load(Ordering::Acquire), Arc::clone(&self.generation));
         let sent = self.transport.commit(
             offsets,
@@ -145,7 +145,7 @@ impl ClusterConsumer {
     }
 
     pub(super) fn auto_commit_if_due(&mut self) {
-        if self.auto_commit.interval().is_none() {
+        if !self.auto_commit.is_enabled() {
             return;
         }
         if let Some(Err(_)) = take_response(&mut self.last_auto_commit_result) {

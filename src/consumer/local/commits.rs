@@ -69,7 +69,7 @@ impl CommitState {
     /// Logs the errors of failed commits that were never reported to the application. These are commits that callbacks
     /// started while the consumer was closing, so no later call could return their errors.
     pub(super) fn close(&mut self) {
-        for commit in self.sent.take_all() {
+        for commit in self.sent.in_flight.drain(..) {
             if let Some(Err(error)) = commit.try_get() {
                 tracing::warn!("a commit failed: {error}");
             }
@@ -83,7 +83,7 @@ impl CommitState {
     /// commit is then attempted only if some positions are uncommitted, so that the application learns that they were
     /// not saved.
     pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
-        self.auto_commit.interval().is_some()
+        self.auto_commit.is_enabled()
             && (self.auto_commit.has_uncommitted_positions() || context.engine.check_open().is_ok())
     }
 

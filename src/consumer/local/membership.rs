@@ -154,9 +154,9 @@ impl Membership {
         match self.member() {
             // While the member is joining, fail the commit without contacting the coordinator, as Kafka's consumer
             // does.
-            Some(_) if self.is_joining() && !offsets.is_allowed_in_rebalance() => Err(GroupError::RebalanceInProgress),
+            Some(_) if self.is_joining() && !offsets.is_allowed_in_rebalance => Err(GroupError::RebalanceInProgress),
             Some(member) => {
-                member.commit(with_topic_ids, offsets.partitions(), is_awaited, offsets.is_allowed_in_rebalance())
+                member.commit(with_topic_ids, offsets.partitions(), is_awaited, offsets.is_allowed_in_rebalance)
             }
             None if subscription.is_group_managed() => Err(GroupError::UnknownMemberId),
             None => context.engine.coordinator.commit(

@@ -1,8 +1,12 @@
 //! A consumer's subscription.
+//!
+//! `auto.offset.reset` decides whether a group reads the records that existed before it subscribed. A partition that
+//! was created later has no such records, so the group reads it from its start. Otherwise `latest`, which looks up the
+//! end at assignment time, would skip its first records, as it does in Kafka. With `none`, the application decides.
+//!
+//! Time is measured by the version of the broker's topic list, which restarts whenever the broker is opened. The group
+//! remembers the earliest subscription, so that members that join later use it too.
 
-mod start_time;
-
-use self::start_time::SubscriptionStartTimes;
 use super::context::ConsumerContext;
 use crate::client_types::TopicPattern;
 use crate::consumer::mode::SubscriptionMode;
@@ -17,7 +21,8 @@ pub(super) struct Subscription {
     /// The subscribed topics, sorted, including those that do not exist.
     topics: Vec<Arc<str>>,
     /// When each topic or pattern was first subscribed to.
-    start_times: SubscriptionStartTimes,
+    /// The entries are the sorted topic names, or the text of one pattern.
+    start_times: Vec<(Arc<str>, u64)>,
     /// Whether `start_times` has been merged with the times at which other members of the group subscribed.
     are_start_times_merged_with_group: bool,
     /// The change counter of the broker's topic list when the subscription was last refreshed, or `None` if it never
@@ -38,8 +43,15 @@ impl Subscription {
         topic_list_version: u64,
     ) -> Result<()> {
         self.mode.check_can_change_to(&mode)?;
+        let pattern: Option<Arc<str>> = match &mode {
+            SubscriptionMode::Pattern(pattern) => Some(pattern.as_str().into()),
+            SubscriptionMode::GroupPattern(pattern) => {
+                TopicPattern::new(pattern).ok().map(|pattern| pattern.as_str().into())
+            }
+            SubscriptionMode::None | SubscriptionMode::Topics | SubscriptionMode::Assigned => None,
+        };
         *self = Subscription {
-            start_times: SubscriptionStartTimes::new(&mode, &topics, topic_list_version),
+            start_times: pattern.iter().chain(&topics).map(|name| (Arc::clone(name), topic_list_version)).collect(),
             mode,
             topics,
             are_start_times_merged_with_group: false,
@@ -74,7 +86,13 @@ impl Subscription {
 
     /// Returns whether the subscription was made before `partition` was created.
     pub(super) fn predates_partition(&self, partition: &Partition) -> bool {
-        self.start_times.predates_partition(partition)
+        let found = if let SubscriptionMode::Topics = self.mode {
+            let found = self.start_times.binary_search_by(|(name, _)| (**name).cmp(partition.name().topic()));
+            found.ok().and_then(|index| self.start_times.get(index))
+        } else {
+            self.start_times.first()
+        };
+        found.is_some_and(|(_, topic_list_version)| *topic_list_version < partition.added_in_topic_map_version())
     }
 
     /// Returns whether the broker's topic list has changed since the last refresh.
@@ -92,10 +110,10 @@ impl Subscription {
     /// Runs only once per subscription.
     pub(super) fn merge_start_times_with_group(&mut self, context: &ConsumerContext) {
         if !std::mem::replace(&mut self.are_start_times_merged_with_group, true) {
-            context.engine.coordinator.merge_member_and_group_subscriptions(
-                context.group_id_or_empty(),
-                self.start_times.topic_list_versions_mut(),
-            );
+            context
+                .engine
+                .coordinator
+                .merge_member_and_group_subscriptions(context.group_id_or_empty(), &mut self.start_times);
         }
     }
 

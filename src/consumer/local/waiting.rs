@@ -35,7 +35,7 @@ pub(super) struct PollWaitState {
     has_requested_offsets_partition: bool,
     /// The hooks of a `MockConsumer`, which replace other threads and real time.
     #[cfg(feature = "simulation")]
-    mock_script: Option<Arc<dyn MockScript>>,
+    pub(super) mock_script: Option<Arc<dyn MockScript>>,
 }
 
 impl PollWaitState {
@@ -72,7 +72,7 @@ impl PollWaitState {
 
     /// Blocks the thread until the consumer's waiter is woken, or until the deadline of the registered `PollWakeups`.
     pub(super) fn block(&self) {
-        self.waiter.wait_until(self.wakeups.as_ref().and_then(PollWakeups::deadline));
+        self.waiter.wait_until(self.wakeups.as_ref().and_then(|wakeups| wakeups.deadline));
     }
 
     /// Returns whether an async poll must keep waiting. If so, its task is registered for the next wake-up.
@@ -121,10 +121,6 @@ impl PollWaitState {
 
 #[cfg(feature = "simulation")]
 impl PollWaitState {
-    pub(super) fn set_mock_script(&mut self, script: Arc<dyn MockScript>) {
-        self.mock_script = Some(script);
-    }
-
     pub(super) fn begin_mock_poll(&self, timeout: Duration) -> Result<Duration> {
         self.mock_script.as_ref().map_or(Ok(timeout), |script| script.begin_poll(timeout))
     }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::calls::{AbandonTransaction, DescribeTopic, IsQueueDeleted, Produce, Produced, ScheduleRecord, WatchTopics};
-use super::partition_queue::{PartitionQueue, QueuedRecord, WaitingBatch};
+use super::partition_queue::{PartitionQueue, QueuedRecord, UnreportedBatch, WaitingBatch};
 use super::transactions::Transaction;
 use crate::broker::ClientSchemas;
 use crate::client_types::{OwnedRecord, ProducerRecord};
@@ -59,7 +59,7 @@ struct SenderState {
     topics_watch: Option<CallId>,
     queues: HashMap<TopicPartition, PartitionQueue>,
     last_batch_number: u64,
-    in_flight: SortedMap<u64, SentBatch>,
+    in_flight: SortedMap<u64, UnreportedBatch>,
     /// The numbers of the batches whose records have not all been reported.
     unfinished: SortedSet<u64>,
     buffered_bytes: usize,
@@ -77,22 +77,8 @@ struct TopicSettings {
     compression: (Compression, Option<i32>),
 }
 
-#[derive(Debug)]
-struct SentBatch {
-    number: u64,
-    partition: TopicPartition,
-    records: Vec<QueuedRecord>,
-    size: usize,
-}
-
 /// Batches whose records must be reported once the lock is released.
-type Finished = Vec<(SentBatch, Result<Produced>)>;
-
-impl SentBatch {
-    fn new(partition: &TopicPartition, WaitingBatch { number, records, size, .. }: WaitingBatch) -> Self {
-        SentBatch { number, partition: partition.clone(), records, size }
-    }
-}
+type Finished = Vec<(UnreportedBatch, Result<Produced>)>;
 
 impl IpcTransport {
     pub(super) fn client(&self) -> &Client {
@@ -170,7 +156,7 @@ impl Sender {
         let Some(queue) = queues.get_mut(name) else { return };
         while let Some(mut batch) = queue.pop_sendable(transaction.is_some(), all) {
             let submitted = self.submit(name, &mut batch, transaction.as_mut());
-            let sent = SentBatch::new(name, batch);
+            let sent = batch.unreported;
             match submitted {
                 Ok(()) => {
                     queue.in_flight += 1;
@@ -190,7 +176,8 @@ impl Sender {
         batch: &mut WaitingBatch,
         transaction: Option<&mut Transaction>,
     ) -> Result<()> {
-        let WaitingBatch { number, ref mut builder, compression: (codec, level), durability, .. } = *batch;
+        let number = batch.unreported.number;
+        let WaitingBatch { ref mut builder, compression: (codec, level), durability, .. } = *batch;
         let lease =
             match transaction.map(|transaction| transaction.next_batch(partition, builder.count())).transpose()? {
                 Some((producer, sequence)) => {
@@ -232,9 +219,7 @@ impl Sender {
             if let Err(error) = &result
                 && error.is_owner_unreachable()
             {
-                finished.extend(
-                    queue.waiting.drain(..).map(|batch| (SentBatch::new(&name, batch), Err(unsent_error(error)))),
-                );
+                finished.extend(queue.waiting.drain(..).map(|batch| (batch.unreported, Err(unsent_error(error)))));
             }
         }
         finished.insert(0, (sent, result));
@@ -245,7 +230,7 @@ impl Sender {
     /// Releases the lock, and reports the results of the records in `finished`.
     fn report(&self, state: MutexGuard<'_, SenderState>, finished: Finished) {
         drop(state);
-        for (SentBatch { number, partition, records, size }, result) in finished {
+        for (UnreportedBatch { number, partition, records, size }, result) in finished {
             let signal = {
                 let mut state = self.state.lock();
                 state.buffered_bytes -= size;
@@ -324,12 +309,13 @@ impl ProducerTransport for IpcTransport {
             let (number, mut builder, compression) = (state.last_batch_number, BatchBuilder::new(), topic.compression);
             builder.push(timestamp, record.key, record.value, record.headers.iter().copied());
             state.unfinished.insert(number);
-            let (records, durability) = (Vec::new(), Durability::Os);
-            waiting.push_back(WaitingBatch { number, builder, compression, records, durability, size: 0 });
+            let unreported = UnreportedBatch { number, partition: name.clone(), records: Vec::new(), size: 0 };
+            waiting.push_back(WaitingBatch { builder, compression, durability: Durability::Os, unreported });
         }
         if let Some(open) = waiting.back_mut() {
-            open.records.push(QueuedRecord::new(record, timestamp, delivery));
-            (open.durability, open.size) = (open.durability.max(record.durability), open.size + size);
+            open.unreported.records.push(QueuedRecord::new(record, timestamp, delivery));
+            open.unreported.size += size;
+            open.durability = open.durability.max(record.durability);
         }
         let mut finished = Vec::new();
         sender.send_batches(state, &name, false, &mut finished);
@@ -397,8 +383,8 @@ impl ProducerTransport for IpcTransport {
         let what = "the producer was closed before the record was acknowledged; it may be stored";
         let (timeout, closed) = (Error::timeout(what), Error::new(ErrorKind::Closed));
         finished.extend(std::mem::take(&mut state.in_flight).into_values().map(|sent| (sent, Err(timeout.clone()))));
-        for (name, queue) in &mut state.queues {
-            finished.extend(queue.waiting.drain(..).map(|batch| (SentBatch::new(name, batch), Err(closed.clone()))));
+        for queue in state.queues.values_mut() {
+            finished.extend(queue.waiting.drain(..).map(|batch| (batch.unreported, Err(closed.clone()))));
         }
         self.0.report(state, finished);
     }

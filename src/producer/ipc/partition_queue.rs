@@ -46,18 +46,25 @@ impl QueuedRecord {
     }
 }
 
+/// The part of a batch that is kept until its result has been reported.
+#[derive(Debug)]
+pub(super) struct UnreportedBatch {
+    /// Its position among all batches of the producer.
+    pub(super) number: u64,
+    pub(super) partition: TopicPartition,
+    pub(super) records: Vec<QueuedRecord>,
+    /// The bytes that it counts toward `buffer.memory`.
+    pub(super) size: usize,
+}
+
 /// A batch that has not been sent.
 #[derive(Debug)]
 pub(super) struct WaitingBatch {
-    /// Its position among all batches of the producer.
-    pub(super) number: u64,
     pub(super) builder: BatchBuilder,
     pub(super) compression: (Compression, Option<i32>),
-    pub(super) records: Vec<QueuedRecord>,
     /// The strongest durability that one of its records requests.
     pub(super) durability: Durability,
-    /// The bytes that it counts toward `buffer.memory`.
-    pub(super) size: usize,
+    pub(super) unreported: UnreportedBatch,
 }
 
 #[derive(Debug, Default)]

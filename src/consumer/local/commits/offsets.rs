@@ -15,7 +15,7 @@ pub(crate) struct CommitOffsets {
     /// Whether the commit is allowed while the group rebalances. This is true for commits that the consumer or its
     /// rebalance listener makes, because they cover only partitions that the consumer still owns. Any other commit
     /// fails during a rebalance, and the application must poll first, as in Kafka.
-    is_allowed_in_rebalance: bool,
+    pub(crate) is_allowed_in_rebalance: bool,
     /// The error for the first offset that was left out because its topic is gone.
     deleted_topic_error: Option<Error>,
 }
@@ -49,19 +49,10 @@ impl CommitOffsets {
         &self.partitions
     }
 
-    pub(crate) fn is_allowed_in_rebalance(&self) -> bool {
-        self.is_allowed_in_rebalance
-    }
-
     /// Marks the commit as automatic, and omits the offsets of deleted topics. Those offsets would fail the commit, and
     /// the consumer may never poll again to unassign their partitions.
     pub(crate) fn for_auto_commit(self) -> Self {
         CommitOffsets { is_allowed_in_rebalance: true, ..self.filter(&|partition| partition.check_exists().is_ok()) }
-    }
-
-    /// Marks the commit as that of a rebalance listener, which the group accepts during a rebalance.
-    pub(crate) fn for_rebalance_listener(self) -> Self {
-        CommitOffsets { is_allowed_in_rebalance: true, ..self }
     }
 
     /// Removes the offsets of topics that were deleted or recreated, so that the remaining offsets can still be

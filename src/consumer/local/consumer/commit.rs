@@ -18,7 +18,7 @@ use crate::types::TopicPartition;
 impl LocalConsumer {
     /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
     pub(crate) fn commit_token(&self) -> (Option<i32>, u64) {
-        (self.membership.generation(), self.commits.sent.total_sent())
+        (self.membership.generation(), self.commits.sent.total_sent)
     }
 
     pub(crate) fn commit_sync(&mut self) -> Result<()> {
@@ -41,7 +41,8 @@ impl LocalConsumer {
 
     /// Commits the current positions for a rebalance listener, and waits.
     pub(crate) fn commit_uninterruptibly(&mut self) -> Result<()> {
-        let consumed = self.consumed_offsets().for_rebalance_listener();
+        let mut consumed = self.consumed_offsets();
+        consumed.is_allowed_in_rebalance = true;
         self.commit_and_wait(consumed, self.context.config.get_default_api_timeout())
     }
 
@@ -214,13 +215,13 @@ impl LocalConsumer {
                 break sent;
             }
             if offsets.list().is_empty() {
-                commits.sent.count_sent_commit();
+                commits.sent.total_sent += 1;
                 return Ok(None);
             }
         };
-        commits.sent.count_sent_commit();
+        commits.sent.total_sent += 1;
         counters.group.metrics.commits.record(context.now().saturating_duration_since(started));
-        let is_final = offsets.is_allowed_in_rebalance() || commits.is_closing();
+        let is_final = offsets.is_allowed_in_rebalance || commits.is_closing();
         sent.map(Some).map_err(|error| membership.on_commit_rejected(context, subscription, &error, is_final))
     }
 }

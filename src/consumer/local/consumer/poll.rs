@@ -111,7 +111,7 @@ impl LocalConsumer {
             if let PollStep::Insufficient(insufficient) = step {
                 let watch = self.register_poll_wakeups(&insufficient, deadline);
                 #[cfg(feature = "simulation")]
-                if deadline.is_some() && self.poll_wait.simulate_wait_if_mocked(watch.deadline()) {
+                if deadline.is_some() && self.poll_wait.simulate_wait_if_mocked(watch.deadline) {
                     continue;
                 }
                 self.poll_wait.set_wakeups(watch);
@@ -233,6 +233,6 @@ impl LocalConsumer {
 
     #[cfg(feature = "simulation")]
     pub(crate) fn set_mock_script(&mut self, script: Arc<dyn MockScript>) {
-        self.poll_wait.set_mock_script(script);
+        self.poll_wait.mock_script = Some(script);
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct PollWakeups {
     /// The waiter's registrations with the partitions that the consumer reads.
     data_wakeup_registration: DelayedFetch<Arc<Partition>>,
     /// When to try again even without a wake-up, or `None` for never.
-    deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// The timer that wakes an async poll at `deadline`. A blocking poll uses a timed wait instead.
     deadline_timer: Option<Arc<DeadlineRegistration>>,
 }
@@ -44,10 +44,6 @@ impl PollWakeups {
             waiter.wake();
         }
         PollWakeups { engine: Arc::clone(engine), data_wakeup_registration, deadline: until, deadline_timer: None }
-    }
-
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.deadline
     }
 
     /// Schedules a timer that wakes the waiter at the deadline.
