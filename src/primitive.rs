@@ -18,6 +18,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -206,6 +207,11 @@ impl<'a> Reader<'a> {
         self.tagged_fields(&mut field)
     }
 
+    /// Skips the tagged fields at the end of a struct. Their order and sizes are still checked.
+    pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), Malformed> {
+        self.end_of_struct(|_, _| Ok(()))
+    }
+
     fn tagged_fields(
         &mut self,
         field: &mut dyn FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
@@ -287,6 +293,11 @@ impl<'a> Reader<'a> {
 /// Returns the 16 bytes of a tagged field of type uuid.
 pub(crate) fn uuid_field(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
     bytes.try_into().map_err(|_| Malformed::BadLength { len: bytes.len() as i64 })
+}
+
+/// Converts a decoded timeout in milliseconds. A negative value becomes zero.
+pub(crate) fn duration_from_millis(count: i32) -> Duration {
+    Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 
 /// Converts a decoded length: -1 becomes `None`, and any other negative length is an error.
@@ -390,6 +401,12 @@ impl<'v> Writer<'v> {
             Encoding::Classic => self.i32(count.cast_signed()),
             Encoding::Flexible => self.uvarint(count + 1),
         }
+        Ok(())
+    }
+
+    pub(crate) fn i32_array(&mut self, numbers: &[i32]) -> Result<(), TooLong> {
+        self.array_count(numbers.len())?;
+        numbers.iter().for_each(|number| self.i32(*number));
         Ok(())
     }
 
@@ -518,7 +535,7 @@ mod tests {
         assert_eq!(collected, Ok(()));
         reader.expect_end().unwrap();
         assert_eq!(seen, [(0, &b"ab"[..]), (7, b""), (u32::MAX, b"c")]);
-        let out_of_order = |bytes| flexible(bytes).end_of_struct(|_, _| Ok(()));
+        let out_of_order = |bytes| flexible(bytes).skip_tagged_fields();
         assert_eq!(out_of_order(&[2, 1, 0, 0, 0]), Err(Malformed::TagOrder { tag: 0 }));
         assert_eq!(out_of_order(&[2, 1, 0, 1, 0]), Err(Malformed::TagOrder { tag: 1 }));
         assert!(encode_with(Encoding::Classic, |w| w.end_of_struct(&[(0, b"ab")])).is_empty());
@@ -569,7 +586,7 @@ mod tests {
             prop_assert_eq!(reader.nullable_bytes(), Ok(nullable.as_ref().map(String::as_bytes)));
             prop_assert_eq!((reader.i16(), reader.i32(), reader.i64()), (Ok(short), Ok(int), Ok(long)));
             prop_assert_eq!(reader.array_count(), Ok(count));
-            prop_assert_eq!(reader.end_of_struct(|_, _| Ok(())), Ok(()));
+            prop_assert_eq!(reader.skip_tagged_fields(), Ok(()));
             prop_assert_eq!(reader.expect_end(), Ok(()));
         }
     }

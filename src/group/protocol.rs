@@ -49,7 +49,7 @@ impl Subscription {
         topics.into_iter().try_for_each(|topic| writer.string(topic))?;
         writer.nullable_bytes(self.user_data.as_deref())?;
         write_partitions(&mut writer, &self.owned_partitions)?;
-        writer.i32(self.generation.unwrap_or(-1));
+        writer.optional_i32(self.generation);
         writer.nullable_string(self.rack.as_deref())?;
         Ok(bytes)
     }

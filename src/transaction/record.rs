@@ -115,8 +115,7 @@ impl TransactionMetadata {
         }
         for (topic, numbers) in topics {
             writer.string(topic)?;
-            writer.array_count(numbers.len())?;
-            numbers.into_iter().for_each(|number| writer.i32(number));
+            writer.i32_array(&numbers)?;
         }
         writer.i64(self.update_time);
         writer.i64(self.start_time);
@@ -139,7 +138,7 @@ impl TransactionMetadata {
             for _ in 0..reader.array_count()? {
                 partitions.insert(TopicPartition::new(topic, reader.i32()?));
             }
-            reader.end_of_struct(|_, _| Ok(()))?;
+            reader.skip_tagged_fields()?;
         }
         let (update_time, start_time) = (reader.i64()?, reader.i64()?);
         let state = TransactionState::ALL.into_iter().find(|state| *state as i8 == code);

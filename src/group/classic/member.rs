@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
+use crate::primitive::duration_from_millis;
 use crate::types::int_millis;
 
 /// How long a new member may wait for the response to its first `JoinGroup` request before it is removed (Kafka's
@@ -72,7 +73,6 @@ impl ClassicGroupMember {
 
     /// Restores a member from a group metadata record. The record has only the assignor that the group chose.
     pub(super) fn from_record(stored: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
-        let millis = |millis: i32| Duration::from_millis(u64::try_from(millis).unwrap_or(0));
         let name = protocol.unwrap_or_default().to_owned();
         let mut member = ClassicGroupMember {
             id: stored.member_id.clone(),
@@ -89,8 +89,9 @@ impl ClassicGroupMember {
             has_synced: true,
             session_deadline: now,
         };
-        let session_timeout = stored.session_timeout_ms;
-        member.set_timeouts(millis(session_timeout), millis(stored.rebalance_timeout_ms.unwrap_or(session_timeout)));
+        let rebalance_timeout_ms = stored.rebalance_timeout_ms.unwrap_or(stored.session_timeout_ms);
+        member
+            .set_timeouts(duration_from_millis(stored.session_timeout_ms), duration_from_millis(rebalance_timeout_ms));
         member.restart_session(now);
         member
     }
@@ -99,9 +100,8 @@ impl ClassicGroupMember {
     /// way. The rebalance timeout is at least 1 ms, because a timer of zero length would fire again each time it is
     /// restarted.
     pub(super) fn set_timeouts(&mut self, session_timeout: Duration, rebalance_timeout: Duration) {
-        let whole = |timeout| Duration::from_millis(u64::try_from(int_millis(timeout)).unwrap_or(0));
-        self.session_timeout = whole(session_timeout);
-        self.rebalance_timeout = whole(rebalance_timeout).max(Duration::from_millis(1));
+        self.session_timeout = duration_from_millis(int_millis(session_timeout));
+        self.rebalance_timeout = duration_from_millis(int_millis(rebalance_timeout)).max(Duration::from_millis(1));
     }
 
     /// Fails the member's waiting requests with `error`, and notifies it that it is no longer in the group.

@@ -10,6 +10,7 @@ use crate::group::record::{
     ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
     TopicIdPartition,
 };
+use crate::primitive::duration_from_millis;
 use crate::sync::Arc;
 
 /// The state of a KIP-848 group, as built from its records in `__consumer_offsets`. For each record key, only the last
@@ -137,8 +138,7 @@ impl PersistedGroupState {
 
     /// Returns how long the member may take to revoke partitions.
     pub(super) fn rebalance_timeout(&self, member_id: &str) -> Duration {
-        let timeout_ms = self.member(member_id).metadata.rebalance_timeout_ms;
-        Duration::from_millis(timeout_ms.and_then(|timeout_ms| u64::try_from(timeout_ms).ok()).unwrap_or(0))
+        duration_from_millis(self.member(member_id).metadata.rebalance_timeout_ms.unwrap_or(0))
     }
 
     /// Returns the topics that the member subscribes to, by name or by pattern.

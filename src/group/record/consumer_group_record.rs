@@ -175,7 +175,7 @@ impl ResolvedPattern {
             topic_metadata_version: reader.i64()?,
             timestamp: reader.i64()?,
         };
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(resolved)
     }
 

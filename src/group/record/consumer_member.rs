@@ -101,9 +101,9 @@ impl ClassicMember {
         let mut member = ClassicMember { session_timeout_ms: reader.i32()?, protocols: Vec::new() };
         for _ in 0..reader.array_count()? {
             member.protocols.push((reader.string()?.to_owned(), reader.bytes()?.to_owned()));
-            reader.end_of_struct(|_, _| Ok(()))?;
+            reader.skip_tagged_fields()?;
         }
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         reader.expect_end()?;
         Ok(Some(member))
     }

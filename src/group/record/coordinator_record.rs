@@ -5,7 +5,7 @@ use super::consumer_group_record::ConsumerGroupRecord;
 use super::error::{RecordDecodeError, RecordEncodeError};
 use super::group_metadata::GroupMetadata;
 use super::share_group_record::ShareGroupRecord;
-use super::value::{EncodedValue, FLEXIBLE, ValueVersions, decode_group_key};
+use super::value::{EncodedValue, GROUP_RECORD_VERSION, decode_group_key};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::TopicPartition;
 
@@ -44,24 +44,24 @@ impl CoordinatorRecord {
     pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, RecordDecodeError> {
         let mut reader = Reader::new(key);
         let record_type = reader.i16().map_err(RecordDecodeError::Key)?;
-        let value = |versions| EncodedValue { record_type, versions, bytes: value };
+        let value = |flexible_version| EncodedValue { record_type, flexible_version, bytes: value };
         match record_type {
             LEGACY_OFFSET_COMMIT_RECORD_TYPE | OFFSET_COMMIT_RECORD_TYPE => {
                 let (group, topic, partition) = decode_offset_commit_key(reader).map_err(RecordDecodeError::Key)?;
-                let committed = value(VERSIONS).decode(CommittedOffset::decode)?;
+                let committed = value(NEWEST_VERSION).decode(CommittedOffset::decode)?;
                 Ok(CoordinatorRecord::OffsetCommit { group, topic, partition, committed })
             }
             GROUP_METADATA_RECORD_TYPE => {
                 let (group, _) = decode_group_key(reader, false).map_err(RecordDecodeError::Key)?;
-                let metadata = value(VERSIONS).decode(GroupMetadata::decode)?;
+                let metadata = value(NEWEST_VERSION).decode(GroupMetadata::decode)?;
                 Ok(CoordinatorRecord::GroupMetadata { group, metadata })
             }
             _ if ConsumerGroupRecord::is_consumer_group_record_type(record_type) => {
-                let (group, record) = ConsumerGroupRecord::decode(reader, value(FLEXIBLE))?;
+                let (group, record) = ConsumerGroupRecord::decode(reader, value(GROUP_RECORD_VERSION))?;
                 Ok(CoordinatorRecord::ConsumerGroup { group, record })
             }
             _ if ShareGroupRecord::is_share_group_record_type(record_type) => {
-                let (group, record) = ShareGroupRecord::decode(reader, value(FLEXIBLE))?;
+                let (group, record) = ShareGroupRecord::decode(reader, value(GROUP_RECORD_VERSION))?;
                 Ok(CoordinatorRecord::ShareGroup { group, record })
             }
             _ => Ok(CoordinatorRecord::Skipped { record_type }),
@@ -160,5 +160,5 @@ const LEGACY_OFFSET_COMMIT_RECORD_TYPE: i16 = 0;
 const OFFSET_COMMIT_RECORD_TYPE: i16 = 1;
 const GROUP_METADATA_RECORD_TYPE: i16 = 2;
 
-/// The versions of offset commit values and of group metadata values.
-const VERSIONS: ValueVersions = ValueVersions { newest: 4, flexible_since: 4 };
+/// The newest version of offset commit values and of group metadata values.
+const NEWEST_VERSION: i16 = 4;

@@ -61,7 +61,7 @@ impl GroupMetadata {
         for _ in 0..reader.array_count()? {
             metadata.members.push(MemberMetadata::decode(reader, version)?);
         }
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(metadata)
     }
 
@@ -100,7 +100,7 @@ impl MemberMetadata {
             subscription: reader.bytes()?.to_owned(),
             assignment: reader.bytes()?.to_owned(),
         };
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(member)
     }
 

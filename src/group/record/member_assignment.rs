@@ -80,7 +80,7 @@ impl MemberAssignment {
             assigned: decode_partitions(reader, default_epoch)?,
             revoking: decode_partitions(reader, default_epoch)?,
         };
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(assignment)
     }
 
@@ -102,7 +102,7 @@ pub(super) fn decode_target_assignment(
     _version: i16,
 ) -> Result<SortedSet<TopicIdPartition>, Malformed> {
     let partitions = decode_partitions(reader, 0)?.into_keys().collect();
-    reader.end_of_struct(|_, _| Ok(()))?;
+    reader.skip_tagged_fields()?;
     Ok(partitions)
 }
 
@@ -156,22 +156,16 @@ fn encode_partitions(partitions: &[(TopicIdPartition, Option<i32>)], writer: &mu
         let Some((first, _)) = topic.first() else { continue };
         writer.uuid(first.topic_id);
         let numbers: Vec<_> = topic.iter().map(|(partition, _)| partition.partition).collect();
-        encode_i32_array(&numbers, writer)?;
+        writer.i32_array(&numbers)?;
         let epochs: Vec<_> = topic.iter().filter_map(|(_, epoch)| *epoch).collect();
         if epochs.is_empty() {
             writer.end_of_struct(&[])?;
         } else {
             let mut field = Vec::new();
-            encode_i32_array(&epochs, &mut Writer::new(&mut field, Encoding::Flexible))?;
+            Writer::new(&mut field, Encoding::Flexible).i32_array(&epochs)?;
             writer.end_of_struct(&[(ASSIGNMENT_EPOCHS_FIELD_TAG, &field)])?;
         }
     }
-    Ok(())
-}
-
-pub(super) fn encode_i32_array(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLong> {
-    writer.array_count(numbers.len())?;
-    numbers.iter().for_each(|number| writer.i32(*number));
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::consumer_group_record::GroupEpoch;
 use super::error::{RecordDecodeError, RecordEncodeError};
-use super::member_assignment::{decode_i32_array, encode_i32_array};
+use super::member_assignment::decode_i32_array;
 use super::value::{EncodedValue, decode_group_key, encode_flexible};
 use crate::primitive::{Malformed, Reader, TooLong, Writer};
 
@@ -97,9 +97,9 @@ impl ShareStatePartitionMetadata {
         let mut deleting = Vec::new();
         for _ in 0..reader.array_count()? {
             deleting.push((reader.uuid()?, reader.string()?.to_owned()));
-            reader.end_of_struct(|_, _| Ok(()))?;
+            reader.skip_tagged_fields()?;
         }
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(ShareStatePartitionMetadata { initializing, initialized, deleting })
     }
 
@@ -109,7 +109,7 @@ impl ShareStatePartitionMetadata {
             for topic in topics {
                 writer.uuid(topic.topic_id);
                 writer.string(&topic.name)?;
-                encode_i32_array(&topic.partitions, writer)?;
+                writer.i32_array(&topic.partitions)?;
                 writer.end_of_struct(&[])?;
             }
         }
@@ -128,7 +128,7 @@ fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<TopicWithShareState>, Ma
     for _ in 0..reader.array_count()? {
         let (topic_id, name) = (reader.uuid()?, reader.string()?.to_owned());
         let partitions = decode_i32_array(reader)?;
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         topics.push(TopicWithShareState { topic_id, name, partitions });
     }
     Ok(topics)
@@ -142,7 +142,7 @@ fn encode_epoch(epoch: &GroupEpoch, writer: &mut Writer<'_>) -> Result<(), TooLo
 
 fn decode_epoch(reader: &mut Reader<'_>, _version: i16) -> Result<GroupEpoch, Malformed> {
     let epoch = GroupEpoch { epoch: reader.i32()?, metadata_hash: reader.i64()? };
-    reader.end_of_struct(|_, _| Ok(()))?;
+    reader.skip_tagged_fields()?;
     Ok(epoch)
 }
 

@@ -3,19 +3,11 @@
 use super::error::{RecordDecodeError, RecordEncodeError};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
-/// The supported versions of a record value.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ValueVersions {
-    /// The newest version that can be decoded.
-    pub(super) newest: i16,
-    /// The first version with the flexible encoding.
-    pub(super) flexible_since: i16,
-}
-
 /// The value of a record before it is decoded. A tombstone has no `bytes`.
 pub(super) struct EncodedValue<'a> {
     pub(super) record_type: i16,
-    pub(super) versions: ValueVersions,
+    /// The version with the flexible encoding. Older versions use the classic encoding, and newer ones are unknown.
+    pub(super) flexible_version: i16,
     pub(super) bytes: Option<&'a [u8]>,
 }
 
@@ -26,13 +18,13 @@ impl EncodedValue<'_> {
         self,
         body: impl FnOnce(&mut Reader<'_>, i16) -> Result<T, Malformed>,
     ) -> Result<Option<T>, RecordDecodeError> {
-        let EncodedValue { record_type, versions, bytes: Some(value) } = self else { return Ok(None) };
+        let EncodedValue { record_type, flexible_version, bytes: Some(value) } = self else { return Ok(None) };
         let mut reader = Reader::new(value);
         let version = reader.i16().map_err(RecordDecodeError::Value)?;
-        if !(0..=versions.newest).contains(&version) {
+        if !(0..=flexible_version).contains(&version) {
             return Err(RecordDecodeError::UnknownVersion { record_type, version });
         }
-        if versions.flexible_since <= version {
+        if version == flexible_version {
             reader.set_encoding(Encoding::Flexible);
         }
         let decoded = body(&mut reader, version).map_err(RecordDecodeError::Value)?;
@@ -49,7 +41,7 @@ pub(super) fn encode_flexible<T>(
 ) -> Result<bool, RecordEncodeError> {
     let Some(content) = content else { return Ok(false) };
     let mut writer = Writer::new(value, Encoding::Flexible);
-    writer.i16(FLEXIBLE.newest);
+    writer.i16(GROUP_RECORD_VERSION);
     encode(content, &mut writer)?;
     Ok(true)
 }
@@ -62,5 +54,5 @@ pub(super) fn decode_group_key(mut key: Reader<'_>, has_name: bool) -> Result<(S
     Ok((group, name))
 }
 
-/// The versions of all records of consumer groups and share groups.
-pub(super) const FLEXIBLE: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
+/// The only version of all records of consumer groups and share groups.
+pub(super) const GROUP_RECORD_VERSION: i16 = 0;

@@ -231,7 +231,7 @@ pub(super) fn leave_group(
     check_item_count([request.members.len()])?;
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
     let mut response = wire::LeaveGroupResponseData::default();
-    if let Err(api_error) = client.authorize(Operation::Read, Resource::Group(group)) {
+    if let Err(api_error) = authorize_group_read(client, group) {
         response.error_code = api_error.error_code;
     } else if header.version < 3 {
         let left: Result<(), _> =

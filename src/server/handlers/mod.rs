@@ -28,7 +28,6 @@ mod transactions;
 
 use std::future::{Future, ready};
 use std::pin::Pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 pub(super) use login::{Authenticator, SaslReply};
@@ -39,6 +38,7 @@ use self::rejection::reject_too_many_items;
 use super::client::Client;
 use super::protocol::{Api, Disconnect, KafkaString, RequestBody, RequestHeader, Response, ResponseBody};
 use super::threads::WorkQueue::{self, AdminChanges, Coordination, LargeResponses, Queries};
+use crate::primitive::duration_from_millis;
 use crate::sync::Arc;
 
 /// A response that is being computed. The future is dropped if the client disconnects.
@@ -198,11 +198,6 @@ fn blocking_response(client: Arc<Client>, queue: WorkQueue, work: BlockingHandle
 
 fn ready_response(response: Response) -> ResponseFuture {
     Box::pin(ready(Ok(response)))
-}
-
-/// Converts a request's timeout in milliseconds. A negative value becomes zero.
-fn duration_from_millis(count: i32) -> Duration {
-    Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 
 fn non_negative_size(size: i32) -> usize {

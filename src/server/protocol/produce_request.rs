@@ -45,12 +45,12 @@ impl ProduceRequest {
                 let (partition, len) = (reader.i32()?, reader.nullable_bytes()?.map_or(0, <[u8]>::len));
                 let end = body.len() - reader.remaining();
                 batches.push((partition, end - len..end));
-                reader.end_of_struct(|_, _| Ok(()))?;
+                reader.skip_tagged_fields()?;
             }
             topics.push(ProduceTopic { name, batches });
-            reader.end_of_struct(|_, _| Ok(()))?;
+            reader.skip_tagged_fields()?;
         }
-        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(ProduceRequest { transactional_id, acks, timeout_ms, topics })
     }
 }

@@ -36,7 +36,7 @@ impl RequestHeader {
         if api.versions().contains(&version) {
             header.client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
             reader.set_encoding(header.encoding());
-            reader.end_of_struct(|_, _| Ok(()))?;
+            reader.skip_tagged_fields()?;
         } else if api != Api::ApiVersions {
             let supported = api.versions();
             return Err(Disconnect::because(format_args!(
