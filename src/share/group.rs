@@ -138,7 +138,7 @@ impl Drop for EmptyGroupGuard {
 }
 
 /// The details of a member that group descriptions show.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct MemberInfo {
     pub(super) client_id: String,
     pub(super) topics: Vec<Arc<str>>,
@@ -146,10 +146,9 @@ pub(super) struct MemberInfo {
 }
 
 /// The kind of a member, which determines where its settings come from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberKind {
     /// A share consumer in this process. Its settings must equal those of all other members in this process.
-    #[default]
     Consumer,
     /// A `Queue` handle. If the same queue is opened again with other settings, this handle uses the new ones too.
     Queue,

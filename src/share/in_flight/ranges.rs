@@ -7,7 +7,7 @@ use super::lent::LENT;
 use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{DeliveryRange, DeliveryTime, InFlightRecords, Micros, StateAfterDelivery, StateChange};
 use crate::collections::SharedSort;
-use crate::share::run_map::OffsetRunMap;
+use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::share::state::annotations::AnnotationMap;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
@@ -129,15 +129,19 @@ impl StateChange {
     }
 }
 
-fn available(first: Offset, last: Offset, delivery_count: i16, deliver_not_before: Option<Timestamp>) -> StateRange {
+pub(super) fn available(
+    first: Offset,
+    last: Offset,
+    delivery_count: i16,
+    deliver_not_before: Option<Timestamp>,
+) -> StateRange {
     StateRange { first, last, state: RecordState::Available, delivery_count, deliver_not_before }
 }
 
 /// Merges adjacent ranges that have the same state.
 pub(in crate::share) fn merge_adjacent(mut ranges: Vec<StateRange>) -> Vec<StateRange> {
     ranges.dedup_by(|range, previous| {
-        let can_merge = previous.last + 1 == range.first
-            && *previous == StateRange { first: previous.first, last: previous.last, ..*range };
+        let can_merge = previous.last + 1 == range.first && previous.can_merge(range);
         if can_merge {
             previous.last = range.last;
         }

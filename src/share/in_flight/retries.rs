@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use super::ranges::available;
 use super::runs::{AvailableOffsetRun, DelayedOffsetRun, due_time};
 use super::{DeliveryTime, InFlightRecords, Micros};
-use crate::share::state::record::{RecordState, StateRange};
+use crate::share::state::record::StateRange;
 use crate::types::Offset;
 
 impl InFlightRecords {
@@ -63,8 +64,7 @@ impl InFlightRecords {
                 continue;
             }
             self.delayed.insert(first, DelayedOffsetRun { due, ..run });
-            let range = StateRange::new(first, run.last, RecordState::Available, run.delivery_count);
-            ranges.push(StateRange { deliver_not_before: Some(now.wall.max(1)), ..range });
+            ranges.push(available(first, run.last, run.delivery_count, Some(now.wall.max(1))));
         }
         ranges
     }

@@ -183,8 +183,7 @@ impl StateRecord {
         let key = StateKey { group: reader.string()?.to_owned(), topic_id: reader.uuid()?, partition: reader.i32()? };
         reader.expect_end()?;
         match (record_type, value) {
-            (SNAPSHOT_RECORD_TYPE, None) => Ok(StateRecord::Snapshot(key, None)),
-            (SNAPSHOT_RECORD_TYPE, Some(value)) => Ok(StateRecord::Snapshot(key, Some(Snapshot::decode(value)?))),
+            (SNAPSHOT_RECORD_TYPE, _) => Ok(StateRecord::Snapshot(key, value.map(Snapshot::decode).transpose()?)),
             (_, None) => Err(MalformedState::NoValue),
             (_, Some(value)) => Ok(StateRecord::Update(key, Update::decode(value)?)),
         }

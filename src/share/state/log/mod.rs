@@ -18,7 +18,7 @@ use super::record::{
     RecordState, SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update,
 };
 use crate::cap::Cap;
-use crate::collections::{HashMap, SharedSort, SortedMap, SortedSet};
+use crate::collections::{HashMap, SortedMap, SortedSet};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
@@ -49,7 +49,7 @@ pub(in crate::share) struct StateLog {
     pub(in crate::share) topic: InternalTopic,
     pub(in crate::share) durability: Durability,
     /// The partitions of the state topic that could not be read completely.
-    corrupt: LeafMutex<HashMap<i32, CorruptStatePartition>>,
+    corrupt: LeafMutex<SortedMap<i32, CorruptStatePartition>>,
     /// The share-partitions for which a Kafka broker wrote an initial state without a start offset or ranges.
     /// `share.auto.offset.reset` decides where they start.
     unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
@@ -267,9 +267,7 @@ impl StateLog {
         let named = |(number, corrupt): (&i32, &CorruptStatePartition)| {
             (TopicPartition::new(SHARE_STATE_TOPIC, *number), corrupt.error.clone())
         };
-        let mut corruption: Vec<_> = self.corrupt.lock().iter().map(named).collect();
-        corruption.shared_sort_by(|(a, _), (b, _)| a.cmp(b));
-        corruption
+        self.corrupt.lock().iter().map(named).collect()
     }
 
     /// Returns the partitions of the state topic from which no state was loaded.
