@@ -32,18 +32,13 @@ pub(super) struct EntryChange {
 /// An event that affects the state of the simulated device.
 #[derive(Clone, Debug)]
 pub(super) enum DiskChange {
-    /// A file that existed before the simulation, and is therefore durable. `content` is `None` for a directory.
-    Preexisting {
-        link: HardLinkId,
-        inode: Inode,
-        entry_name: Option<EntryName>,
-        content: Option<Arc<[u8]>>,
-    },
-    /// A new file or directory that has no name yet.
+    /// A file with durable `content` that has no name yet. `content` is `None` for a directory.
     New {
         inode: Inode,
-        is_dir: bool,
+        content: Option<Arc<[u8]>>,
     },
+    /// A name that existed before the simulation, and is therefore durable.
+    PreexistingEntry(EntryChange),
     /// Old bytes on the device that lie beyond the end of a pre-existing file, within the file's last block.
     Tail {
         inode: Inode,

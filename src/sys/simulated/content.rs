@@ -147,12 +147,14 @@ impl FileContent {
     /// marked clean without writing them. Returns the file position and the on-device content of each page that lost
     /// changes.
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
-        let clean = |changes: &[PageChange]| changes.iter().all(|change| !change.dirty);
-        let dropped: Vec<_> =
-            self.unsynced_page_changes.iter().filter(|(_, changes)| clean(changes)).map(|(page, _)| *page).collect();
-        for page in &dropped {
-            self.unsynced_page_changes.remove(page);
-        }
+        let mut dropped = Vec::new();
+        self.unsynced_page_changes.retain(|page, changes| {
+            let is_dirty = changes.iter().any(|change| change.dirty);
+            if !is_dirty {
+                dropped.push(*page);
+            }
+            is_dirty
+        });
         let on_device = |page: u64| {
             let (start, end) = (page * PAGE_BYTES, ((page + 1) * PAGE_BYTES).min(self.len));
             let byte = |at: u64| self.durable_bytes.get(at as usize).copied().unwrap_or(0);
@@ -197,7 +199,7 @@ impl FileContent {
                     && chance.unwritten_sectors_may_hold_garbage
                     && random.chance(2)
                 {
-                    garble(&mut content, start, range.end.min(len), random);
+                    content[start as usize..range.end.min(len) as usize].fill_with(|| random.next() as u8);
                 }
                 if survive > 0 {
                     // This sector was written from the page cache, which has zeros where the device had stale bytes
@@ -233,12 +235,5 @@ impl PageChange {
                 }
             }
         }
-    }
-}
-
-fn garble(content: &mut [u8], start: u64, end: u64, random: &mut SeededRandom) {
-    let end = end.min(content.len() as u64);
-    if let Some(bytes) = content.get_mut(start as usize..end as usize) {
-        bytes.fill_with(|| random.next() as u8);
     }
 }

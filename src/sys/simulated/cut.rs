@@ -74,14 +74,12 @@ impl Survival {
             Survival::Some | Survival::OldNames => {
                 let mut random = SeededRandom::new(seed, 0);
                 let mut likely = || [1, 4, 7][random.below(3)];
-                let (content, len, entries) = (likely(), likely(), likely());
-                let (dir_changes_survive_in_order, garbage) = (random.chance(4), random.chance(1));
                 SurvivalOdds {
-                    content_eighths: content,
-                    file_len_eighths: len,
-                    dir_entry_eighths: entries,
-                    dir_changes_survive_in_order,
-                    unwritten_sectors_may_hold_garbage: garbage,
+                    content_eighths: likely(),
+                    file_len_eighths: likely(),
+                    dir_entry_eighths: likely(),
+                    dir_changes_survive_in_order: random.chance(4),
+                    unwritten_sectors_may_hold_garbage: random.chance(1),
                 }
             }
         }

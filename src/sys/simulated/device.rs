@@ -49,18 +49,11 @@ impl DirectoryTree {
 impl Device {
     pub(super) fn apply(&mut self, change: &DiskChange) {
         match change {
-            DiskChange::Preexisting { link, inode, entry_name, content } => {
-                self.add(*inode, content.as_deref());
-                if entry_name.is_some() {
-                    self.directory_tree.apply(&EntryChange {
-                        link: *link,
-                        inode: *inode,
-                        from: None,
-                        to: entry_name.clone(),
-                    });
-                }
+            DiskChange::New { inode, content: Some(content) } => {
+                self.files.insert(*inode, FileContent::from_durable_bytes(content));
             }
-            DiskChange::New { inode, is_dir } => self.add(*inode, (!is_dir).then_some(&[])),
+            DiskChange::New { inode, content: None } => _ = self.directory_tree.dirs.entry(*inode).or_default(),
+            DiskChange::PreexistingEntry(change) => self.directory_tree.apply(change),
             DiskChange::Tail { inode, bytes } => {
                 self.modify_file(*inode, |content| content.set_stale_bytes_past_eof(bytes))
             }
@@ -74,13 +67,6 @@ impl Device {
             DiskChange::Sync { inode } => self.modify_file(*inode, FileContent::sync),
             DiskChange::WriteBackFailed { inode } => self.modify_file(*inode, FileContent::fail_write_back),
             DiskChange::DropCache { inode } => self.modify_file(*inode, |content| _ = content.drop_cache()),
-        }
-    }
-
-    fn add(&mut self, inode: Inode, content: Option<&[u8]>) {
-        match content {
-            Some(content) => _ = self.files.insert(inode, FileContent::from_durable_bytes(content)),
-            None => _ = self.directory_tree.dirs.entry(inode).or_default(),
         }
     }
 
@@ -154,9 +140,12 @@ impl Device {
         if cut.survival == Survival::OldNames {
             self.restore_some_removed_names(&mut names, cut.seed);
         }
-        let (files, tails, written) = (HashMap::default(), HashMap::default(), HashMap::default());
-        let mut survived =
-            Survived { dirs: HashMap::default(), files, stale_bytes_past_eof: tails, exported_paths: written };
+        let mut survived = Survived {
+            dirs: HashMap::default(),
+            files: HashMap::default(),
+            stale_bytes_past_eof: HashMap::default(),
+            exported_paths: HashMap::default(),
+        };
         let mut dirs = vec![ROOT];
         while let Some(dir) = dirs.pop() {
             let entries = names.dirs.get(&dir).cloned().unwrap_or_default();

@@ -11,7 +11,7 @@ use super::fault::{Fault, OperationKind};
 use super::file::SimulatedFile;
 use super::hold::{Gate, Held};
 use super::observer::{Attempt, ObserverSlot};
-use super::state::{DiskState, RestOfSync};
+use super::state::{DiskState, RestOfSync, sorted_paths};
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 
@@ -39,13 +39,13 @@ impl Default for SimulatedDisk {
 impl SimulatedDisk {
     /// Creates a disk on which all existing files count as durable.
     pub fn new() -> Self {
-        let (writes, syncs, state) = (Arc::default(), Arc::default(), DiskState::new());
+        let state = DiskState::new();
         SimulatedDisk {
             observer: state.observer.clone(),
             state: Arc::new(Mutex::new(state)),
             clock: SimulatedClock::new(),
-            write_gate: writes,
-            sync_gate: syncs,
+            write_gate: Arc::default(),
+            sync_gate: Arc::default(),
             replica_disk: Arc::default(),
         }
     }
@@ -89,12 +89,12 @@ impl SimulatedDisk {
 
     /// Returns the number of modifying and syncing operations so far.
     pub fn operations(&self) -> usize {
-        self.state.lock().operations().len()
+        self.state.lock().operations.len()
     }
 
     /// Returns the modifying and syncing operations so far.
     pub fn history(&self) -> Vec<Operation> {
-        self.state.lock().operations().to_vec()
+        self.state.lock().operations.clone()
     }
 
     /// Returns the state that a power cut would leave. The disk itself is not affected.
@@ -184,7 +184,7 @@ impl SimulatedDisk {
     /// Fails if the file does not exist.
     pub fn fail_writeback(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.state.lock();
-        let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.inode(path.as_ref())?;
         state.fail_write_back(inode, path.as_ref());
         Ok(())
     }
@@ -197,7 +197,7 @@ impl SimulatedDisk {
     /// Fails if it does not exist.
     pub fn make_unreadable(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.state.lock();
-        let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.inode(path.as_ref())?;
         state.unreadable.insert(inode);
         Ok(())
     }
@@ -209,7 +209,7 @@ impl SimulatedDisk {
     /// Fails if the file does not exist.
     pub fn add_bad_block(&self, path: impl AsRef<Path>, position: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.inode(path.as_ref())?;
         state.node(inode).ok_or(io::ErrorKind::NotFound)?.bad_blocks.push(position / BLOCK_BYTES as u64);
         Ok(())
     }
@@ -312,10 +312,10 @@ impl SimulatedDisk {
     }
 
     /// Announces an operation and locks the disk. Fails if a fault hits the operation.
-    fn begin(&self, attempt: Attempt<'_>) -> io::Result<MutexGuard<'_, DiskState>> {
+    pub(super) fn begin(&self, attempt: Attempt<'_>) -> io::Result<MutexGuard<'_, DiskState>> {
         self.observer.announce(attempt);
         let mut state = self.state.lock();
-        state.check_faults(attempt).map_err(|failed| failed.error)?;
+        state.check_faults(attempt)?;
         Ok(state)
     }
 
@@ -364,7 +364,7 @@ impl Disk for SimulatedDisk {
             return state.register_entries_recursively(dir);
         }
         while let Some(dir) = missing.pop() {
-            state.check_faults(attempt).map_err(|failed| failed.error)?;
+            state.check_faults(attempt)?;
             let entry_name = state.entry_name(dir)?;
             fs::create_dir(dir)?;
             state.create(entry_name, true, Operation::new("create directory", dir));
@@ -392,7 +392,7 @@ impl Disk for SimulatedDisk {
         let attempt = Attempt::new(kind, path);
         let mut state = self.begin(attempt)?;
         state.check_readable(path, attempt)?;
-        let known = state.look_up(path).map(|(_, inode)| inode);
+        let known = state.inode(path).ok();
         let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
         let file = RealDisk::default().open(path, real_mode)?;
         let inode = match known {
@@ -434,7 +434,7 @@ impl Disk for SimulatedDisk {
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.begin(Attempt::new(OperationKind::HardLink, name))?;
-        let (_, inode) = state.look_up(file).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.inode(file)?;
         let entry_name = state.entry_name(name)?;
         fs::hard_link(file, name)?;
         state.link(inode, entry_name, Operation::new("link", file).with_target_path(name));
@@ -447,8 +447,8 @@ impl Disk for SimulatedDisk {
         let _rest = RestOfSync::begin(&self.state);
         let mut state = self.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
-        state.check_faults(attempt).map_err(|failed| failed.error)?;
-        let (_, inode) = state.look_up(dir).ok_or(io::ErrorKind::NotFound)?;
+        state.check_faults(attempt)?;
+        let inode = state.inode(dir)?;
         if is_enabled {
             state.record(
                 DiskChange::SyncDir { dir: inode },
@@ -460,7 +460,7 @@ impl Disk for SimulatedDisk {
 }
 
 fn remove(state: &mut DiskState, path: &Path, remove: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    state.check_faults(Attempt::new(OperationKind::Remove, path)).map_err(|failed| failed.error)?;
+    state.check_faults(Attempt::new(OperationKind::Remove, path))?;
     let (link, inode) = state.look_up(path).ok_or(io::ErrorKind::NotFound)?;
     let entry_name = state.entry_name(path)?;
     remove(path)?;
@@ -469,9 +469,7 @@ fn remove(state: &mut DiskState, path: &Path, remove: impl Fn(&Path) -> io::Resu
 }
 
 fn remove_all(state: &mut DiskState, dir: &Path) -> io::Result<()> {
-    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
-    for path in paths {
+    for path in sorted_paths(dir)? {
         if path.is_dir() {
             remove_all(state, &path)?;
         } else {

@@ -60,7 +60,7 @@ pub struct Fault {
     written: Option<usize>,
 }
 
-const EIO: i32 = 5;
+pub(super) const EIO: i32 = 5;
 
 impl Fault {
     /// Creates a fault that fails the next modifying or syncing operation once, with `EIO`.
@@ -108,6 +108,12 @@ pub(super) struct InjectedFailure {
     pub(super) is_process_killed: bool,
 }
 
+impl From<InjectedFailure> for io::Error {
+    fn from(failure: InjectedFailure) -> Self {
+        failure.error
+    }
+}
+
 impl InjectedFailure {
     pub(super) fn killed() -> Self {
         InjectedFailure {
@@ -134,10 +140,6 @@ impl PendingFaults {
 
     pub(super) fn clear(&mut self) {
         self.0.clear();
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Counts an operation against the pending faults, and returns the failure if one of them fires.

@@ -1,20 +1,18 @@
 //! A file of the simulated disk.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::change::{DiskChange, Inode, Operation};
-use super::clock::SimulatedClock;
 use super::content::SECTOR_BYTES;
 use super::disk::SimulatedDisk;
-use super::fault::OperationKind;
-use super::hold::Gate;
-use super::observer::{Attempt, ObserverSlot};
+use super::fault::{EIO, OperationKind};
+use super::observer::Attempt;
 use super::state::{DiskState, RestOfSync};
 use super::write_map::SimulatedWriteMap;
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint, WriteMap, WriteMapKind};
 use crate::types::{FilePos, Timestamp};
 
@@ -22,8 +20,7 @@ use crate::types::{FilePos, Timestamp};
 /// log.
 #[derive(Debug)]
 pub(super) struct SimulatedFile {
-    state: Arc<Mutex<DiskState>>,
-    clock: SimulatedClock,
+    disk: SimulatedDisk,
     inode: Inode,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -32,12 +29,7 @@ pub(super) struct SimulatedFile {
     /// How many of the write-back errors of this file the descriptor need not report anymore. A sync fails if the
     /// `write_back_error_count` of the file differs from this value.
     write_back_errors_seen: AtomicU64,
-    write_gate: Arc<Gate>,
-    sync_gate: Arc<Gate>,
-    observer: ObserverSlot,
 }
-
-const EIO: i32 = 5;
 
 impl SimulatedFile {
     pub(super) fn new(
@@ -58,26 +50,21 @@ impl SimulatedFile {
             };
         }
         SimulatedFile {
-            state: Arc::clone(&disk.state),
-            clock: disk.clock().clone(),
+            disk: disk.clone(),
             inode,
             path: path.to_owned(),
             file,
             is_direct_io,
             write_back_errors_seen: AtomicU64::new(write_back_errors_seen),
-            write_gate: Arc::clone(&disk.write_gate),
-            sync_gate: Arc::clone(&disk.sync_gate),
-            observer: disk.observer.clone(),
         }
     }
 
     fn announce(&self, kind: OperationKind, len: usize) -> Attempt<'_> {
-        self.observer.announce(Attempt { len, ..Attempt::new(kind, &self.path) })
+        self.disk.observer.announce(Attempt { len, ..Attempt::new(kind, &self.path) })
     }
 
     fn begin_read(&self, len: usize) -> io::Result<()> {
-        let attempt = self.announce(OperationKind::Read, len);
-        self.state.lock().check_faults(attempt).map_err(|failed| failed.error)
+        self.disk.begin(Attempt { len, ..Attempt::new(OperationKind::Read, &self.path) }).map(drop)
     }
 
     fn write(&self, state: &mut DiskState, bytes: &[u8], pos: u64) -> io::Result<()> {
@@ -113,7 +100,7 @@ impl SimulatedFile {
 
     fn update_modified_time(&self, state: &mut DiskState) {
         if let Some(node) = state.node(self.inode) {
-            node.modified = self.clock.timestamp();
+            node.modified = self.disk.clock().timestamp();
         }
     }
 
@@ -133,11 +120,11 @@ impl DiskFile for SimulatedFile {
     }
 
     fn modified(&self) -> io::Result<Timestamp> {
-        Ok(self.state.lock().node(self.inode).map_or(0, |node| node.modified))
+        Ok(self.disk.state.lock().node(self.inode).map_or(0, |node| node.modified))
     }
 
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
-        if let Some(node) = self.state.lock().node(self.inode) {
+        if let Some(node) = self.disk.state.lock().node(self.inode) {
             node.modified = at;
         }
         Ok(())
@@ -145,7 +132,7 @@ impl DiskFile for SimulatedFile {
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         self.begin_read(buffer.len())?;
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         let blocks = pos / BLOCK_BYTES as u64..(pos + buffer.len() as u64).div_ceil(BLOCK_BYTES as u64);
         if state.node(self.inode).is_some_and(|node| node.bad_blocks.iter().any(|bad| blocks.contains(bad))) {
             return Err(crate::sys::error_from_errno(EIO));
@@ -153,21 +140,16 @@ impl DiskFile for SimulatedFile {
         if self.is_direct_io && !state.ignores_drop_cache {
             let written_back =
                 state.device.file(self.inode).map(|content| content.content_after_write_back()).unwrap_or_default();
-            let found = written_back.get(pos as usize..).unwrap_or_default();
-            let count = found.len().min(buffer.len());
-            if let (Some(to), Some(from)) = (buffer.get_mut(..count), found.get(..count)) {
-                to.copy_from_slice(from);
-            }
-            return Ok(count);
+            return written_back.get(pos as usize..).unwrap_or_default().read(buffer);
         }
         drop(state);
         self.file.read_at(buffer, pos)
     }
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
-        self.write_gate.wait_until_open();
+        self.disk.write_gate.wait_until_open();
         let attempt = self.announce(OperationKind::Write, bytes.len());
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         match state.check_faults(attempt) {
             Ok(()) => self.write(&mut state, bytes, pos),
             Err(failed) => {
@@ -182,11 +164,11 @@ impl DiskFile for SimulatedFile {
     }
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
-        self.sync_gate.wait_until_open();
+        self.disk.sync_gate.wait_until_open();
         let attempt = Attempt { point: Some(point), ..Attempt::new(OperationKind::Sync, &self.path) };
-        self.observer.announce(attempt);
-        let _rest = RestOfSync::begin(&self.state);
-        let mut state = self.state.lock();
+        self.disk.observer.announce(attempt);
+        let _rest = RestOfSync::begin(&self.disk.state);
+        let mut state = self.disk.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
         let inode = self.inode;
         if let Err(failed) = state.check_faults(attempt) {
@@ -209,22 +191,20 @@ impl DiskFile for SimulatedFile {
 
     /// Changes nothing on the device, because a power cut may keep any unsynced sector anyway.
     fn write_back(&self, _range: Range<u64>) -> io::Result<()> {
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         state.write_back_count += 1;
         self.take_write_back_error(&mut state)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let attempt = self.announce(OperationKind::SetLen, 0);
-        let mut state = self.state.lock();
-        state.check_faults(attempt).map_err(|failed| failed.error)?;
+        let mut state = self.disk.begin(Attempt::new(OperationKind::SetLen, &self.path))?;
         self.change_len(&mut state, "set length", len)?;
         state.truncate(self.inode, len);
         Ok(())
     }
 
     fn try_shorten_deleted(&self, len: u64) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         let is_last_user =
             state.node(self.inode).is_some_and(|node| (node.link_count, node.handles, node.is_mapped) == (0, 1, false));
         drop(state);
@@ -236,7 +216,7 @@ impl DiskFile for SimulatedFile {
             return Ok(false);
         }
         let attempt = self.announce(OperationKind::Reserve, 0);
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         let failed = state.check_faults(attempt).err();
         if let Some(failed) = failed.as_ref().filter(|failed| failed.is_process_killed) {
             return Err(io::Error::from(failed.error.kind()));
@@ -253,9 +233,7 @@ impl DiskFile for SimulatedFile {
     }
 
     fn drop_cache(&self) -> io::Result<bool> {
-        let attempt = self.announce(OperationKind::DropCache, 0);
-        let mut state = self.state.lock();
-        state.check_faults(attempt).map_err(|failed| failed.error)?;
+        let mut state = self.disk.begin(Attempt::new(OperationKind::DropCache, &self.path))?;
         let is_pinned = state.is_page_cache_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
         if state.ignores_drop_cache || is_pinned {
             return Ok(state.ignores_drop_cache); // when switched off, eviction still reports success
@@ -274,7 +252,7 @@ impl DiskFile for SimulatedFile {
 
     /// Confirms no match, so that recovery always takes its longer path, which evicts the pages.
     fn page_cache_matches_disk(&self, range: Range<u64>) -> io::Result<bool> {
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         let content = state.device.file(self.inode).filter(|content| content.has_lost_writes());
         let stored = content.map(|content| content.content_after_write_back()).unwrap_or_default();
         let stored = stored.get(range.start as usize..range.end as usize).ok_or(io::ErrorKind::Unsupported)?;
@@ -284,24 +262,16 @@ impl DiskFile for SimulatedFile {
     }
 
     fn write_map_kind(&self) -> Option<WriteMapKind> {
-        self.state.lock().write_map_kind
+        self.disk.state.lock().write_map_kind
     }
 
     fn map_for_writing(&self, range: Range<FilePos>, kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
-        let (state, file, observer) = (Arc::clone(&self.state), Arc::downgrade(&self.file), self.observer.clone());
-        Ok(Box::new(SimulatedWriteMap {
-            state,
-            inode: self.inode,
-            path: self.path.clone(),
-            file,
-            range,
-            kind,
-            observer,
-        }))
+        let (disk, file) = (self.disk.clone(), Arc::downgrade(&self.file));
+        Ok(Box::new(SimulatedWriteMap { disk, inode: self.inode, path: self.path.clone(), file, range, kind }))
     }
 
     fn as_file(&self) -> &File {
-        if let Some(node) = self.state.lock().node(self.inode) {
+        if let Some(node) = self.disk.state.lock().node(self.inode) {
             node.is_mapped = true;
         }
         self.file.as_file()
@@ -310,7 +280,7 @@ impl DiskFile for SimulatedFile {
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        let mut state = self.state.lock();
+        let mut state = self.disk.state.lock();
         if let Some(node) = state.node(self.inode) {
             node.handles -= 1;
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode, Operation};
 use super::cut::{Cut, Survived};
 use super::device::Device;
-use super::fault::{InjectedFailure, PendingFaults};
+use super::fault::{EIO, InjectedFailure, PendingFaults};
 use super::observer::{Attempt, ObserverSlot};
 use crate::collections::HashMap;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering, thread};
@@ -22,6 +22,7 @@ use crate::types::Timestamp;
 pub(super) const ROOT: Inode = 0;
 
 /// The whole state of a simulated disk, guarded by one mutex.
+#[derive(Default)]
 pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
@@ -30,7 +31,7 @@ pub(super) struct DiskState {
     initial_changes: Vec<DiskChange>,
     changes: Vec<DiskChange>,
     /// The public description of each entry of `changes`, at the same index.
-    operations: Vec<Operation>,
+    pub(super) operations: Vec<Operation>,
     /// The device state after all of `changes`.
     pub(super) device: Device,
     /// A cache for simulating power cuts: the number of logged changes that were replayed, and the resulting device
@@ -113,7 +114,6 @@ impl Drop for RestOfSync {
     }
 }
 
-const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 impl DiskState {
@@ -121,47 +121,19 @@ impl DiskState {
         static NEXT_DISK_ID: AtomicU64 = AtomicU64::new(0);
         let mut state = DiskState {
             id: NEXT_DISK_ID.fetch_add(1, Ordering::Relaxed),
-            initial_changes: Vec::new(),
-            changes: Vec::new(),
-            operations: Vec::new(),
-            device: Device::default(),
-            cached_replay: None,
-            tree: HashMap::default(),
-            inodes: Vec::new(),
-            allocated_link_ids: 0,
-            unreadable: BTreeSet::new(),
-            faults: PendingFaults::default(),
-            observer: ObserverSlot::default(),
-            disabled_sync_points: BTreeSet::new(),
-            sync_counts: BTreeMap::new(),
-            write_back_count: 0,
-            forbidden_syncs: HashMap::default(),
-            ignores_drop_cache: false,
             has_page_cache_identity: true,
-            is_page_cache_pinned: false,
-            write_map_kind: None,
             parallelism: 1,
             background_size_divisor: 1,
-            sync_time: Duration::ZERO,
-            is_process_killed: false,
-            capacity: None,
-            used_bytes: 0,
+            ..DiskState::default()
         };
         state.add_preexisting(None, None);
         state
-    }
-
-    pub(super) fn operations(&self) -> &[Operation] {
-        &self.operations
     }
 
     /// Returns the injected failure for this operation, if there is one.
     pub(super) fn check_faults(&mut self, attempt: Attempt<'_>) -> Result<(), InjectedFailure> {
         if self.is_process_killed {
             return Err(InjectedFailure::killed());
-        }
-        if self.faults.is_empty() {
-            return Ok(());
         }
         self.faults
             .check_operation(attempt.kind)
@@ -198,6 +170,11 @@ impl DiskState {
         self.operations.push(operation);
     }
 
+    fn add_initial_change(&mut self, change: DiskChange) {
+        self.device.apply(&change);
+        self.initial_changes.push(change);
+    }
+
     pub(super) fn node(&mut self, inode: Inode) -> Option<&mut InodeState> {
         self.inodes.get_mut(inode)
     }
@@ -217,6 +194,11 @@ impl DiskState {
             };
         }
         Some(current)
+    }
+
+    /// Returns the inode at `path`, or fails with `NotFound`.
+    pub(super) fn inode(&mut self, path: &Path) -> io::Result<Inode> {
+        Ok(self.look_up(path).ok_or(io::ErrorKind::NotFound)?.1)
     }
 
     /// Imports into the simulation a file or directory that exists on the real disk and has not been accessed yet.
@@ -243,15 +225,16 @@ impl DiskState {
             allocated_bytes: allocated,
             ..InodeState::default()
         });
-        if content.is_none() {
-            self.tree.insert(inode, BTreeMap::new());
+        self.add_initial_change(DiskChange::New { inode, content });
+        if let Some(name) = entry_name {
+            self.tree.entry(name.dir).or_default().insert(name.name.clone(), (link, inode));
+            self.add_initial_change(DiskChange::PreexistingEntry(EntryChange {
+                link,
+                inode,
+                from: None,
+                to: Some(name),
+            }));
         }
-        if let Some(entry_name) = &entry_name {
-            self.tree.entry(entry_name.dir).or_default().insert(entry_name.name.clone(), (link, inode));
-        }
-        let initial = DiskChange::Preexisting { link, inode, entry_name, content };
-        self.device.apply(&initial);
-        self.initial_changes.push(initial);
         self.cached_replay = None; // the cached replay lacks this file
         (link, inode)
     }
@@ -259,9 +242,7 @@ impl DiskState {
     /// Sets the stale `bytes` that follow the end of a pre-existing file.
     pub(super) fn set_stale_bytes_past_eof(&mut self, path: &Path, bytes: &[u8]) {
         let Some((_, inode)) = self.look_up(path) else { return };
-        let tail = DiskChange::Tail { inode, bytes: bytes.into() };
-        self.device.apply(&tail);
-        self.initial_changes.push(tail);
+        self.add_initial_change(DiskChange::Tail { inode, bytes: bytes.into() });
         self.cached_replay = None;
     }
 
@@ -277,9 +258,7 @@ impl DiskState {
             Some(node) if node.is_dir && !node.are_all_entries_registered => node.are_all_entries_registered = true,
             _ => return Ok(()),
         }
-        let mut paths = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        paths.sort();
-        paths.iter().try_for_each(|path| self.register_entries_recursively(path))
+        sorted_paths(path)?.iter().try_for_each(|path| self.register_entries_recursively(path))
     }
 
     /// Splits `path` into the inode of its parent directory and its file name.
@@ -291,20 +270,15 @@ impl DiskState {
 
     /// Records the creation of a file or directory, and returns its inode.
     pub(super) fn create(&mut self, entry_name: EntryName, is_dir: bool, operation: Operation) -> Inode {
-        let (inode, link) = (self.inodes.len(), self.allocate_link_id());
+        let inode = self.inodes.len();
         self.inodes.push(InodeState { is_dir, are_all_entries_registered: true, ..InodeState::default() });
-        if is_dir {
-            self.tree.insert(inode, BTreeMap::new());
-        }
         // Do not log the new inode as a separate operation, because it is invisible until it has a directory entry.
-        let new = DiskChange::New { inode, is_dir };
-        self.device.apply(&new);
-        self.initial_changes.push(new);
-        self.cached_replay = self.cached_replay.take().map(|(applied, mut device)| {
-            device.apply(&DiskChange::New { inode, is_dir });
-            (applied, device)
-        });
-        self.move_entry(EntryChange { link, inode, from: None, to: Some(entry_name) }, operation);
+        let new = DiskChange::New { inode, content: (!is_dir).then(Arc::default) };
+        if let Some((_, device)) = &mut self.cached_replay {
+            device.apply(&new);
+        }
+        self.add_initial_change(new);
+        self.link(inode, entry_name, operation);
         inode
     }
 
@@ -394,7 +368,7 @@ impl DiskState {
     }
 
     pub(super) fn simulate_power_cut(&mut self, cut: &Cut) -> Survived {
-        let (mut applied, mut device) =
+        let (applied, mut device) =
             self.cached_replay.take().filter(|(applied, _)| *applied <= cut.at).unwrap_or_else(|| {
                 let mut device = Device::default();
                 for change in &self.initial_changes {
@@ -405,9 +379,8 @@ impl DiskState {
         for change in self.changes.iter().take(cut.at).skip(applied) {
             device.apply(change);
         }
-        applied = applied.max(cut.at.min(self.changes.len()));
         let survived = device.simulate_power_cut(cut);
-        self.cached_replay = Some((applied, device));
+        self.cached_replay = Some((cut.at.min(self.changes.len()), device));
         survived
     }
 }
@@ -439,4 +412,11 @@ fn assert_entry_is_described(path: &Path) {
         _ => return,
     };
     assert!(find(table, path).is_some(), "src/entries/table.rs does not describe {}", path.display());
+}
+
+/// Lists a real directory in a reproducible order.
+pub(super) fn sorted_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
 }

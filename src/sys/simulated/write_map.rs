@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::change::{DiskChange, Inode, Operation};
+use super::disk::SimulatedDisk;
 use super::fault::OperationKind;
-use super::observer::{Attempt, ObserverSlot};
-use super::state::DiskState;
-use crate::sync::{Arc, Mutex, Weak, count_rare_path};
+use super::observer::Attempt;
+use crate::sync::{Weak, count_rare_path};
 use crate::sys::{DiskFile, WriteMap, WriteMapKind};
 use crate::types::FilePos;
 
@@ -20,20 +20,19 @@ const FAULTING_POSITION_DIVISOR: FilePos = 7;
 /// Stores a batch in two operations, so that a crash can come before its size.
 #[derive(Debug)]
 pub(super) struct SimulatedWriteMap {
-    pub(super) state: Arc<Mutex<DiskState>>,
+    pub(super) disk: SimulatedDisk,
     pub(super) inode: Inode,
     pub(super) path: PathBuf,
     /// The real file. A map holds no descriptor, so this one refuses batches once the file is closed.
     pub(super) file: Weak<dyn DiskFile>,
     pub(super) range: Range<FilePos>,
     pub(super) kind: WriteMapKind,
-    pub(super) observer: ObserverSlot,
 }
 
 impl SimulatedWriteMap {
     fn try_store(&self, file: &dyn DiskFile, pos: u64, bytes: &[u8]) -> bool {
-        self.observer.announce(Attempt { len: bytes.len(), ..Attempt::new(OperationKind::Write, &self.path) });
-        let mut state = self.state.lock();
+        self.disk.observer.announce(Attempt { len: bytes.len(), ..Attempt::new(OperationKind::Write, &self.path) });
+        let mut state = self.disk.state.lock();
         if state.is_process_killed {
             return false;
         }
