@@ -20,10 +20,7 @@ impl BorrowMark {
 
     pub(crate) fn is_set(directory: &Path) -> bool {
         let check = |directory: File| {
-            matches!(
-                directory.try_lock().and_then(|()| directory.unlock().map_err(TryLockError::Error)),
-                Err(TryLockError::WouldBlock)
-            )
+            matches!(directory.try_lock().map(|()| directory.unlock()), Err(TryLockError::WouldBlock))
         };
         File::open(directory).is_ok_and(check)
     }

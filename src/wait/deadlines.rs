@@ -14,7 +14,7 @@ pub(crate) struct Deadlines {
     state: Mutex<DeadlinesState>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct DeadlinesState {
     queue: DueQueue<Weak<DeadlineRegistration>>,
     /// When `queue` reaches this length, the entries of cancelled deadlines are removed from it. A deadline is
@@ -31,10 +31,7 @@ const PRUNE_THRESHOLD_MIN: usize = 64;
 
 impl Deadlines {
     pub(crate) fn new(timer: &Arc<Timer>) -> Arc<Self> {
-        let deadlines = Arc::new(Deadlines {
-            timer: Arc::clone(timer),
-            state: Mutex::new(DeadlinesState { queue: DueQueue::default(), prune_at_len: PRUNE_THRESHOLD_MIN }),
-        });
+        let deadlines = Arc::new(Deadlines { timer: Arc::clone(timer), state: Mutex::default() });
         let weak: Weak<Deadlines> = Arc::downgrade(&deadlines);
         timer.add(weak);
         deadlines

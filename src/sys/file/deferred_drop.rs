@@ -1,13 +1,12 @@
 //! A queue that moves slow drops to a background thread.
 
 use std::any::Any;
-use std::fmt;
 
 use crate::sync::{Arc, Condvar, Mutex};
 
 /// Drops values on a background thread. Unmapping a gigabyte takes 13 ms, and the last reference to a segment may
 /// belong to a reader that should not be delayed.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct DropQueue {
     state: Mutex<DropQueueState>,
     changed: Condvar,
@@ -15,7 +14,7 @@ pub(crate) struct DropQueue {
     dropping: Mutex<()>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct DropQueueState {
     /// Values waiting to be dropped.
     pending: Vec<Arc<dyn Any + Send + Sync>>,
@@ -63,12 +62,6 @@ impl DropQueue {
     pub(crate) fn stop(&self) {
         self.state.lock().is_running = false;
         self.changed.notify_all();
-    }
-}
-
-impl fmt::Debug for DropQueue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DeferredDrop").field("heap", &self.state.lock().pending.len()).finish_non_exhaustive()
     }
 }
 

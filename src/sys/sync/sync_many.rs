@@ -34,7 +34,6 @@ impl fmt::Display for SyncMethod {
 /// Worker threads are started when a sync first needs them.
 #[derive(Debug)]
 pub(crate) struct SyncMany {
-    preferred_method: SyncMethod,
     /// The function that syncs a single file.
     pub(in crate::sys) sync_file: SyncFileFn,
     /// The io_uring instance, opened on first use, or the error that made io_uring unavailable. If another thread is
@@ -46,33 +45,23 @@ pub(crate) struct SyncMany {
 
 impl Default for SyncMany {
     fn default() -> Self {
-        SyncMany::new(SyncMethod::IoUring)
+        SyncMany { sync_file: File::sync_data, ring: OnceLock::new(), pool: SyncPool::default() }
     }
 }
 
 impl SyncMany {
-    /// Creates the syncer. [`SyncMethod::IoUring`] falls back to threads if the system lacks or forbids io_uring.
-    pub(crate) fn new(preferred: SyncMethod) -> Self {
-        SyncMany {
-            preferred_method: preferred,
-            sync_file: File::sync_data,
-            ring: OnceLock::new(),
-            pool: SyncPool::default(),
-        }
-    }
-
     /// Returns the method in use. The first call, or the first multi-file [`sync`](SyncMany::sync), probes for
     /// io_uring.
     pub(crate) fn method(&self) -> SyncMethod {
         match self.ring() {
-            Some(Ok(_)) => SyncMethod::IoUring,
-            Some(Err(_)) | None => SyncMethod::Threads,
+            Ok(_) => SyncMethod::IoUring,
+            Err(_) => SyncMethod::Threads,
         }
     }
 
-    /// Returns the error that prevented the use of io_uring, if it was preferred.
+    /// Returns the error that prevented the use of io_uring.
     pub(crate) fn io_uring_error(&self) -> Option<&io::Error> {
-        self.ring()?.as_ref().err()
+        self.ring().as_ref().err()
     }
 
     /// Syncs each file like [`File::sync_data`], and returns one result per file, in order. A failure does not prevent
@@ -82,7 +71,7 @@ impl SyncMany {
         if files.len() < 2 {
             return files.iter().map(|file| (self.sync_file)(file)).collect();
         }
-        let Some(Ok(ring)) = self.ring() else { return self.pool.sync(files, self.sync_file) };
+        let Ok(ring) = self.ring() else { return self.pool.sync(files, self.sync_file) };
         let round = |files: &[&File]| {
             let results = ring.try_lock().and_then(|mut ring| ring.sync(files));
             let Some(results) = results else { return self.pool.sync(files, self.sync_file) };
@@ -95,9 +84,8 @@ impl SyncMany {
         files.chunks(Ring::ENTRIES).flat_map::<Vec<_>, _>(round).collect()
     }
 
-    fn ring(&self) -> Option<&io::Result<Mutex<RingThread>>> {
-        let is_preferred = self.preferred_method == SyncMethod::IoUring;
-        is_preferred.then(|| self.ring.get_or_init(|| RingThread::start().map(Mutex::new)))
+    fn ring(&self) -> &io::Result<Mutex<RingThread>> {
+        self.ring.get_or_init(|| RingThread::start().map(Mutex::new))
     }
 }
 
@@ -112,11 +100,15 @@ mod tests {
 
     use super::*;
 
+    fn without_io_uring() -> SyncMany {
+        SyncMany { ring: OnceLock::from(Err(io::ErrorKind::PermissionDenied.into())), ..SyncMany::default() }
+    }
+
     /// Returns a syncer that uses threads, and one that uses io_uring if available.
     fn methods() -> Vec<SyncMany> {
-        let ring = SyncMany::new(SyncMethod::IoUring);
-        let threads = SyncMany::new(SyncMethod::Threads);
-        assert!(threads.method() == SyncMethod::Threads && threads.io_uring_error().is_none());
+        let ring = SyncMany::default();
+        let threads = without_io_uring();
+        assert_eq!(threads.method(), SyncMethod::Threads);
         match ring.io_uring_error() {
             None => vec![threads, ring],
             Some(error) => {
@@ -197,8 +189,8 @@ mod tests {
 
     #[test]
     fn busy_io_uring_does_not_block_syncs_of_other_callers() {
-        let sync_many = SyncMany::new(SyncMethod::IoUring);
-        let Some(Ok(ring)) = sync_many.ring() else { return println!("skipped: no io_uring here") };
+        let sync_many = SyncMany::default();
+        let Ok(ring) = sync_many.ring() else { return println!("skipped: no io_uring here") };
         let _taken = ring.lock();
         let (good, bad) = (dirty_files(3), bad_files());
         let files: Vec<_> = good.iter().chain(&bad).collect();
@@ -208,8 +200,7 @@ mod tests {
 
     #[test]
     fn sync_falls_back_to_threads_if_io_uring_is_forbidden() {
-        let mut sync_many = SyncMany::new(SyncMethod::IoUring);
-        sync_many.ring = OnceLock::from(Err(io::ErrorKind::PermissionDenied.into()));
+        let sync_many = without_io_uring();
         assert_eq!(sync_many.method(), SyncMethod::Threads);
         assert_eq!(sync_many.io_uring_error().map(io::Error::kind), Some(io::ErrorKind::PermissionDenied));
         let files = dirty_files(3);
@@ -218,7 +209,7 @@ mod tests {
 
     #[test]
     fn syncing_a_single_file_does_not_open_an_io_uring() {
-        let sync_many = SyncMany::new(SyncMethod::IoUring);
+        let sync_many = SyncMany::default();
         let file = tempfile::tempfile().unwrap();
         assert!(sync_many.sync(&[]).is_empty());
         assert!(matches!(sync_many.sync(&[&file]).as_slice(), [Ok(())]));

@@ -1,7 +1,7 @@
 //! Direct I/O, which bypasses the page cache. Reads return the bytes on the device, and writes save a copy.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
 use memmap2::MmapMut;
@@ -54,12 +54,7 @@ impl DirectReader {
         if self.bytes(pos).is_none_or(|bytes| bytes.len() < buffer.len() && !self.reaches_eof) {
             self.fill(file, pos, buffer.len())?;
         }
-        let bytes = self.bytes(pos).unwrap_or_default();
-        let count = bytes.len().min(buffer.len());
-        if let (Some(to), Some(from)) = (buffer.get_mut(..count), bytes.get(..count)) {
-            to.copy_from_slice(from);
-        }
-        Ok(count)
+        self.bytes(pos).unwrap_or_default().read(buffer)
     }
 
     /// Returns the buffered bytes from file position `pos` onward.
