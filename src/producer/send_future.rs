@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::ack::Ack;
 use super::local::memory::{BufferReservation, MemoryWait};
 use super::local::producer_core::ProducerCore;
-use super::local::sending::{NeededResource, SendAttempt, SendFailure};
+use super::local::sending::{SendAttempt, SendFailure};
 use super::local::store_limit::ensure_store_space;
 use super::local::transaction_manager::TxnNumber;
 use crate::client_types::{OwnedRecord, ProducerRecord};
@@ -142,16 +142,14 @@ impl LocalSend<'_> {
             };
             let resource = match failure {
                 SendFailure::Rejected(error) => return Poll::Ready(Err(error)),
-                SendFailure::Blocked(NeededResource::StoreSpace(size)) => {
+                SendFailure::NeedsStoreSpace(size) => {
                     let engine = Arc::clone(&self.core.engine);
                     let free = move || ensure_store_space(&engine, Some(engine.clock.instant()), size);
                     self.freeing_space = Some(self.core.engine.offload.run(free));
                     continue;
                 }
-                SendFailure::Blocked(NeededResource::Memory(bytes)) => {
-                    AwaitedResource::Memory(self.core.memory.enqueue(bytes), bytes)
-                }
-                SendFailure::Blocked(NeededResource::Topic(error)) => {
+                SendFailure::NeedsMemory(bytes) => AwaitedResource::Memory(self.core.memory.enqueue(bytes), bytes),
+                SendFailure::NeedsTopic(error) => {
                     self.core.warn_missing_topic(&error);
                     AwaitedResource::Topics(version, error)
                 }

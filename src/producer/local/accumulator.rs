@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use self::deferral::WriteDeferral;
 use self::direct_append::SynchronousSenders;
 pub(in crate::producer) use self::direct_append::{DirectAppend, append_unbatched};
-pub(in crate::producer) use self::pushing::{PushError, PushResult, push_record};
+pub(in crate::producer) use self::pushing::{PushResult, push_record};
 pub(in crate::producer) use self::writing::encoding_error;
 use self::writing::{CompletedBatches, WriteAttempt, WriterState};
 use super::batch::SentBatch;

@@ -3,13 +3,13 @@
 
 use std::time::Instant;
 
-use super::accumulator::{DirectAppend, PartitionQueue, PushError, PushResult};
+use super::accumulator::{DirectAppend, PartitionQueue, PushResult};
 use super::batch::SentBatch;
 use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
 use super::store_limit::ensure_store_space;
 use super::topic_queues::TopicPartitionQueues;
-use super::transaction_manager::{TxnNumber, transaction_ended_error};
+use super::transaction_manager::TxnNumber;
 use crate::client_types::ProducerRecord;
 use crate::collections::HashSet;
 use crate::error::{Error, ErrorKind, Result};
@@ -23,18 +23,12 @@ use crate::wait::Waiter;
 /// Why a record has not been added to a batch.
 pub(in crate::producer) enum SendFailure {
     Rejected(Error),
-    /// The record must wait for a resource.
-    Blocked(NeededResource),
-}
-
-/// A resource that a record is waiting for.
-pub(in crate::producer) enum NeededResource {
-    /// This many bytes of `buffer.memory`.
-    Memory(usize),
-    /// The topic or partition that this error names as missing.
-    Topic(Error),
-    /// This many free bytes below `store.max.bytes`.
-    StoreSpace(u64),
+    /// The record must wait for this many bytes of `buffer.memory`.
+    NeedsMemory(usize),
+    /// The record must wait for the topic or partition that this error names as missing.
+    NeedsTopic(Error),
+    /// The record must wait for this many free bytes below `store.max.bytes`.
+    NeedsStoreSpace(u64),
 }
 
 /// The state of one record while it is being sent, which is kept across waits for resources.
@@ -213,11 +207,7 @@ impl ProducerCore {
     ) -> Result<Ack> {
         let outcome = loop {
             self.release_unused_memory(&mut attempt);
-            let need = match failure {
-                SendFailure::Rejected(error) => break Err(error),
-                SendFailure::Blocked(need) => need,
-            };
-            match self.wait_for(need, deadline) {
+            match self.wait_for(failure, deadline) {
                 Ok(reservation) => attempt.granted = reservation,
                 Err(error) => break Err(error),
             }
@@ -258,7 +248,7 @@ impl ProducerCore {
             Ok(batch) => (Ok(attempt.ack(batch)), attempt.following_added),
             Err(failure) => {
                 attempt.following = &[];
-                let is_for_topic = matches!(*failure, SendFailure::Blocked(NeededResource::Topic(_)));
+                let is_for_topic = matches!(*failure, SendFailure::NeedsTopic(_));
                 let was_missing = is_for_topic && missing_topics.contains(record.topic);
                 let deadline = if was_missing { Some(self.engine.clock.instant()) } else { self.max_block_deadline() };
                 let outcome = self.send_blocking(attempt, *failure, deadline);
@@ -283,14 +273,14 @@ impl ProducerCore {
         let mut attempt = SendAttempt::new(record, timestamp, txn);
         let mut placed = self.enqueue(&mut attempt);
         if let Err(failure) = &placed
-            && let SendFailure::Blocked(NeededResource::StoreSpace(size)) = **failure
+            && let SendFailure::NeedsStoreSpace(size) = **failure
         {
             match ensure_store_space(&self.engine, Some(self.engine.clock.instant()), size) {
                 Ok(()) => placed = self.enqueue(&mut attempt),
                 Err(error) => return self.finish_send(txn, Err(error)),
             }
         }
-        if placed.as_ref().is_err_and(|failure| matches!(**failure, SendFailure::Blocked(NeededResource::Memory(_)))) {
+        if placed.as_ref().is_err_and(|failure| matches!(**failure, SendFailure::NeedsMemory(_))) {
             self.write_deferred_batches();
             placed = self.enqueue(&mut attempt);
         }
@@ -301,9 +291,9 @@ impl ProducerCore {
         self.finish_send(
             txn,
             Err(match *failure {
-                SendFailure::Rejected(error) | SendFailure::Blocked(NeededResource::Topic(error)) => error,
-                SendFailure::Blocked(NeededResource::StoreSpace(_)) => self.engine.topics.disk_usage().reject_as_full(),
-                SendFailure::Blocked(NeededResource::Memory(bytes)) => {
+                SendFailure::Rejected(error) | SendFailure::NeedsTopic(error) => error,
+                SendFailure::NeedsStoreSpace(_) => self.engine.topics.disk_usage().reject_as_full(),
+                SendFailure::NeedsMemory(bytes) => {
                     self.schedule_flush();
                     return Err(self.memory.buffer_exhausted_error(bytes));
                 }
@@ -372,7 +362,7 @@ impl ProducerCore {
     #[cold]
     fn lookup_failure(&self, error: Error) -> Box<SendFailure> {
         Box::new(match self.check_missing_topic_may_appear(error) {
-            Ok(missing) => SendFailure::Blocked(NeededResource::Topic(missing)),
+            Ok(missing) => SendFailure::NeedsTopic(missing),
             Err(error) => SendFailure::Rejected(error),
         })
     }
@@ -404,7 +394,7 @@ impl ProducerCore {
         }
         let usage = self.engine.topics.disk_usage();
         if usage.limit_bytes().is_some() && !usage.has_space(size as u64 + queue.queued_bytes()) {
-            return Err(Box::new(SendFailure::Blocked(NeededResource::StoreSpace(size as u64 + queue.queued_bytes()))));
+            return Err(Box::new(SendFailure::NeedsStoreSpace(size as u64 + queue.queued_bytes())));
         }
         if self.config.get_partitioner().is_some() {
             attempt.chosen_partition = Some(choice.partition);
@@ -413,7 +403,7 @@ impl ProducerCore {
             attempt.join_rule = self.join_rule(queues, record);
         }
         attempt.now = now;
-        let batch = queue.push(self, attempt).map_err(|error| self.push_error_to_send_failure(queue, error))?;
+        let batch = queue.push(self, attempt)?;
         if choice.is_sticky && count > 1 {
             self.report_to_sticky_partitioner(queues, attempt.pushed.size, attempt.pushed.is_full);
         }
@@ -440,31 +430,22 @@ impl ProducerCore {
         &self,
         queues: &TopicPartitionQueues,
         partition: i32,
-    ) -> std::result::Result<Arc<PartitionQueue>, Box<SendFailure>> {
+    ) -> std::result::Result<Arc<PartitionQueue>, SendFailure> {
         let number = usize::try_from(partition).ok().filter(|_| partition < queues.partition_count());
         let queue = number.and_then(|number| self.queues.create_queue(self, &queues.name, number));
-        queue.ok_or_else(|| match self.check_open() {
-            Err(error) => Box::new(SendFailure::Rejected(error)),
-            Ok(()) => Box::new(SendFailure::Blocked(NeededResource::Topic(unknown_partition_error(
-                &queues.name,
-                partition,
-                queues.partition_count(),
-            )))),
+        queue.ok_or_else(|| {
+            self.missing_queue_failure(unknown_partition_error(&queues.name, partition, queues.partition_count()))
         })
     }
 
+    /// Returns the failure for a partition whose queue is missing or retired. Unless the producer is closed, the send
+    /// may wait for the partition to be created.
     #[cold]
-    pub(super) fn push_error_to_send_failure(&self, queue: &PartitionQueue, push_error: PushError) -> Box<SendFailure> {
-        Box::new(match push_error {
-            PushError::NeedsMemory(bytes) => SendFailure::Blocked(NeededResource::Memory(bytes)),
-            PushError::WriteFailed(error) => SendFailure::Rejected(error),
-            PushError::TransactionEnded => SendFailure::Rejected(transaction_ended_error()),
-            // The topic was deleted, or the producer closed.
-            PushError::Retired => match self.check_open() {
-                Err(error) => SendFailure::Rejected(error),
-                Ok(()) => SendFailure::Blocked(NeededResource::Topic(Error::unknown_topic(queue.name.topic()))),
-            },
-        })
+    pub(super) fn missing_queue_failure(&self, missing: Error) -> SendFailure {
+        match self.check_open() {
+            Ok(()) => SendFailure::NeedsTopic(missing),
+            Err(error) => SendFailure::Rejected(error),
+        }
     }
 
     /// Returns `Ok(error)` if the error names a missing topic or partition that could still be created, and `Err`
@@ -483,15 +464,17 @@ impl ProducerCore {
     }
 
     /// Blocks until a resource is available or `deadline` passes. Returns the reservation if the resource is memory.
+    /// A rejection is returned at once.
     pub(super) fn wait_for(
         &self,
-        need: NeededResource,
+        failure: SendFailure,
         deadline: Option<Instant>,
     ) -> Result<Option<BufferReservation>> {
-        match need {
-            NeededResource::Memory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
-            NeededResource::StoreSpace(size) => ensure_store_space(&self.engine, deadline, size).map(|()| None),
-            NeededResource::Topic(error) => {
+        match failure {
+            SendFailure::Rejected(error) => Err(error),
+            SendFailure::NeedsMemory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
+            SendFailure::NeedsStoreSpace(size) => ensure_store_space(&self.engine, deadline, size).map(|()| None),
+            SendFailure::NeedsTopic(error) => {
                 let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };
                 let found =
@@ -623,7 +606,7 @@ fn partitioner_failure(attempt: &mut SendAttempt<'_, '_>, error: Error) -> Box<S
     Box::new(match error.kind() {
         ErrorKind::UnknownTopicOrPartition { partition, .. } => {
             attempt.chosen_partition = *partition;
-            SendFailure::Blocked(NeededResource::Topic(error))
+            SendFailure::NeedsTopic(error)
         }
         _ => SendFailure::Rejected(error),
     })

@@ -291,6 +291,7 @@ fn group_member_identity(consumer: &ConsumerGroupMetadata) -> Result<Option<Memb
 }
 
 /// Returns the error for a send whose transaction ended while the send was in progress.
+#[cold]
 pub(super) fn transaction_ended_error() -> Error {
     Error::illegal_state(
         "the transaction ended before the record was added: let every send return before you commit or abort",

@@ -8,8 +8,9 @@ use crate::client_types::ProducerRecord;
 use crate::error::Error;
 use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
-use crate::producer::local::sending::SendAttempt;
+use crate::producer::local::sending::{SendAttempt, SendFailure};
 use crate::producer::local::split::BatchSplitProgress;
+use crate::producer::local::transaction_manager::transaction_ended_error;
 use crate::record::BatchBuilder;
 use crate::sync::{Arc, MutexGuard};
 use crate::sys::prefetch;
@@ -25,19 +26,6 @@ pub(in crate::producer) struct PushResult {
     pub(in crate::producer) size: usize,
     /// Whether the batch is now full.
     pub(in crate::producer) is_full: bool,
-}
-
-/// Why a record could not be added to a batch.
-#[derive(Debug)]
-pub(in crate::producer) enum PushError {
-    /// A new batch needs this many bytes of `buffer.memory`, which are not available now.
-    NeedsMemory(usize),
-    /// The queue accepts no more records, because the producer was closed or the topic was deleted.
-    Retired,
-    /// The transaction in which the send started has ended.
-    TransactionEnded,
-    /// The record was written directly, which has failed for good.
-    WriteFailed(Error),
 }
 
 /// Maximum uncompressed size of a compressed batch, as a multiple of `batch.size`. It is bounded because readers
@@ -78,7 +66,7 @@ impl PartitionQueue {
         self: &Arc<Self>,
         core: &ProducerCore,
         attempt: &mut SendAttempt<'_, '_>,
-    ) -> Result<Option<Arc<SentBatch>>, PushError> {
+    ) -> Result<Option<Arc<SentBatch>>, SendFailure> {
         let SendAttempt { record, timestamp, now, .. } = *attempt;
         let mut state = self.state.lock();
         if state.open_batch.is_none() && attempt.following.is_empty() {
@@ -87,13 +75,13 @@ impl PartitionQueue {
                     (attempt.direct, attempt.pushed) = (Some(direct), PushResult { delta: 0, size, is_full: true });
                     return Ok(None);
                 }
-                DirectAttempt::Failed(error) => return Err(PushError::WriteFailed(error)),
+                DirectAttempt::Failed(error) => return Err(SendFailure::Rejected(error)),
                 DirectAttempt::NeedsBatch(locked) => state = locked,
             }
         }
         let batch = loop {
             if core.has_transaction_ended(attempt.txn) {
-                return Err(PushError::TransactionEnded);
+                return Err(SendFailure::Rejected(transaction_ended_error()));
             }
             if state.open_batch.is_none() {
                 break self.open_batch(&mut state, core, attempt)?;
@@ -152,17 +140,19 @@ impl PartitionQueue {
         state: &mut QueueState,
         core: &ProducerCore,
         attempt: &mut SendAttempt<'_, '_>,
-    ) -> Result<Arc<SentBatch>, PushError> {
+    ) -> Result<Arc<SentBatch>, SendFailure> {
         let SendAttempt { record, timestamp, .. } = *attempt;
         let (headers, limits) = (record.headers.iter().copied(), state.limits);
-        let Some(partition) = &state.partition else { return Err(PushError::Retired) };
+        let Some(partition) = &state.partition else {
+            return Err(core.missing_queue_failure(Error::unknown_topic(self.name.topic())));
+        };
         let needed =
             limits.size.max(BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, headers));
         let preferred = self.uncompressed_target_size(&limits, core.memory.limit()).max(needed);
         let reservation = attempt.granted.take_if(|reservation| needed <= reservation.bytes);
         let reservation =
             reservation.or_else(|| core.memory.try_reserve(preferred)).or_else(|| core.memory.try_reserve(needed));
-        let Some(mut reservation) = reservation else { return Err(PushError::NeedsMemory(needed)) };
+        let Some(mut reservation) = reservation else { return Err(SendFailure::NeedsMemory(needed)) };
         let len_max = if limits.size == 0 { needed } else { reservation.bytes };
         let opened = core.engine.clock.instant();
         let (number, partition) = (state.next_batch_number, Arc::clone(partition));
