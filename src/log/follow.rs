@@ -352,7 +352,7 @@ impl DirectoryScan<'_> {
             let file = disk.open(&path, OpenMode::Read)?;
             // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
             let from = self.checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base));
-            let start = SegmentEnd { offset: base, file_pos: 0 };
+            let start = SegmentEnd::start_of(base);
             let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
             let scan = |from: SegmentEnd| {
                 let offsets = segment_context.expected_offsets(from.offset);

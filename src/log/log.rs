@@ -172,7 +172,7 @@ impl Log {
     /// append, its directory must durably contain an empty segment 0 and the checkpoint of an empty log.
     pub(crate) fn empty(mut context: LogContext) -> Self {
         context.offset_gaps_allowed_below = 0;
-        let end = SegmentEnd { offset: 0, file_pos: 0 };
+        let end = SegmentEnd::start_of(0);
         let segment = Segment::open(context.segment_context(0), end);
         let recovery_point_position = Some(RecoveryPointPosition { base: 0, end });
         let state = RecoveredState { recovery_point_position, ..RecoveredState::empty() };

@@ -40,7 +40,7 @@ impl SegmentFollower {
     /// `durable_offset` durable.
     pub(crate) fn new(context: SegmentContext, capacity: FilePos, durable_offset: Offset) -> io::Result<Self> {
         let file = FollowedFile::open(&*context.disk, &context.log_path(), capacity, context.open_files.read_mode)?;
-        let end = SegmentEnd { offset: context.base, file_pos: 0 };
+        let end = SegmentEnd::start_of(context.base);
         let indexer = Indexer::new(context.index_interval);
         let mut segment = Segment::open(context.clone(), end);
         let files = segment.files.get_mut();

@@ -74,7 +74,7 @@ impl From<LocatedCorruption> for ReadFailure {
 }
 
 /// Converts corruption into `Ok(None)`, for callers that treat it as the end of the data. I/O errors are passed on.
-pub(super) fn treat_corruption_as_none<T>(result: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
+pub(crate) fn treat_corruption_as_none<T>(result: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
     match result {
         Ok(result) => Ok(result),
         Err(ReadFailure::Damage(_)) => Ok(None),

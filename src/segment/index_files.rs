@@ -149,7 +149,7 @@ pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Resul
     let mut headers = HeaderReader::new(&bytes, SegmentEnd { offset: base, file_pos: len });
     let tail = read_tail(disk, &segment_path(dir, base, SegmentFile::OffsetIndex), offset_index::ENTRY_LEN, 1);
     let entry = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last());
-    let mut end = headers.verify_index_entry(base, entry)?.unwrap_or(SegmentEnd { offset: base, file_pos: 0 });
+    let mut end = headers.verify_index_entry(base, entry)?.unwrap_or(SegmentEnd::start_of(base));
     while let Some(batch) = treat_corruption_as_none(headers.header_at(end.file_pos))?
         && has_expected_base_offset(batch, end.offset, Offset::MAX)
     {

@@ -38,8 +38,7 @@ impl OffsetIndex {
     /// Appends an entry, unless its offset or file position is not greater than that of the last entry. Skipping an
     /// entry is harmless in a sparse index, but the entries must stay sorted.
     pub(super) fn push(&self, relative_offset: u32, file_pos: FilePos) {
-        let last = self.entries.len().checked_sub(1).and_then(|index| self.entries.get(index));
-        if last.is_none_or(|last| offset_of(last) < relative_offset && file_pos_of(last) < file_pos) {
+        if self.last().is_none_or(|last| last.relative_offset < relative_offset && last.file_pos < file_pos) {
             self.entries.push(u64::from(relative_offset) << 32 | u64::from(file_pos));
         }
     }

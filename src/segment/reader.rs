@@ -308,7 +308,7 @@ impl SegmentReader {
             return Ok(end);
         }
         let target = target as FilePos; // below end.file_pos, so it fits
-        let first_end = SegmentEnd { offset: first.next_offset(), file_pos: file_pos + first.size() as FilePos };
+        let first_end = SegmentEnd::after(file_pos, first);
         if target < first_end.file_pos.saturating_add(HEADER_LEN as FilePos) {
             return Ok(first_end); // no other batch fits, so avoid reading further
         }
@@ -317,11 +317,11 @@ impl SegmentReader {
             self.indexes()?.offsets.entry_at_or_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
         let mut position = headers.verify_index_entry(self.base(), entry)?.unwrap_or(first_end);
         while let Some(batch) = treat_corruption_as_none(headers.header_at(position.file_pos))? {
-            let next = position.file_pos + batch.size() as FilePos;
-            if next > target {
+            let next = SegmentEnd::after(position.file_pos, batch);
+            if next.file_pos > target {
                 break;
             }
-            position = SegmentEnd { offset: batch.next_offset(), file_pos: next };
+            position = next;
         }
         Ok(position)
     }
@@ -380,7 +380,7 @@ impl SegmentReader {
 
     /// Returns the offset and file position of the start of the segment.
     fn start_boundary(&self) -> SegmentEnd {
-        SegmentEnd { offset: self.base(), file_pos: 0 }
+        SegmentEnd::start_of(self.base())
     }
 
     /// Returns the maximum timestamp of the first batch, or `None` if it has none or cannot be read. The value is
@@ -480,13 +480,10 @@ impl SegmentReader {
 
     /// Returns whether the last batch is complete, has a valid CRC, and ends exactly at `end`.
     pub(crate) fn has_valid_last_batch(&self, end: SegmentEnd) -> io::Result<bool> {
-        let last = match self.last_batch(end) {
-            Ok(Some(last)) => last,
-            Ok(None) => return Ok(end.file_pos == 0 && end.offset == self.base()),
-            Err(ReadFailure::Damage(_)) => return Ok(false),
-            Err(ReadFailure::Io(error)) => return Err(error),
+        let Some((file_pos, header)) = treat_corruption_as_none(self.last_batch(end))? else {
+            return Ok(end == self.start_boundary());
         };
-        let bytes = self.batch_bytes(last.0, &last.1)?;
+        let bytes = self.batch_bytes(file_pos, &header)?;
         let batch = Batch::parse_first(&bytes).ok().flatten();
         Ok(batch.is_some_and(|batch| batch.next_offset() == end.offset && batch.verify_crc().is_ok()))
     }
@@ -536,11 +533,8 @@ impl SegmentReader {
         };
         let (last_entry, last_time) = (indexes.offsets.last(), indexes.times.last());
         let mut indexer = Indexer::resume(self.context.index_interval, &indexes, file_pos);
-        while let Some(batch) = match headers.header_at(file_pos) {
-            Err(ReadFailure::Damage(_)) => return Ok(None),
-            Err(ReadFailure::Io(error)) => return Err(error),
-            Ok(batch) => batch,
-        } {
+        while file_pos < end.file_pos {
+            let Some(batch) = treat_corruption_as_none(headers.header_at(file_pos))? else { return Ok(None) };
             indexer.index_batch(self.base(), file_pos, batch, &indexes);
             file_pos += batch.size() as FilePos;
             if indexes.offsets.last() != last_entry {

@@ -44,15 +44,13 @@ impl ReplacementSegment {
         let path = with_suffix(&context.log_path(), CLEANED_SUFFIX);
         let file = reserve.retry_io_releasing_up_to_half(|| create_temporary(&*context.disk, &path))?;
         let indexer = Indexer::new(context.index_interval);
-        let (buffer, indexes) = (Vec::with_capacity(BUFFER_LEN), Indexes::default());
-        let reserve = Arc::clone(reserve);
         Ok(ReplacementSegment {
             context,
-            disk_space_reserve: reserve,
+            disk_space_reserve: Arc::clone(reserve),
             file,
-            buffer,
+            buffer: Vec::with_capacity(BUFFER_LEN),
             written_bytes: 0,
-            indexes,
+            indexes: Indexes::default(),
             indexer,
         })
     }

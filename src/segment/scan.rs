@@ -53,7 +53,14 @@ pub(crate) struct ExpectedOffsets {
 }
 
 impl SegmentEnd {
+    /// Returns the boundary at the start of the segment with the base offset `base`.
+    #[inline]
+    pub(crate) fn start_of(base: Offset) -> Self {
+        Self { offset: base, file_pos: 0 }
+    }
+
     /// Returns the end of `batch`, which starts at `file_pos`.
+    #[inline]
     pub(crate) fn after(file_pos: FilePos, batch: &BatchHeader) -> Self {
         SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos }
     }
@@ -302,12 +309,12 @@ fn batch_size_if_header_plausible(header: &[u8], base: Offset, expected: Offset)
     if header.get(16) != Some(&2) {
         return None;
     }
-    let base_offset = i64::from_be_bytes(*header.first_chunk()?);
+    let fields = BatchHeader::from_prefix_unchecked(header)?;
+    let base_offset = fields.base_offset();
     if base_offset < expected || base.saturating_add(Offset::from(i32::MAX)) < base_offset {
         return None;
     }
-    let field = |position: usize| Some(i32::from_be_bytes(*header.get(position..)?.first_chunk()?));
-    let (last_offset_delta, record_count) = (field(23)?, field(57)?);
+    let (last_offset_delta, record_count) = (fields.last_offset_delta(), fields.record_count());
     if last_offset_delta < 0 || record_count < 0 || i64::from(last_offset_delta) + 1 < i64::from(record_count) {
         return None;
     }

@@ -147,7 +147,7 @@ impl Segment {
         let path = context.log_path();
         let disk = Arc::clone(&context.disk);
         let file = disk.open(&path, OpenMode::Create)?;
-        let (end, retired) = (SegmentEnd { offset: context.base, file_pos: 0 }, Arc::default());
+        let (end, retired) = (SegmentEnd::start_of(context.base), Arc::default());
         let created = AppendFile::new(
             &disk,
             path.clone(),

@@ -42,22 +42,21 @@ pub(super) fn dump_log(
             return dump
                 .print_corruption(file_pos, &format!("zeros up to the end of the file, {} bytes", len - file_pos));
         }
-        let next = match dump.read_batch(file_pos, len) {
-            Ok(Ok(size)) => file_pos.checked_add(size),
+        match dump.read_batch(file_pos, len) {
+            Ok(Ok(size)) => {
+                dump.print_batch(file_pos)?;
+                file_pos += size;
+            }
             Ok(Err(reason)) => {
                 dump.print_corruption(file_pos, &reason)?;
                 match find_valid_batch_after_damage(file, file_pos..len, base, dump.expected_offset) {
-                    Ok(found) => found,
+                    Ok(Some(next)) => file_pos = next,
+                    Ok(None) => break,
                     Err(error) => return dump.print_corruption(file_pos, &format!("could not read on: {error}")),
                 }
             }
             Err(error) => return dump.print_corruption(file_pos, &format!("could not read: {error}")),
-        };
-        let Some(next) = next else { break };
-        if !dump.bytes.is_empty() {
-            dump.print_batch(file_pos)?;
         }
-        file_pos = next;
     }
     Ok(())
 }
@@ -70,7 +69,7 @@ struct LogDump<'a> {
     out: &'a mut dyn Write,
     /// The offset after the last printed batch.
     expected_offset: Offset,
-    /// The bytes of the current batch, or empty if no valid batch was read.
+    /// The bytes of the current batch.
     bytes: Vec<u8>,
     /// Reusable buffer for decompressing records.
     decompressor: Decompressor,
@@ -85,15 +84,11 @@ impl LogDump<'_> {
         if self.bytes.len() < size && size <= remaining {
             read_into(self.file, file_pos.into(), size, &mut self.bytes)?;
         }
-        let result = match Batch::parse_first(&self.bytes) {
+        Ok(match Batch::parse_first(&self.bytes) {
             Ok(Some(batch)) => Ok(batch.size() as FilePos),
             Ok(None) => Err(format!("the file ends within a batch, {remaining} bytes after the start of that batch")),
             Err(malformed) => Err(malformed.to_string()),
-        };
-        if result.is_err() {
-            self.bytes.clear();
-        }
-        Ok(result)
+        })
     }
 
     fn print_corruption(&mut self, file_pos: FilePos, reason: &str) -> io::Result<()> {
@@ -194,8 +189,8 @@ fn write_record(batch: &Batch<'_>, record: &Record<'_>, options: &DumpOptions, o
 
 fn write_transaction_marker(key: &[u8], value: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let name = match ControlType::from_key(key) {
-        Ok(ControlType::Abort) => "ABORT".to_owned(),
-        Ok(ControlType::Commit) => "COMMIT".to_owned(),
+        Ok(ControlType::Abort) => "ABORT",
+        Ok(ControlType::Commit) => "COMMIT",
         Ok(ControlType::Other(id)) => return writeln!(out, " controlType: {id}"),
         Err(malformed) => return writeln!(out, " {malformed}"),
     };

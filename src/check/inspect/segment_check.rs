@@ -59,11 +59,10 @@ pub(in crate::check) fn check_segment(
         batches.check_records(file_pos, batch);
     })?;
     let index_findings = indexes.finish(scanned.damage.is_none(), context.is_sealed);
-    let (records, undecoded_batches) = (batches.records, batches.unsupported_codec_count_and_error.0);
     Ok(SegmentCheckResult {
         scan: scanned,
-        records,
-        undecoded_batches,
+        records: batches.records,
+        undecoded_batches: batches.undecoded_batches,
         batch_findings: batches.finish(),
         index_findings,
     })
@@ -76,8 +75,9 @@ struct BatchCheck {
     decompressor: Decompressor,
     records: u64,
     findings: Vec<Finding>,
-    /// The number of batches whose codec this build does not support, and the last such error.
-    unsupported_codec_count_and_error: (u64, String),
+    /// The number of batches whose codec this build does not support.
+    undecoded_batches: u64,
+    last_codec_error: Option<Malformed>,
     /// The number of batches with an unexpected leader epoch, and a single finding that represents them all. The
     /// finding is that of the first batch with the highest severity.
     wrong_epoch_count_and_finding: (u64, Option<Finding>),
@@ -88,8 +88,8 @@ impl BatchCheck {
         match batch.for_each_record(&mut self.decompressor, |_| ControlFlow::<()>::Continue(())) {
             Ok(_) => self.records += u64::try_from(batch.record_count()).unwrap_or(0),
             Err(reason @ Malformed::UnsupportedCompression(_)) => {
-                self.unsupported_codec_count_and_error =
-                    (self.unsupported_codec_count_and_error.0 + 1, reason.to_string());
+                self.undecoded_batches += 1;
+                self.last_codec_error = Some(reason);
             }
             Err(reason) if self.findings.len() < FINDINGS_MAX => {
                 self.findings.push(
@@ -122,8 +122,8 @@ impl BatchCheck {
     }
 
     fn finish(mut self) -> Vec<Finding> {
-        if let (count @ 1.., reason) = self.unsupported_codec_count_and_error {
-            let what = format!("the records of {count} batches were not checked: {reason}");
+        if let Some(reason) = self.last_codec_error {
+            let what = format!("the records of {} batches were not checked: {reason}", self.undecoded_batches);
             self.findings.push(Finding::new(Severity::Note, &self.path, what));
         }
         if let (count, Some(mut first)) = self.wrong_epoch_count_and_finding {

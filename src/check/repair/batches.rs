@@ -59,8 +59,7 @@ impl<'a> CorruptBatchRepair<'a> {
         if let Some(end) = salvage.known_end_offset {
             return Ok((end, true));
         }
-        let intact =
-            salvage.find_batches_to_keep()?.last().map_or(SegmentEnd { offset: *base, file_pos: 0 }, |run| run.end);
+        let intact = salvage.find_batches_to_keep()?.last().map_or(SegmentEnd::start_of(*base), |run| run.end);
         if may_be_power_cut && is_explained_by_power_cut(&*file, intact)? {
             return Ok((intact.offset, false)); // the rest never became part of the log
         }
@@ -128,10 +127,9 @@ impl<'a> CorruptBatchRepair<'a> {
             let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
             let outdated = self.checkpoint.filter(|old| old.has_file_positions() && old.log_end <= end.offset);
             if let Some(old) = outdated.filter(|old| old.active_segment_base_offset == repair.base || is_last) {
-                let (recovery_point, log_end) = (end.offset, end.offset);
                 let new = Checkpoint {
-                    recovery_point,
-                    log_end,
+                    recovery_point: end.offset,
+                    log_end: end.offset,
                     active_segment_base_offset: repair.base,
                     active_segment_size: end.file_pos,
                     ..old

@@ -220,7 +220,7 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
     partitions.shared_sort();
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
-    let mut context = RepairContext { directory, options, report, has_begun_first_step: false };
+    let mut context = RepairContext { directory, options, report };
     let deferred = context.replay_journals()?;
     let restores = directory.path.join(RESTORES_FILE);
     if directory.contains(RESTORES_FILE) && !is_restores_file_valid(&*directory.disk, &restores).unwrap_or(false) {
@@ -245,7 +245,7 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
         give_up_missing_topic(&mut context, missing)?;
     }
     for name in partitions.into_iter().filter(|name| !deferred.contains(name)) {
-        PartitionRepair::new(&mut context, name).run()?;
+        PartitionRepair::new(&mut context, &name, &directory.path.join(name.to_string())).run()?;
     }
     Ok(context.report)
 }
@@ -268,9 +268,6 @@ pub(super) struct RepairContext<'a> {
     pub(super) directory: &'a LockedDirectory,
     pub(super) options: &'a RepairOptions,
     report: RepairReport,
-    /// Whether the repair has started to change the directory. If so, it has already removed the clean-shutdown marker
-    /// file.
-    has_begun_first_step: bool,
 }
 
 impl RepairContext<'_> {
@@ -282,9 +279,8 @@ impl RepairContext<'_> {
         file: &Path,
         what: impl Into<String>,
     ) -> Result<bool> {
-        if !self.options.dry_run && !self.has_begun_first_step {
+        if !self.options.dry_run && self.report.steps.is_empty() {
             self.remove_clean_shutdown_marker()?;
-            self.has_begun_first_step = true;
         }
         let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
         self.report.steps.push(step);

@@ -29,8 +29,8 @@ use crate::types::{FilePos, Offset, TopicPartition};
 /// The state of the repair of one partition.
 pub(super) struct PartitionRepair<'r, 'a> {
     context: &'r mut RepairContext<'a>,
-    name: TopicPartition,
-    dir: PathBuf,
+    name: &'r TopicPartition,
+    dir: &'r Path,
     checkpoint: Option<Checkpoint>,
     /// A description of the corruption in the checkpoint file, if any.
     checkpoint_corruption_reason: Option<&'static str>,
@@ -56,8 +56,7 @@ enum RepairPlan {
 }
 
 impl<'r, 'a> PartitionRepair<'r, 'a> {
-    pub(super) fn new(context: &'r mut RepairContext<'a>, name: TopicPartition) -> Self {
-        let dir = context.directory.path.join(name.to_string());
+    pub(super) fn new(context: &'r mut RepairContext<'a>, name: &'r TopicPartition, dir: &'r Path) -> Self {
         PartitionRepair {
             context,
             name,
@@ -73,13 +72,13 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if self.is_left_by_interrupted_creation() {
             return Ok(()); // the next open removes it
         }
-        let entries = disk.list(&self.dir).map_err(|error| self.io_error("list", &self.dir, error))?;
+        let entries = disk.list(self.dir).map_err(|error| self.io_error("list", self.dir, error))?;
         if self.defers_to_segment_swap(&entries) {
             return Ok(());
         }
         self.segments = segments_and_empty_log_files(&entries).0;
-        (self.checkpoint, self.checkpoint_corruption_reason) = Checkpoint::load(disk, &self.dir)
-            .map_err(|error| self.io_error("read the checkpoint", &self.dir, error))?;
+        (self.checkpoint, self.checkpoint_corruption_reason) =
+            Checkpoint::load(disk, self.dir).map_err(|error| self.io_error("read the checkpoint", self.dir, error))?;
         let below =
             self.damage_classifier().count_segments_below_log_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them
@@ -89,8 +88,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if self.segments.is_empty() {
             return self.repair_log_without_segments();
         }
-        let (dir, name, segments) = (self.dir.clone(), self.name.clone(), self.segments.clone());
-        let mut batches = CorruptBatchRepair::new(LogDir { disk, dir: &dir }, &name, &segments, self.checkpoint);
+        let segments = self.segments.clone();
+        let mut batches = CorruptBatchRepair::new(self.log_dir(), self.name, &segments, self.checkpoint);
         let drops = self.context.options.drop_damaged && self.requested_truncation_offset().is_none();
         let Some(mut log_scan) = self.scan_log(drops.then_some(&mut batches))? else { return Ok(()) };
         if !batches.execute(self.context)? {
@@ -110,8 +109,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// unless the log needs no repair.
     fn defers_to_segment_swap(&mut self, entries: &[DiskEntry]) -> bool {
         let files = file_names(entries);
-        let checkpoint = Checkpoint::load(self.disk(), &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
-        let plan = SwapRecoveryPlan::from_directory(self.disk(), &self.dir, &files, checkpoint).unwrap_or_default();
+        let checkpoint = Checkpoint::load(self.disk(), self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
+        let plan = SwapRecoveryPlan::from_directory(self.disk(), self.dir, &files, checkpoint).unwrap_or_default();
         let superseded = plan.superseded_base_offsets.first().map(|base| format!("{base:020}.log"));
         let Some(leftover) = files.into_iter().find(|name| is_segment_swap_or_delete_file(name)).or(superseded) else {
             return false;
@@ -146,7 +145,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn needs_repair_after_segment_swap(&self) -> bool {
         let context = PartitionCheckContext {
             disk: self.context.directory.disk.clone(),
-            dir: self.dir.clone(),
+            dir: self.dir.to_owned(),
             name: self.name.clone(),
             topic_id: None,
             is_listed_in_topic_file: self.is_listed_in_topic_file(),
@@ -176,10 +175,10 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         };
         let is_resuming =
             self.checkpoint.map_or(Ok(false), |checkpoint| self.log_dir().is_interrupted_reset(checkpoint));
-        let is_resuming = is_resuming.map_err(|error| self.io_error("read the leader epochs", &self.dir, error))?;
+        let is_resuming = is_resuming.map_err(|error| self.io_error("read the leader epochs", self.dir, error))?;
         if !self.context.options.accept_loss && !is_resuming {
             self.record_unrepaired(
-                &self.dir.clone(),
+                self.dir,
                 &format!("{reason}; to reset it to an empty log at offset {offset}, use the option to accept the loss"),
             );
             return Ok(());
@@ -196,7 +195,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// Returns whether the directory has no records and was never part of its topic. Its files may then be incomplete.
     fn is_left_by_interrupted_creation(&self) -> bool {
         let has_topic_file = self.context.directory.contains(&topic_file_name(self.name.topic()));
-        is_partially_created_partition_dir(self.disk(), &self.dir, None).unwrap_or(false)
+        is_partially_created_partition_dir(self.disk(), self.dir, None).unwrap_or(false)
             && (!has_topic_file
                 || self.context.read_topic_file(self.name.topic()).is_some() && !self.is_listed_in_topic_file())
     }
@@ -207,7 +206,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn scan_log(&mut self, mut batches: Option<&mut CorruptBatchRepair<'_>>) -> Result<Option<LogScan>> {
         let mut log_scan: Option<LogScan> = None;
         for (index, (base, len)) in self.segments.clone().into_iter().enumerate() {
-            let path = segment_path(&self.dir, base, SegmentFile::Log);
+            let path = segment_path(self.dir, base, SegmentFile::Log);
             let Some(checked_len) = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos) else {
                 self.record_unrepaired(
                     &path,
@@ -236,7 +235,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             let found = found.or_else(|| {
                 is_compacted_segment_missing(
                     self.disk(),
-                    &self.dir,
+                    self.dir,
                     self.name.topic(),
                     self.checkpoint,
                     end.offset..next?,
@@ -290,7 +289,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             // Recovery truncates the log here. That is right for an interrupted write, but would remove the intact batches
             // after a corrupt one. A batch with a corrupt length field looks torn, except that intact batches follow it.
             Some(found) => {
-                let file = open_segment_file(self.disk(), &self.dir, base)?;
+                let file = open_segment_file(self.disk(), self.dir, base)?;
                 let end = checked.scan.end();
                 let range = end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
                 let has_later_batch = has_valid_batch_after_damage(&*file, range, base, end.offset)?;
@@ -313,9 +312,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn records_lost_from(&self, end: Offset, log_scan: &LogScan) -> Result<Option<LostRecords>> {
         let (log_end, is_known) = match log_scan.damage {
             None => (log_scan.end.offset, true),
-            Some(_) => CorruptBatchRepair::new(self.log_dir(), &self.name, &self.segments, self.checkpoint)
+            Some(_) => CorruptBatchRepair::new(self.log_dir(), self.name, &self.segments, self.checkpoint)
                 .estimate_log_end(self.context.directory.may_have_lost_unsynced_writes)
-                .map_err(|error| self.io_error("read the last segment", &self.dir, error))?,
+                .map_err(|error| self.io_error("read the last segment", self.dir, error))?,
         };
         let offsets =
             self.checkpoint.map_or(end..log_end, |known| end.max(known.log_start)..log_end.max(known.log_end));
@@ -328,14 +327,14 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// from the page cache. After an earlier failed fsync, cached pages can differ from the data on disk.
     fn scan_segment(&self, base: Offset, len: FilePos) -> io::Result<SegmentCheckResult> {
         let disk = self.disk();
-        let file = open_segment_file(disk, &self.dir, base)?;
+        let file = open_segment_file(disk, self.dir, base)?;
         if !self.context.options.dry_run {
             file.sync(SyncPoint::Repair)?;
             file.drop_cache()?;
         }
         let check_context = SegmentCheckContext {
             disk,
-            dir: &self.dir,
+            dir: self.dir,
             base,
             len,
             gaps_below: self.damage_classifier().offset_gaps_allowed_below(),
@@ -414,12 +413,12 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(false);
         }
         let cut = self.log_dir().was_truncated_at(end);
-        cut.map_err(|error| self.io_error("read the leader epochs", &self.dir, error))
+        cut.map_err(|error| self.io_error("read the leader epochs", self.dir, error))
     }
 
     /// Returns the lowest offset at which the options request a truncation of this partition.
     fn requested_truncation_offset(&self) -> Option<Offset> {
-        let requested = self.context.options.truncate_to.iter().filter(|(name, _)| *name == self.name);
+        let requested = self.context.options.truncate_to.iter().filter(|(name, _)| name == self.name);
         requested.map(|(_, offset)| *offset).min()
     }
 
@@ -444,9 +443,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     /// before any corruption.
     fn start_of_batch_containing(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
-        let file = open_segment_file(self.disk(), &self.dir, base)?;
+        let file = open_segment_file(self.disk(), self.dir, base)?;
         let offsets = ExpectedOffsets::new(base, self.damage_classifier().offset_gaps_allowed_below());
-        let mut end = SegmentEnd { offset: base, file_pos: 0 };
+        let mut end = SegmentEnd::start_of(base);
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, &mut |file_pos, batch| {
             if batch.next_offset() <= offset {
@@ -520,7 +519,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 if !self.begin_step(&path, what)? {
                     return Ok(());
                 }
-                self.context.before_dropping_records(&self.name, end.offset)?;
+                self.context.before_dropping_records(self.name, end.offset)?;
                 let checkpoint = self.new_checkpoint(segment, end);
                 let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
                 let later_segments = self.segments.get(segment + 1..).unwrap_or_default();
@@ -551,17 +550,17 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Replaces the active segment with an empty one, if it is missing and the options accept its loss.
     fn replace_missing_last_segment(&mut self) -> Result<()> {
-        let (disk, dir) = (self.disk(), self.dir.clone());
+        let (disk, dir) = (self.disk(), self.dir);
         let missing =
-            disk.names(&dir).and_then(|names| MissingSegment::find_all(disk, &dir, &names, self.checkpoint, false));
-        let missing = missing.map_err(|error| self.io_error("look for missing segments", &dir, error))?;
+            disk.names(dir).and_then(|names| MissingSegment::find_all(disk, dir, &names, self.checkpoint, false));
+        let missing = missing.map_err(|error| self.io_error("look for missing segments", dir, error))?;
         let Some(last) = missing.into_iter().find(|segment| segment.end.is_none()) else { return Ok(()) };
         if !self.context.options.accept_loss {
             let what = format!("{}; to continue without it, use the option to accept the loss", last.describe());
             self.record_unrepaired(&last.path, &what);
         } else if self.begin_step(&last.path, format!("{}: a new leader epoch starts there", last.describe()))? {
-            self.context.before_dropping_records(&self.name, last.base)?;
-            last.accept_loss(disk, &dir).map_err(|error| self.io_error("replace", &last.path, error))?;
+            self.context.before_dropping_records(self.name, last.base)?;
+            last.accept_loss(disk, dir).map_err(|error| self.io_error("replace", &last.path, error))?;
         }
         Ok(())
     }
@@ -594,7 +593,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(());
         }
         if lost_end || self.checkpoint.is_none_or(|old| old.log_start < corrected.log_start) {
-            self.context.before_dropping_records(&self.name, end)?;
+            self.context.before_dropping_records(self.name, end)?;
         }
         let log_dir = self.log_dir();
         let raised = if lost_end { log_dir.increment_leader_epoch(end) } else { Ok(()) };
@@ -604,40 +603,40 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     fn reset_log(&mut self, offset: Offset, reason: &str) -> Result<()> {
-        let dir = self.dir.clone();
+        let dir = self.dir;
         let what = format!(
             "{reason}: the log is reset to an empty log at offset {offset}; any remaining segments are kept as .corrupt files"
         );
-        if self.begin_step(&dir, what)? {
-            self.context.before_dropping_records(&self.name, offset)?;
+        if self.begin_step(dir, what)? {
+            self.context.before_dropping_records(self.name, offset)?;
             self.log_dir()
                 .replace_with_empty_log(offset, &self.segments)
-                .map_err(|error| self.io_error("reset the log", &dir, error))?;
+                .map_err(|error| self.io_error("reset the log", dir, error))?;
         }
         Ok(())
     }
 
     fn segment_path(&self, segment: usize) -> PathBuf {
-        segment_path(&self.dir, self.base_of(segment), SegmentFile::Log)
+        segment_path(self.dir, self.base_of(segment), SegmentFile::Log)
     }
 
     fn base_of(&self, segment: usize) -> Offset {
         self.segments.get(segment).map_or(0, |(base, _)| *base)
     }
 
-    fn log_dir(&self) -> LogDir<'_> {
-        LogDir { disk: self.disk(), dir: &self.dir }
+    fn log_dir(&self) -> LogDir<'r> {
+        LogDir { disk: self.disk(), dir: self.dir }
     }
 
     fn begin_step(&mut self, file: &Path, what: String) -> Result<bool> {
-        self.context.begin_step(Some(&self.name), file, what)
+        self.context.begin_step(Some(self.name), file, what)
     }
 
     fn record_unrepaired(&mut self, file: &Path, what: &str) {
-        self.context.record_unrepaired(Some(&self.name), file, what);
+        self.context.record_unrepaired(Some(self.name), file, what);
     }
 
     fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
-        Error::io(operation, path, error).in_partition(&self.name)
+        Error::io(operation, path, error).in_partition(self.name)
     }
 }

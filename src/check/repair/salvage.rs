@@ -176,7 +176,7 @@ impl SegmentSalvage<'_> {
     /// Returns whether the batch from `start` to `end` is the first or the last batch of the segment. Both its file
     /// position and its offset must match the segment's start or end.
     fn is_first_or_last_batch(&self, start: SegmentEnd, end: SegmentEnd) -> bool {
-        start == SegmentEnd { offset: self.base, file_pos: 0 }
+        start == SegmentEnd::start_of(self.base)
             || (end.file_pos == self.len && Some(end.offset) == self.known_end_offset)
     }
 

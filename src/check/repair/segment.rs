@@ -74,7 +74,7 @@ impl SegmentRepair {
             base,
             len,
             unreadable_ranges: Vec::new(),
-            end: SegmentEnd { offset: base, file_pos: 0 },
+            end: SegmentEnd::start_of(base),
             new_aborted_txn_index: None,
         };
         for run in salvage.find_batches_to_keep()? {

@@ -50,13 +50,6 @@ pub(super) struct CompactionRecordFilter {
     batch_filter: BatchFilter,
 }
 
-/// A batch with its file position, and whether it is the last batch of the segments that compaction merges into one.
-struct PositionedBatch<'a> {
-    file_pos: FilePos,
-    batch: &'a Batch<'a>,
-    is_last_in_segment_group: bool,
-}
-
 impl CompactionRecordFilter {
     /// Prepares the filter for the rest of an interrupted run, whose tombstones expire from `tombstones_expire_at` on.
     pub(super) fn continue_earlier_run(&mut self, tombstones_expire_at: Timestamp) {
@@ -337,12 +330,7 @@ impl Cleaner<'_> {
         self.for_each_segment_batch(segment, &*file, output.throttle, &mut |file_pos, batch| {
             stats.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
-            self.filter_batch(
-                PositionedBatch { file_pos, batch, is_last_in_segment_group: is_last },
-                filter,
-                output,
-                stats,
-            )?;
+            self.filter_batch(file_pos, batch, is_last, filter, output, stats)?;
             Ok(ControlFlow::Continue(()))
         })?;
         if is_cold {
@@ -390,19 +378,21 @@ impl Cleaner<'_> {
                 .map_err(|malformed| self.add_error_location(segment, file_pos, malformed.into()))?;
             let Some(batch) = batch else { break };
             let checked = batch.verify_crc().map_err(CleanerAbort::from);
-            let positioned = PositionedBatch { file_pos, batch: &batch, is_last_in_segment_group: is_last };
             checked
-                .and_then(|()| self.filter_batch(positioned, filter, output, stats))
+                .and_then(|()| self.filter_batch(file_pos, &batch, is_last, filter, output, stats))
                 .map_err(|abort| self.add_error_location(segment, file_pos, abort))?;
             file_pos = next;
         }
         Ok(())
     }
 
-    /// Writes the retained records of a batch whose checksum has been verified.
+    /// Writes the retained records of a batch whose checksum has been verified. `is_last` marks the last batch of the
+    /// segments that compaction merges into one.
     fn filter_batch(
         &self,
-        PositionedBatch { file_pos, batch, is_last_in_segment_group: is_last }: PositionedBatch<'_>,
+        file_pos: FilePos,
+        batch: &Batch<'_>,
+        is_last: bool,
         filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,

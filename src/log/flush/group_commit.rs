@@ -41,7 +41,7 @@ impl GroupCommit {
     /// Returns the end of the batches in `segment` that are known to be durable.
     pub(in crate::log) fn durable_end_in(&self, segment: &Segment) -> SegmentEnd {
         let durable_end = self.durable_end.lock().filter(|(base, _)| *base == segment.base());
-        durable_end.map_or(SegmentEnd { offset: segment.base(), file_pos: 0 }, |(_, end)| end)
+        durable_end.map_or(SegmentEnd::start_of(segment.base()), |(_, end)| end)
     }
 
     /// Returns the offset below which all records are known to be durable.

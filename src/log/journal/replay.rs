@@ -140,7 +140,7 @@ impl SegmentReplay<'_> {
         let first = self.entries.first().map(|entry| entry.location.start);
         match self.disk.entry(self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !self.is_writable || first != Some(self.beginning()) {
+                if !self.is_writable || first != Some(SegmentEnd::start_of(self.base)) {
                     return Ok(ReplayOutcome { restored_bytes: 0, first_unrestored_offset: Some(self.base) });
                 }
                 self.disk.open(self.path, OpenMode::Create)?;
@@ -160,10 +160,6 @@ impl SegmentReplay<'_> {
         Ok(outcome)
     }
 
-    fn beginning(&self) -> SegmentEnd {
-        SegmentEnd { offset: self.base, file_pos: 0 }
-    }
-
     fn replace_with_copy(&self) -> io::Result<()> {
         replace_with_copy(self.disk, self.path, self.disk.entry(self.path)?.len, SyncPoint::ReplayedSegment)
     }
@@ -178,7 +174,8 @@ impl SegmentReplay<'_> {
     /// Writes the batches that continue the valid batches of `file`, without syncing them.
     fn restore(&self, file: &dyn DiskFile) -> io::Result<ReplayOutcome> {
         let len = scannable_len(file)?;
-        let mut valid_end = self.checkpointed_end.filter(|end| end.file_pos <= len).unwrap_or(self.beginning());
+        let mut valid_end =
+            self.checkpointed_end.filter(|end| end.file_pos <= len).unwrap_or(SegmentEnd::start_of(self.base));
         let (mut outcome, mut existing) = (ReplayOutcome::default(), Vec::new());
         valid_end = self.scan(file, valid_end, len)?;
         for Entry { location, end, batches } in self.entries.iter().copied() {

@@ -28,7 +28,7 @@ use crate::log::fetch::read::{Fetched, SegmentReadError};
 use crate::log::log::{DamagedRange, Log};
 use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, Batches, Compression, ControlType, Malformed, RecordIter};
-use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, has_expected_base_offset};
+use crate::segment::{ReadFailure, Segment, SegmentEnd, has_expected_base_offset};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
@@ -224,10 +224,12 @@ impl TransactionScan {
             if to <= self.scanned_end_offset {
                 continue;
             }
-            let scanned =
-                segment.reader().and_then(|reader| self.scan_segment(&reader, segment.base(), end, next_base));
-            if let Some(offset) = scanned.map_err(|error| (Arc::clone(segment), error))? {
-                self.skip_unreadable_range(offset..to);
+            match self.scan_segment(segment, end, next_base) {
+                Ok(true) => {}
+                Ok(false) | Err(ReadFailure::Damage(_)) => {
+                    self.skip_unreadable_range(segment.base().max(self.scanned_end_offset)..to);
+                }
+                Err(ReadFailure::Io(error)) => return Err((Arc::clone(segment), error)),
             }
             // A segment in which recovery found damage is treated as ending where the damage starts, so `scan_segment`
             // does not see the damaged offsets. Mark them as unreadable here.
@@ -273,37 +275,27 @@ impl TransactionScan {
     }
 
     /// Scans the batch headers of one segment that have not been scanned yet, and tracks their transactions. If batches
-    /// are corrupt, or missing before `next_base`, returns the first offset that could not be read.
+    /// are corrupt, or missing before `next_base`, stops at the first unreadable offset, and returns `false` or the damage.
     fn scan_segment(
         &mut self,
-        reader: &SegmentReader,
-        base: Offset,
+        segment: &Arc<Segment>,
         end: SegmentEnd,
         next_base: Option<Offset>,
-    ) -> io::Result<Option<Offset>> {
+    ) -> std::result::Result<bool, ReadFailure> {
+        let (reader, base) = (segment.reader()?, segment.base());
         let (mut file_pos, mut expected, mut headers) = (0, base.max(self.scanned_end_offset), reader.headers(end));
         if base < expected {
-            file_pos = match reader.find_batch(expected, end) {
-                Ok(found) => found.map_or(end.file_pos, |(file_pos, _)| file_pos),
-                Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
-                Err(ReadFailure::Io(error)) => return Err(error),
-            };
+            file_pos = reader.find_batch(expected, end)?.map_or(end.file_pos, |(file_pos, _)| file_pos);
         }
-        loop {
-            let batch = match headers.header_at(file_pos) {
-                Ok(Some(batch)) => batch,
-                Ok(None) => break,
-                Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
-                Err(ReadFailure::Io(error)) => return Err(error),
-            };
+        while let Some(batch) = headers.header_at(file_pos)? {
             if !has_expected_base_offset(batch, expected, self.offset_gaps_allowed_below) {
-                return Ok(Some(expected));
+                return Ok(false);
             }
             if batch.is_transactional() && batch.is_control() {
                 let bytes = reader.batch_bytes(file_pos, batch)?;
                 let marker = Batch::parse_first(&bytes).ok().flatten();
                 if marker.is_none_or(|marker| self.record_marker(&marker).is_err()) {
-                    return Ok(Some(expected));
+                    return Ok(false);
                 }
             } else if batch.is_transactional() {
                 self.record_batch(batch);
@@ -312,8 +304,7 @@ impl TransactionScan {
             expected = batch.next_offset();
             self.scanned_end_offset = expected;
         }
-        let ends_there = next_base.is_none_or(|base| expected == base || base <= self.offset_gaps_allowed_below);
-        Ok(Some(expected).filter(|_| !ends_there))
+        Ok(next_base.is_none_or(|base| expected == base || base <= self.offset_gaps_allowed_below))
     }
 
     /// Records a transactional data batch, which opens a transaction unless its producer already has one.

@@ -97,9 +97,8 @@ impl LogRecovery<'_> {
     ) -> Result<Option<HeaderScannedSegment>> {
         let path = segment_context.log_path();
         let io_error = |error| self.context.io_error("read the segment", &path, error);
-        let from = self
-            .recovery_point_position(segment_context.base)
-            .unwrap_or(SegmentEnd { offset: segment_context.base, file_pos: 0 });
+        let from =
+            self.recovery_point_position(segment_context.base).unwrap_or(SegmentEnd::start_of(segment_context.base));
         if len < from.file_pos {
             return Ok(None);
         }

@@ -106,7 +106,7 @@ impl MissingSegment {
     pub(in crate::log) fn error(&self, context: &LogContext) -> Error {
         let reason =
             format!("{}: restore it, or repair the directory with the option to accept the loss", self.describe());
-        corruption_error(context, &self.path, SegmentEnd { offset: self.base, file_pos: 0 }, reason)
+        corruption_error(context, &self.path, SegmentEnd::start_of(self.base), reason)
     }
 
     /// Durably changes the log in `dir`, so that it continues without the segment's records.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cap::Cap;
 use crate::segment::with_suffix;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_into};
 
 /// Suffix of a quarantine file's name, before any number that makes the name unique.
 pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
@@ -19,7 +19,7 @@ pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
 const QUARANTINE_FILE_NUMBER_MAX: u32 = 1000;
 
 /// Bytes per copy step: large enough for streaming, and small enough to stay in the CPU cache.
-const COPY_CHUNK_BYTES: Cap<usize> = Cap::new(256 * 1024, 100);
+const COPY_CHUNK_BYTES: Cap<u64> = Cap::new(256 * 1024, 100);
 
 /// Copies `range` of `file`, which is at `path`, into a new quarantine file, and returns its path. The copy is durable
 /// on return.
@@ -53,15 +53,16 @@ pub(crate) fn quarantine_file(disk: &dyn Disk, path: &Path, len: u64) -> io::Res
 
 /// Copies `range` of `file` to the start of `copy`. Stops early at the end of `file`.
 fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let mut chunk = vec![0; COPY_CHUNK_BYTES.get()];
+    let mut chunk = Vec::new();
     let mut position = range.start;
     while position < range.end {
-        let len = usize::try_from(range.end - position).unwrap_or(COPY_CHUNK_BYTES.get()).min(COPY_CHUNK_BYTES.get());
-        let Some(buffer) = chunk.get_mut(..len) else { break };
-        let read = file.read_at(buffer, position)?;
-        let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
-        copy.write_at(bytes, position - range.start)?;
-        position += read as u64;
+        let len = (range.end - position).min(COPY_CHUNK_BYTES.get());
+        read_into(file, position, len as usize, &mut chunk)?;
+        if chunk.is_empty() {
+            break;
+        }
+        copy.write_at(&chunk, position - range.start)?;
+        position += chunk.len() as u64;
     }
     Ok(())
 }

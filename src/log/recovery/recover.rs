@@ -66,7 +66,8 @@ use crate::log::log::{DamagedRange, Log, LogContext, RecoveredState};
 use crate::log::producer::manager::{ProducerStateManager, list_snapshots};
 use crate::log::producer::snapshot::snapshot_name;
 use crate::segment::{
-    AppendOptions, Damage, Indexes, ReadFailure, Segment, SegmentContext, SegmentEnd, SegmentFile, open_segment_file,
+    AppendOptions, Damage, Indexes, Segment, SegmentContext, SegmentEnd, SegmentFile, open_segment_file,
+    treat_corruption_as_none,
 };
 use crate::sync::Arc;
 use crate::sys::{IoContext, SyncPoint, describe_unparsable_file};
@@ -216,7 +217,7 @@ impl Log {
 /// Creates a new log. The checkpoint is written last, so a checkpoint without segments means that segments were lost.
 fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: LeaderEpochs) -> Result<Log> {
     if let Some(checkpoint) = checkpoint {
-        let end = SegmentEnd { offset: checkpoint.log_start, file_pos: 0 };
+        let end = SegmentEnd::start_of(checkpoint.log_start);
         let reason = format!(
             "all segment files are missing, although the checkpoint shows that the log had reached at least \
              offset {}",
@@ -673,11 +674,8 @@ impl LogRecovery<'_> {
             return Ok(LeaderEpochs::starting_at(0, 0));
         }
         let io_error = |error| self.context.io_error("read the segment", &active.path(), error);
-        let last = match active.reader().map_err(io_error)?.last_batch(active.written_end()) {
-            Ok(last) => last.map(|(_, batch)| (batch.leader_epoch(), batch.base_offset())),
-            Err(ReadFailure::Damage(_)) => None,
-            Err(ReadFailure::Io(error)) => return Err(io_error(error)),
-        };
+        let last = active.reader().and_then(|reader| treat_corruption_as_none(reader.last_batch(active.written_end())));
+        let last = last.map_err(io_error)?.map(|(_, batch)| (batch.leader_epoch(), batch.base_offset()));
         let (epoch, start_offset) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
         Ok(LeaderEpochs::starting_at(epoch, start_offset))
     }

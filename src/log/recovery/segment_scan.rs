@@ -37,7 +37,7 @@ impl LogRecovery<'_> {
         let file = self
             .open_with_cache_matching_disk(&context, &path, len)
             .map_err(|error| self.context.io_error("verify the on-disk content of", &path, error))?;
-        let beginning = SegmentEnd { offset: context.base, file_pos: 0 };
+        let beginning = SegmentEnd::start_of(context.base);
         let from = self.verified_recovery_point_position(&context, len)?.unwrap_or(beginning);
         let mut scanned = self.scan_batches(&context, &*file, from, len)?;
         let nothing_follows = from != beginning && scanned.0.valid_end == from.file_pos;

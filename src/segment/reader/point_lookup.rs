@@ -40,7 +40,7 @@ impl SegmentReader {
             if below.relative_offset == relative {
                 return Some((below.file_pos, batch));
             }
-            start = SegmentEnd { offset: batch.next_offset(), file_pos: below.file_pos + batch.size() as FilePos };
+            start = SegmentEnd::after(below.file_pos, &batch);
         }
         let (found, _) = skip_batches(bytes, start, offset);
         let (batch, _) = Batch::parse_expected(bytes.get(found.file_pos as usize..)?, found.offset)?;

@@ -55,7 +55,7 @@ pub(super) fn first_stored_offset_in_ranges(
 ) -> io::Result<Option<Offset>> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = scannable_len(&*file)?;
-    let (mut from, mut limit, mut first) = (SegmentEnd { offset: base, file_pos: 0 }, Offset::MAX, None);
+    let (mut from, mut limit, mut first) = (SegmentEnd::start_of(base), Offset::MAX, None);
     loop {
         let offsets = ExpectedOffsets::new(base, Offset::MAX).starting_at(from.offset);
         let found = scan(&*file, from.file_pos..len, offsets, &mut |_, batch| {

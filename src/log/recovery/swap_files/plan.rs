@@ -200,9 +200,8 @@ impl SwapRecoveryPlanner<'_> {
         for name in names {
             let path = self.dir.join(name);
             let log_base = |suffix| SegmentFile::Log.parse_base_offset(name.strip_suffix(suffix)?);
-            let (base, needed) = if let Some(base) = log_base(CLEANED_SUFFIX) {
-                (base, self.log_start()..Offset::MAX)
-            } else if let Some(base) = log_base(SWAP_SUFFIX).filter(|base| !self.plan.installs_swap_file_at(*base)) {
+            let rejected_swap = log_base(SWAP_SUFFIX).filter(|base| !self.plan.installs_swap_file_at(*base));
+            let (base, needed) = if let Some(base) = log_base(CLEANED_SUFFIX).or(rejected_swap) {
                 (base, self.log_start()..Offset::MAX)
             } else if let Some(base) = log_base(DELETED_SUFFIX) {
                 // Without a checkpoint, take the base offset of the first segment as the log start offset. Kafka's
