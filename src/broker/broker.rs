@@ -77,7 +77,6 @@ enum Role {
 #[derive(Debug)]
 struct BrokerResources {
     threads: Threads,
-    disk_space_reserve: Arc<DiskSpaceReserve>,
     directory: DataDirectory,
 }
 
@@ -99,7 +98,6 @@ impl Broker {
         let timers = [Arc::<Timer>::default(), Arc::default()];
         let deadlines = Deadlines::new(&timers[0]);
         let (layout, replay) = open_storage(&directory, &clock, &config, &deadlines)?;
-        let reserve = Arc::clone(&layout.disk_space_reserve);
         let thread_error = |error| Error::io("start the background threads", path, error);
         let mut threads = Threads::start(background, &layout, timers.clone()).map_err(thread_error)?;
         let (topics, mut recovery) =
@@ -109,7 +107,7 @@ impl Broker {
         Ok(Broker {
             engine,
             recovery: Arc::new(recovery),
-            open: Arc::new(RwLock::new(Some(BrokerResources { threads, disk_space_reserve: reserve, directory }))),
+            open: Arc::new(RwLock::new(Some(BrokerResources { threads, directory }))),
             role: Role::Owner { service: Mutex::default(), is_closing: AtomicBool::new(false) },
         })
     }
@@ -343,7 +341,7 @@ impl Broker {
         let _hurry = self.engine.topics.pacer().hurry();
         let service = service.lock().take();
         drop(service);
-        let Some(BrokerResources { threads, disk_space_reserve: reserve, directory }) = self.open.write().take() else {
+        let Some(BrokerResources { threads, directory }) = self.open.write().take() else {
             return Ok(());
         };
         self.engine.closed.store(true, Ordering::Release);
@@ -388,7 +386,7 @@ impl Broker {
         if !self.recovery.are_partitions_whole() || self.engine.topics.lacks_producer_snapshot() {
             return replicated;
         }
-        reserve.retry_releasing_space(|| directory.write_clean_shutdown_marker())?;
+        self.engine.topics.disk_space_reserve().retry_releasing_space(|| directory.write_clean_shutdown_marker())?;
         replicated
     }
 }
@@ -506,10 +504,10 @@ impl Engine {
         started_at: Instant,
         recovery: &mut RecoveryReport,
     ) -> std::io::Result<()> {
-        let Engine { topics, coordinator, share_groups: shares, schedule, jobs, clock, config, .. } = &**self;
+        let Engine { topics, share_groups: shares, schedule, jobs, clock, config, .. } = &**self;
         topics.shrink_disk_reserve();
         shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
-        threads.start_cleaner(PeriodicTasks::new(topics, coordinator, shares, schedule, config, started_at))?;
+        threads.start_cleaner(PeriodicTasks::new(self, started_at))?;
         crate::share::upgrade_dead_letter_topics(topics);
         for topic in topics.finish_pending_deletions(|topic| self.delete_topic_state(topic), recovery) {
             recovery.failed.extend(jobs.on_topic_deleted(&topic, true).err());
@@ -532,7 +530,7 @@ impl Engine {
         #[cfg(feature = "cron")]
         jobs.declaration_waits().on_opened(clock.instant());
         if config.get_metrics_file() || cfg!(feature = "metrics") {
-            let publisher = Publisher::new(Arc::clone(self), recovery.clone(), &directory.disk, &directory.path);
+            let publisher = Publisher::new(Arc::clone(self), recovery.clone());
             threads.start_metrics_publisher(publisher, config.get_metrics_interval())?;
         }
         Ok(())

@@ -28,8 +28,8 @@ impl ConsistentCut {
         history.text_for_backup(ends_with_job_ids(&self.topics, ends))
     }
 
-    pub(crate) fn has_topic(&self, name: &str) -> bool {
-        self.topics.iter().any(|(other, _)| **other == *name)
+    pub(crate) fn topic_names(&self) -> Vec<Arc<str>> {
+        self.topics.iter().map(|(name, _)| Arc::clone(name)).collect()
     }
 }
 

@@ -119,7 +119,7 @@ impl Topics {
         previous_exit: LastShutdown,
         replay: JournalReplay,
     ) -> Result<(Self, RecoveryReport)> {
-        let TopicLoader { topics, unreadable: unreadable_topics, deletions, strays, mut report, .. } =
+        let TopicLoader { topics, unreadable: unreadable_topics, admin, mut report, .. } =
             TopicLoader::run(&layout, previous_exit, replay)?;
         let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
         // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
@@ -136,7 +136,7 @@ impl Topics {
             compaction,
             by_name: RwLock::new(topics),
             unreadable_topics,
-            admin: WakeDeferringMutex::new(TopicAdminState { closed: false, deletions, stray_partition_dirs: strays }),
+            admin: WakeDeferringMutex::new(admin),
             on_demand_creation: WakeDeferringMutex::default(),
             topic_map_version: AtomicU64::new(0),
             topic_change_waiters: Waiters::default(),

@@ -10,5 +10,5 @@ pub(super) mod groups;
 mod repeated_deletion_tests;
 mod scheduled;
 pub(super) mod share_groups;
-pub(super) mod topic_changes;
+mod topic_changes;
 mod topics;

@@ -4,9 +4,7 @@
 use crate::broker::Engine;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::GroupCoordinator;
-use crate::schedule::Schedule;
-use crate::share::{Priority, ShareGroups};
+use crate::share::Priority;
 use crate::sync::Arc;
 use crate::topic::{Topic, is_internal, none_if_unknown};
 
@@ -77,12 +75,19 @@ impl Engine {
     }
 
     pub(in crate::broker) fn delete_remains_of_queues(&self) {
-        let delete = |topic: &str| self.topics.delete(topic, None, &|topic| self.delete_topic_state(topic));
-        self.share_groups.delete_remains_of_queues(&delete);
+        self.share_groups.delete_remains_of_queues(&|topic| self.delete_leftover_topic(topic));
     }
 
+    /// Deletes a topic that remains of a deleted queue.
+    pub(in crate::broker) fn delete_leftover_topic(&self, name: &str) -> Result<()> {
+        self.topics.delete(name, None, &|topic| self.delete_topic_state(topic))
+    }
+
+    /// Removes what the groups and the schedule store for a deleted topic.
     pub(in crate::broker) fn delete_topic_state(&self, topic: &str) -> Result<()> {
-        delete_topic_state(&self.share_groups, &self.schedule, &self.coordinator, topic)
+        self.share_groups.remove_deleted_topic(topic)?;
+        self.schedule.drop_records_of_deleted_topic(topic)?;
+        self.coordinator.delete_topic_offsets(topic)
     }
 
     /// Deletes the topics with the jobs of high and low priority of the queue `name`, if its own topic does not exist.
@@ -112,18 +117,6 @@ impl Engine {
         }
         Ok(())
     }
-}
-
-/// Removes what the groups and the schedule store for a deleted topic.
-pub(in crate::broker) fn delete_topic_state(
-    shares: &ShareGroups,
-    schedule: &Schedule,
-    coordinator: &GroupCoordinator,
-    topic: &str,
-) -> Result<()> {
-    shares.remove_deleted_topic(topic)?;
-    schedule.drop_records_of_deleted_topic(topic)?;
-    coordinator.delete_topic_offsets(topic)
 }
 
 fn is_missing(error: &Error) -> bool {

@@ -4,12 +4,8 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::task_schedule::{DueTasks, TaskSchedule};
-use crate::broker::admin::topic_changes::delete_topic_state;
-use crate::clock::Clock;
-use crate::config::BrokerConfig;
-use crate::group::GroupCoordinator;
-use crate::schedule::Schedule;
-use crate::share::ShareGroups;
+use super::throttle::Throttle;
+use crate::broker::Engine;
 use crate::sync::{Arc, Mutex};
 use crate::topic::{ThrottleSleepOutcome, Topics};
 use crate::types::Timestamp;
@@ -30,12 +26,8 @@ pub(in crate::broker) enum CloseCause {
 
 /// The periodic maintenance of a broker.
 pub(in crate::broker) struct PeriodicTasks {
+    engine: Arc<Engine>,
     topics: Arc<Topics>,
-    coordinator: Arc<GroupCoordinator>,
-    shares: Arc<ShareGroups>,
-    scheduled_records: Arc<Schedule>,
-    clock: Arc<dyn Clock>,
-    config: BrokerConfig,
     schedule: Mutex<TaskSchedule>,
     /// The time of the latest wall-clock jump, as seen by the previous call to `has_clock_jumped`.
     clock_jumped_at: Mutex<Option<Timestamp>>,
@@ -51,32 +43,22 @@ impl fmt::Debug for PeriodicTasks {
 }
 
 impl PeriodicTasks {
-    pub(in crate::broker) fn new(
-        topics: &Arc<Topics>,
-        coordinator: &Arc<GroupCoordinator>,
-        shares: &Arc<ShareGroups>,
-        scheduled_records: &Arc<Schedule>,
-        config: &BrokerConfig,
-        opened_at: Instant,
-    ) -> Self {
+    pub(in crate::broker) fn new(engine: &Arc<Engine>, opened_at: Instant) -> Self {
+        let Engine { topics, config, .. } = &**engine;
         let neglect = if config.is_for_tool() { Duration::ZERO } else { topics.time_since_maintenance() };
         PeriodicTasks {
+            engine: Arc::clone(engine),
             topics: Arc::clone(topics),
-            coordinator: Arc::clone(coordinator),
-            shares: Arc::clone(shares),
-            scheduled_records: Arc::clone(scheduled_records),
-            clock: Arc::clone(&topics.layout().clock),
-            config: config.clone(),
             schedule: Mutex::new(TaskSchedule::new(config, opened_at, neglect)),
             clock_jumped_at: Mutex::default(),
-            groups_without_topic: shares.load_groups_without_topic(),
+            groups_without_topic: engine.share_groups.load_groups_without_topic(),
         }
     }
 
     pub(super) fn run(&self) {
         let signal = &self.topics.flusher().cleaner_signal;
         while signal.wait_for_work_until(self.next_due_time()) {
-            if self.run_due(self.clock.instant(), signal.take_segment_sealed_flag()).compaction {
+            if self.run_due(self.engine.clock.instant(), signal.take_segment_sealed_flag()).compaction {
                 self.panic_counter().catch("log compaction", || self.compact());
             }
         }
@@ -89,15 +71,15 @@ impl PeriodicTasks {
     /// Compacts logs until none needs it. That can take hours, so the other periodic tasks run in between whenever they
     /// are due.
     fn compact(&self) {
-        let throttle = self.schedule.lock().new_compaction_throttle();
+        let throttle = Throttle::new(self.engine.config.get_log_cleaner_io_max_bytes_per_second());
         let should_continue = |bytes| {
-            let mut now = self.clock.instant();
+            let mut now = self.engine.clock.instant();
             let end = now + throttle.record_io_and_get_delay(bytes, now);
             loop {
                 let sleeps = now < end && !self.topics.is_compacting_before_close();
                 let next = sleeps.then(|| self.next_due_time().map_or(end, |next| next.min(end)));
                 let pause = self.topics.flusher().cleaner_signal.throttle_until(next);
-                now = self.clock.instant();
+                now = self.engine.clock.instant();
                 if pause == ThrottleSleepOutcome::Stopped {
                     return false;
                 }
@@ -119,7 +101,7 @@ impl PeriodicTasks {
             self.topics.pace_write_back();
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
-            self.panic_counter().catch("share state pruning", || self.shares.prune_superseded_state());
+            self.panic_counter().catch("share state pruning", || self.engine.share_groups.prune_superseded_state());
             self.topics.unpin_removed_segments();
             self.topics.measure_free_disk_space();
         }
@@ -143,15 +125,15 @@ impl PeriodicTasks {
         if due.retention {
             self.panic_counter().catch("retention enforcement", || {
                 let _ = self.topics.enforce_retention_until(deadline);
-                self.coordinator.report_records_deleted_before_consumed();
-                self.shares.delete_remains_of_queues(&|topic| self.delete_topic(topic));
+                self.engine.coordinator.report_records_deleted_before_consumed();
+                self.engine.delete_remains_of_queues();
             });
         }
         if due.job_deletion {
             self.panic_counter().catch("retention enforcement", || self.topics.delete_finished_jobs());
         }
         if due.producer_expiry && self.topics.is_before(deadline) {
-            let expiration = self.config.get_producer_id_expiration();
+            let expiration = self.engine.config.get_producer_id_expiration();
             self.panic_counter().catch("producer expiration", || self.topics.expire_producers(expiration));
         }
         if due.committed_offset_expiry && self.topics.is_before(deadline) {
@@ -160,8 +142,8 @@ impl PeriodicTasks {
     }
 
     fn expire_offsets(&self) {
-        let retention = self.config.get_offsets_retention();
-        self.panic_counter().catch("offset expiration", || self.coordinator.expire_offsets(retention));
+        let retention = self.engine.config.get_offsets_retention();
+        self.panic_counter().catch("offset expiration", || self.engine.coordinator.expire_offsets(retention));
     }
 
     /// Does the maintenance that a short life has missed, and starts no step after [`CATCH_UP_TIME`]. A tool does none.
@@ -169,15 +151,15 @@ impl PeriodicTasks {
     /// Nor does a program that seems to have failed at its start, because it has had no chance to read or to change its settings.
     pub(super) fn catch_up_before_close(&self, cause: CloseCause) {
         let has_failed = cause == CloseCause::Drop && !self.topics.has_appended_records();
-        if self.config.is_for_tool() || has_failed || std::thread::panicking() {
+        if self.engine.config.is_for_tool() || has_failed || std::thread::panicking() {
             return;
         }
-        let now = self.clock.instant();
+        let now = self.engine.clock.instant();
         let deadline = now + CATCH_UP_TIME;
-        if self.config.has_background_retention() {
+        if self.engine.config.has_background_retention() {
             self.panic_counter().catch("retention enforcement", || self.catch_up_on_expiry(now, Some(deadline)));
         }
-        if self.config.has_background_compaction() && self.schedule.lock().uptime(now) < SHORT_LIFE {
+        if self.engine.config.has_background_compaction() && self.schedule.lock().uptime(now) < SHORT_LIFE {
             self.panic_counter().catch("log compaction", || self.topics.compact_before_close(deadline));
         }
         if !self.topics.is_before(Some(deadline)) {
@@ -194,13 +176,15 @@ impl PeriodicTasks {
         drop(schedule);
         self.topics.delete_segments_of_oversized_logs(deadline);
         if is_overdue {
-            let committed_offset_expiry = self.config.has_background_offset_expiry();
+            let committed_offset_expiry = self.engine.config.has_background_offset_expiry();
             let due =
                 DueTasks { retention: true, producer_expiry: true, committed_offset_expiry, ..DueTasks::default() };
             self.run_tasks(due, deadline);
             for group in self.groups_without_topic.iter().take_while(|_| self.topics.is_before(deadline)) {
                 self.panic_counter().catch("retention enforcement", || {
-                    self.shares.delete_remains_of_queue(group, &|topic| self.delete_topic(topic));
+                    self.engine
+                        .share_groups
+                        .delete_remains_of_queue(group, &|topic| self.engine.delete_leftover_topic(topic));
                 });
             }
             self.topics.roll_by_wall_clock(deadline);
@@ -209,12 +193,6 @@ impl PeriodicTasks {
             self.topics.enforce_short_retention(time, deadline);
         }
         since_all.inspect(|time| self.topics.record_maintenance(*time));
-    }
-
-    fn delete_topic(&self, name: &str) -> crate::error::Result<()> {
-        let delete_state =
-            |topic: &str| delete_topic_state(&self.shares, &self.scheduled_records, &self.coordinator, topic);
-        self.topics.delete(name, None, &delete_state)
     }
 
     /// Returns whether the wall clock has jumped since the previous call.

@@ -5,7 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::throttle::Throttle;
 use crate::config::BrokerConfig;
 
 /// The earliest time after the open at which an overdue task runs, so that it does not compete with the start of the application.
@@ -34,8 +33,6 @@ pub(super) struct TaskSchedule {
     compaction: TaskInterval,
     /// Whether compaction also becomes due whenever a segment is sealed.
     compacts_on_seal: bool,
-    /// The limit for compaction I/O, counting both reads and writes.
-    bytes_per_second: Option<u64>,
 }
 
 /// The set of periodic tasks that are due.
@@ -80,7 +77,6 @@ impl TaskSchedule {
             offsets: every(config.get_offsets_retention_check_interval()),
             compaction: continued(config.get_log_cleaner_backoff()),
             compacts_on_seal: config.has_background_compaction(),
-            bytes_per_second: config.get_log_cleaner_io_max_bytes_per_second(),
         }
     }
 
@@ -97,11 +93,6 @@ impl TaskSchedule {
             committed_offset_expiry: self.offsets.reschedule_if_due(now),
             compaction: self.compaction.reschedule_if_due(now) || (has_sealed_segment && self.compacts_on_seal),
         }
-    }
-
-    /// Creates the rate limiter for compaction I/O.
-    pub(super) fn new_compaction_throttle(&self) -> Throttle {
-        Throttle::new(self.bytes_per_second)
     }
 
     /// Returns the time since the open.

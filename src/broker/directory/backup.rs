@@ -30,10 +30,9 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<BackupReport> {
     let disk = &*directory.disk;
-    let (internal_topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
+    let (topics, restores, report) = engine.topics.with_consistent_cut(DeletedSegments::Kept, &mut |cut| {
         remove_backup_entries(disk, target).context("start the backup", target)?;
-        let internal_topics = InternalTopics::of(&|name| cut.has_topic(name));
-        Ok((internal_topics, cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
+        Ok((cut.topic_names(), cut.restores_text(&engine.topics.restores)?, cut.write_to(disk, target)?))
     })?;
     for name in copied_files() {
         let (from, to) = (directory.path.join(name), target.join(name));
@@ -44,21 +43,8 @@ pub(in crate::broker) fn write_backup(
         }
     }
     verify_logs(disk, target, &directory.path)?;
-    finish_copy(&directory.disk, &engine.clock, target, internal_topics, &restores).map(|()| report)
-}
-
-/// The internal topics of a copy that need more than their files.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InternalTopics {
-    has_transactions: bool,
-    expected: [Option<ExpectedTopic>; ExpectedTopic::ALL.len()],
-}
-
-impl InternalTopics {
-    pub(super) fn of(has_topic: &dyn Fn(&str) -> bool) -> Self {
-        let expected = ExpectedTopic::ALL.map(|topic| has_topic(topic.name).then_some(topic));
-        InternalTopics { has_transactions: has_topic(TRANSACTION_STATE_TOPIC), expected }
-    }
+    finish_copy(&directory.disk, &engine.clock, target, &|name| topics.contains(&name.into()), &restores)
+        .map(|()| report)
 }
 
 /// Makes `target`, which has verified copies of all topics, a cleanly closed directory with whole transactions, and syncs it.
@@ -66,15 +52,15 @@ pub(super) fn finish_copy(
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
     target: &Path,
-    topics: InternalTopics,
+    has_topic: &dyn Fn(&str) -> bool,
     restores: &str,
 ) -> Result<()> {
     let write = |name: &str, content: &str| {
         let path = target.join(name);
         write_backup_file(&**disk, &path, content.as_bytes()).context("write", &path)
     };
-    topics.expected.iter().flatten().try_for_each(|topic| write(topic.marker, ""))?;
-    if topics.has_transactions {
+    ExpectedTopic::ALL.iter().filter(|topic| has_topic(topic.name)).try_for_each(|topic| write(topic.marker, ""))?;
+    if has_topic(TRANSACTION_STATE_TOPIC) {
         end_transactions(disk, clock, target)?;
         write(BACKUP_MARKER, "")?;
     }

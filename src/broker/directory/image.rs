@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::backup::{InternalTopics, finish_copy, verify_logs};
+use super::backup::{finish_copy, verify_logs};
 use crate::clock::Clock;
 use crate::entries::{INCOMPLETE_BACKUP_MARKER, META_PROPERTIES, copied_files, identifies_data_directory};
 use crate::error::{Error, Result};
@@ -42,7 +42,7 @@ pub(crate) fn finish_restore<'a>(
         write_backup_file(&**disk, &path, content).context("write", &path)?;
     }
     verify_logs(&**disk, target, target)?;
-    finish_copy(disk, clock, target, InternalTopics::of(&|name| topics.get(name).is_some()), &restores)
+    finish_copy(disk, clock, target, &|name| topics.get(name).is_some(), &restores)
 }
 
 /// Returns whether `path` is a data directory, and not an interrupted copy of one.

@@ -1,21 +1,18 @@
 //! Export of metrics to a file in the data directory, and to the recorder of the `metrics` crate.
 
 use std::io;
-use std::path::{Path, PathBuf};
 
 use super::metrics::{Metric, collect, to_text};
 use crate::broker::{Broker, Engine};
 use crate::entries::{METRICS, METRICS_TEMP};
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenMode};
-use crate::topic::RecoveryReport;
+use crate::sys::OpenMode;
+use crate::topic::{DirectoryLayout, RecoveryReport};
 
 /// Collects and exports the broker's metrics on each call to `publish`.
 pub(in crate::broker) struct Publisher {
     engine: Arc<Engine>,
     recovery: RecoveryReport,
-    /// The disk and the data directory, or `None` if the metrics file is disabled.
-    file_location: Option<(Arc<dyn Disk>, PathBuf)>,
     #[cfg(feature = "metrics")]
     recorder: super::recorder::Recorder,
 }
@@ -28,16 +25,10 @@ impl Broker {
 }
 
 impl Publisher {
-    pub(in crate::broker) fn new(
-        engine: Arc<Engine>,
-        recovery: RecoveryReport,
-        disk: &Arc<dyn Disk>,
-        dir: &Path,
-    ) -> Self {
+    pub(in crate::broker) fn new(engine: Arc<Engine>, recovery: RecoveryReport) -> Self {
         Publisher {
-            file_location: engine.config.get_metrics_file().then(|| (Arc::clone(disk), dir.to_owned())),
             #[cfg(feature = "metrics")]
-            recorder: super::recorder::Recorder::new(dir),
+            recorder: super::recorder::Recorder::new(&engine.topics.layout().dir),
             engine,
             recovery,
         }
@@ -51,7 +42,9 @@ impl Publisher {
         let metrics = collect(&self.engine, &self.recovery);
         #[cfg(feature = "metrics")]
         self.recorder.record(&metrics);
-        if let Err(error) = self.write(&metrics) {
+        if self.engine.config.get_metrics_file()
+            && let Err(error) = self.write(&metrics)
+        {
             tracing::warn!("could not write the metrics file: {error}");
         }
     }
@@ -59,7 +52,7 @@ impl Publisher {
     /// Replaces the metrics file with a rename, so that readers never see a partial file. It is not synced, because the
     /// values soon become stale.
     fn write(&self, metrics: &[Metric]) -> io::Result<()> {
-        let Some((disk, dir)) = &self.file_location else { return Ok(()) };
+        let DirectoryLayout { disk, dir, .. } = self.engine.topics.layout();
         let temp_path = dir.join(METRICS_TEMP);
         disk.open(&temp_path, OpenMode::Create)?.write_at(to_text(metrics).as_bytes(), 0)?;
         disk.rename(&temp_path, &dir.join(METRICS))
@@ -67,7 +60,8 @@ impl Publisher {
 
     /// Removes the metrics file at shutdown, because its values describe only a running broker.
     pub(in crate::broker) fn remove_files(&self) {
-        if let Some((disk, dir)) = &self.file_location {
+        if self.engine.config.get_metrics_file() {
+            let DirectoryLayout { disk, dir, .. } = self.engine.topics.layout();
             let _ = disk.remove_file(&dir.join(METRICS_TEMP)); // left by a failed write
             let _ = disk.remove_file(&dir.join(METRICS)); // if this fails, the next open removes it
         }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::housekeeping::{Housekeeping, MANIFEST_INTERVAL};
 use super::packing::{MovedBytes, PackNames, read_moved_bytes, upload_new_bytes};
 use super::shared::{Position, Shared};
-use super::start::Start;
 use super::state::State;
 use super::sweep::Retention;
 use super::uploads::Uploads;
@@ -67,7 +66,13 @@ enum PendingHead {
 }
 
 impl Session {
-    pub(super) fn new(shared: &Shared, state: &mut State, Start { identity, epoch, nonce, uploads }: Start) -> Self {
+    pub(super) fn new(
+        shared: &Shared,
+        state: &mut State,
+        identity: Identity,
+        (epoch, nonce): (Epoch, u64),
+        uploads: Uploads,
+    ) -> Self {
         let now = shared.topics.current_time_for_retention();
         let now = state.knowledge().base().link.as_ref().map_or(now, |link| link.steady_time.max(now));
         Session {

@@ -30,6 +30,7 @@ pub(super) struct Shared {
     pub(super) has_threads: bool,
     /// Wakes the worker for a request, for the end of some housekeeping, and to stop.
     pub(super) wake: Waiter,
+    opened_at: Instant,
     status: Mutex<Status>,
     /// Held while the data directory is written, which must not happen after a close.
     directory: Mutex<()>,
@@ -57,11 +58,10 @@ struct Request {
     result: Weak<OneShot<Result<()>>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Status {
     /// The fields that are not computed on demand.
     stats: ReplicaStats,
-    opened_at: Instant,
     lag_at_open: Duration,
     /// What the replica is known to have.
     replicated: Option<Position>,
@@ -76,10 +76,10 @@ struct Status {
 
 impl Status {
     /// Returns `None` if the replica has everything at `now`.
-    fn lag(&self, now: Position) -> Option<Duration> {
+    fn lag(&self, opened_at: Instant, now: Position) -> Option<Duration> {
         match self.replicated {
             Some(known) => (known.mark != now.mark).then(|| now.at.saturating_duration_since(known.at)),
-            None => Some(self.lag_at_open.saturating_add(now.at.saturating_duration_since(self.opened_at))),
+            None => Some(self.lag_at_open.saturating_add(now.at.saturating_duration_since(opened_at))),
         }
     }
 
@@ -91,21 +91,11 @@ impl Status {
 
 impl Shared {
     pub(super) fn new(topics: &Arc<Topics>, objects: Objects, config: &BrokerConfig, has_threads: bool) -> Self {
-        let status = Mutex::new(Status {
-            stats: ReplicaStats::default(),
-            opened_at: topics.layout().clock.instant(),
-            lag_at_open: Duration::ZERO,
-            replicated: None,
-            requests: VecDeque::new(),
-            last_request_id: 0,
-            fence: Arc::default(),
-            housekeeping: None,
-            is_stopped: false,
-        });
+        let opened_at = topics.layout().clock.instant();
         let (topics, config) = (Arc::clone(topics), config.clone());
         let urgent_objects = if has_threads { objects.urgent() } else { objects.clone() };
-        let (wake, directory) = Default::default();
-        Shared { topics, objects, urgent_objects, config, has_threads, wake, status, directory }
+        let (wake, status, directory) = Default::default();
+        Shared { topics, objects, urgent_objects, config, has_threads, wake, opened_at, status, directory }
     }
 
     pub(super) fn clock(&self) -> &dyn Clock {
@@ -120,7 +110,7 @@ impl Shared {
     pub(super) fn stats(&self) -> ReplicaStats {
         let (now, [requests, puts, uploaded_bytes]) = (self.position(), self.objects.counts());
         let status = self.status.lock();
-        let (lag, lag_bytes) = match (status.lag(now), status.replicated) {
+        let (lag, lag_bytes) = match (status.lag(self.opened_at, now), status.replicated) {
             (None, _) => (Duration::ZERO, 0),
             (Some(lag), Some(known)) => (lag, now.appended_bytes.saturating_sub(known.appended_bytes)),
             (Some(lag), None) => (lag, self.topics.disk_usage().bytes()),
@@ -131,7 +121,7 @@ impl Shared {
     /// Returns `None` if the replica has everything.
     pub(super) fn lag(&self) -> Option<Duration> {
         let now = self.position();
-        self.status.lock().lag(now)
+        self.status.lock().lag(self.opened_at, now)
     }
 
     pub(super) fn set_lag_at_open(&self, lag: Duration) {

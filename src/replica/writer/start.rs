@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use super::session::Session;
 use super::shared::Shared;
 use super::state::State;
 use super::uploads::Uploads;
@@ -10,7 +11,7 @@ use crate::collections::SortedMap;
 use crate::error::{Error, Result};
 use crate::replica::claims::{Chain, Identity, Newest, fenced_error};
 use crate::replica::contents::{ChainContents, read_increments};
-use crate::replica::format::{Epoch, Kind, Link, ManifestHead, ObjectId};
+use crate::replica::format::{Kind, Link, ManifestHead, ObjectId};
 use crate::replica::knowledge::{Base, Knowledge, Note, Snapshot, Sweep};
 use crate::replica::separate_damage;
 use crate::types::Offset;
@@ -18,60 +19,48 @@ use crate::types::Offset;
 /// The ends of logs by topic id and partition.
 pub(super) type LogEnds = SortedMap<(Uuid, i32), Offset>;
 
-/// An epoch that has just been claimed. The state has the point that it continues.
-#[derive(Debug)]
-pub(super) struct Start {
-    pub(super) identity: Identity,
-    pub(super) epoch: Epoch,
-    pub(super) nonce: u64,
-    pub(super) uploads: Uploads,
+/// Claims the next epoch, if the replica is empty or this directory continues it.
+pub(super) fn resume(shared: &Shared, state: &mut State, ends: &LogEnds) -> Result<Session> {
+    let (layout, objects) = (shared.topics.layout(), &shared.urgent_objects);
+    let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, find_newest(shared, state)?);
+    let identity = match (stored, before.writer(objects)?) {
+        (Some(identity), Some(writer)) if identity.writer == writer => identity,
+        _ if before.epoch == 0 => return with_new_identity(shared, state, &before),
+        (_, None) => return Err(fenced_error(objects, "its newest claim is missing or damaged")),
+        (None, _) => {
+            let cause = "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged";
+            return Err(fenced_error(objects, cause));
+        }
+        (Some(_), _) => return Err(fenced_error(objects, "another directory has taken it over, or is newer")),
+    };
+    let mut continue_from = |chain| {
+        catch_up(shared, state, chain)?;
+        let mut uploads = Uploads::new(state.knowledge(), identity);
+        check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
+    };
+    let uploads = continue_from(before.chain)?; // before the claim, with which a stale copy would fence the original
+    let (epoch, claim, chain) = before.claim_next(objects, identity.writer)?;
+    let uploads = if chain == before.chain { uploads } else { continue_from(chain)? };
+    state.note(shared, Note::Claimed(epoch, claim.nonce));
+    Ok(Session::new(shared, state, identity, (epoch, claim.nonce), uploads))
 }
 
-impl Start {
-    /// Claims the next epoch, if the replica is empty or this directory continues it.
-    pub(super) fn resume(shared: &Shared, state: &mut State, ends: &LogEnds) -> Result<Self> {
-        let (layout, objects) = (shared.topics.layout(), &shared.urgent_objects);
-        let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, find_newest(shared, state)?);
-        let identity = match (stored, before.writer(objects)?) {
-            (Some(identity), Some(writer)) if identity.writer == writer => identity,
-            _ if before.epoch == 0 => return Start::with_new_identity(shared, state, &before),
-            (_, None) => return Err(fenced_error(objects, "its newest claim is missing or damaged")),
-            (None, _) => {
-                let cause =
-                    "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged";
-                return Err(fenced_error(objects, cause));
-            }
-            (Some(_), _) => return Err(fenced_error(objects, "another directory has taken it over, or is newer")),
-        };
-        let mut continue_from = |chain| {
-            catch_up(shared, state, chain)?;
-            let mut uploads = Uploads::new(state.knowledge(), identity);
-            check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
-        };
-        let uploads = continue_from(before.chain)?; // before the claim, with which a stale copy would fence the original
-        let (epoch, claim, chain) = before.claim_next(objects, identity.writer)?;
-        let uploads = if chain == before.chain { uploads } else { continue_from(chain)? };
-        state.note(shared, Note::Claimed(epoch, claim.nonce));
-        Ok(Start { identity, epoch, nonce: claim.nonce, uploads })
-    }
+pub(super) fn take_over(shared: &Shared, state: &mut State) -> Result<Session> {
+    let before = find_newest(shared, state)?;
+    with_new_identity(shared, state, &before)
+}
 
-    pub(super) fn take_over(shared: &Shared, state: &mut State) -> Result<Self> {
-        let before = find_newest(shared, state)?;
-        Start::with_new_identity(shared, state, &before)
-    }
-
-    fn with_new_identity(shared: &Shared, state: &mut State, before: &Newest) -> Result<Self> {
-        // A claim of an earlier attempt may still arrive, and must then have this directory's id.
-        let layout = shared.topics.layout();
-        let unused = Identity::read(&*layout.disk, &layout.dir)?.filter(|_| before.epoch == 0);
-        let identity = unused.unwrap_or_else(Identity::new);
-        shared.write_identity(identity)?;
-        let (epoch, claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
-        catch_up(shared, state, chain)?;
-        state.note(shared, Note::Claimed(epoch, claim.nonce));
-        let uploads = Uploads::new(state.knowledge(), identity);
-        Ok(Start { identity, epoch, nonce: claim.nonce, uploads })
-    }
+fn with_new_identity(shared: &Shared, state: &mut State, before: &Newest) -> Result<Session> {
+    // A claim of an earlier attempt may still arrive, and must then have this directory's id.
+    let layout = shared.topics.layout();
+    let unused = Identity::read(&*layout.disk, &layout.dir)?.filter(|_| before.epoch == 0);
+    let identity = unused.unwrap_or_else(Identity::new);
+    shared.write_identity(identity)?;
+    let (epoch, claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
+    catch_up(shared, state, chain)?;
+    state.note(shared, Note::Claimed(epoch, claim.nonce));
+    let uploads = Uploads::new(state.knowledge(), identity);
+    Ok(Session::new(shared, state, identity, (epoch, claim.nonce), uploads))
 }
 
 /// Searches from what the directory knows, and forgets that if it is of another replica, or if its manifest is gone.

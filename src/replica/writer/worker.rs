@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::session::Session;
 use super::shared::{Requests, Shared};
-use super::start::{LogEnds, Start};
+use super::start::{self, LogEnds};
 use super::state::State;
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::claims::{check_claim, check_not_fenced};
@@ -183,12 +183,12 @@ impl Worker {
 
     fn start_session(&mut self, takes_over: bool) -> Result<Session> {
         let (shared, state) = (&self.shared, &mut self.state);
-        let start = match self.fenced.clone().map_or_else(|| Start::resume(shared, state, &self.ends), Err) {
-            Err(error) if takes_over && is_fenced(&error) => Start::take_over(shared, state),
-            start => start,
+        let session = match self.fenced.clone().map_or_else(|| start::resume(shared, state, &self.ends), Err) {
+            Err(error) if takes_over && is_fenced(&error) => start::take_over(shared, state),
+            resumed => resumed,
         }?;
         (self.fenced, self.claim_checked_at) = (None, shared.clock().instant());
-        Ok(Session::new(shared, state, start))
+        Ok(session)
     }
 }
 

@@ -70,10 +70,7 @@ struct CompactionState {
 
 #[derive(Debug)]
 struct CompactionFailure {
-    error: Error,
-    /// Bytes of the log that still need compaction.
-    dirty_bytes: u64,
-    tries: u32,
+    report: FailedCompaction,
     next_try: Instant,
 }
 
@@ -212,15 +209,20 @@ impl CompactionManager {
                 state.total += *stats;
             }
             Err(error) => {
-                let tries = state.failed.get(partition).map_or(1, |failure| failure.tries.saturating_add(1));
+                let tries = state.failed.get(partition).map_or(1, |failure| failure.report.tries.saturating_add(1));
                 let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(MAX_RETRY_BACKOFF);
                 tracing::error!(
                     "could not compact {partition}, which keeps growing until compaction succeeds; retrying in \
                      {} s: {error}",
                     wait.as_secs()
                 );
-                let failure = CompactionFailure { error: error.clone(), dirty_bytes, tries, next_try: now + wait };
-                state.failed.insert(partition.clone(), failure);
+                let report = FailedCompaction {
+                    partition: partition.clone(),
+                    reason: error.to_string(),
+                    uncleanable_bytes: dirty_bytes,
+                    tries,
+                };
+                state.failed.insert(partition.clone(), CompactionFailure { report, next_try: now + wait });
             }
         }
     }
@@ -244,12 +246,6 @@ impl CompactionManager {
 
     pub(crate) fn stats(&self, now: Instant) -> CompactionStats {
         let state = self.state.lock();
-        let failed = state.failed.iter().map(|(partition, failure)| FailedCompaction {
-            partition: partition.clone(),
-            reason: failure.error.to_string(),
-            uncleanable_bytes: failure.dirty_bytes,
-            tries: failure.tries,
-        });
         CompactionStats {
             runs: state.compaction_count,
             last_run: state.last_run.map(|last| now.saturating_duration_since(last)),
@@ -261,7 +257,7 @@ impl CompactionManager {
                 .partition_being_compacted
                 .clone()
                 .map(|partition| (partition, self.current_compaction_io_bytes.load(Ordering::Relaxed))),
-            failed: failed.collect(),
+            failed: state.failed.values().map(|failure| failure.report.clone()).collect(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::topic_file::{
     TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata, topic_id_in,
 };
 use super::topic_file_copy::{read_newer_topic_file_copy, read_topic_file_copy};
-use crate::collections::{HashMap, SortedSet};
+use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::entries::{
     DATA_DIRECTORY, DELETED_PARTITION, EntryKind, PARTITION_METADATA_FILE, Use, topic_name_from_file_name,
@@ -26,7 +26,7 @@ use crate::topic::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
 use crate::topic::topic_name::parse_deleted_partition_dir;
-use crate::topic::topics::PendingDeletion;
+use crate::topic::topics::{PendingDeletion, TopicAdminState};
 use crate::types::TopicPartition;
 
 pub(super) const MISSING_DIRECTORY_MESSAGE: &str =
@@ -38,10 +38,7 @@ pub(in crate::topic) struct TopicLoader<'a> {
     previous_exit: LastShutdown,
     pub(in crate::topic) topics: TopicMap,
     pub(in crate::topic) unreadable: HashMap<String, Error>,
-    pub(in crate::topic) deletions: HashMap<String, PendingDeletion>,
-    /// For each topic name, the numbers `n` of the directories `<topic>-<n>` that exist but are not partitions of a
-    /// live topic.
-    pub(in crate::topic) strays: HashMap<String, SortedSet<i32>>,
+    pub(in crate::topic) admin: TopicAdminState,
     pub(in crate::topic) report: RecoveryReport,
     /// The partitions that lack records which are in a journal, with the error that prevented the replay.
     deferred_replays: HashMap<TopicPartition, Error>,
@@ -72,8 +69,7 @@ impl<'a> TopicLoader<'a> {
             previous_exit,
             topics: TopicMap::default(),
             unreadable: HashMap::default(),
-            deletions: HashMap::default(),
-            strays: HashMap::default(),
+            admin: TopicAdminState::default(),
             report: RecoveryReport {
                 replayed_bytes: replay.restored_bytes,
                 is_journal_damaged: !replay.damaged.is_empty(),
@@ -229,7 +225,7 @@ impl<'a> TopicLoader<'a> {
 
     fn open_from_topic_file(&mut self, name: &str, file: TopicFile, existing: &[i32]) -> Result<Option<Topic>> {
         if file.state != TopicState::Live {
-            self.strays.insert(name.to_owned(), existing.iter().copied().collect());
+            self.admin.stray_partition_dirs.insert(name.to_owned(), existing.iter().copied().collect());
         }
         match file.state {
             TopicState::Live => {
@@ -242,7 +238,7 @@ impl<'a> TopicLoader<'a> {
             }
             TopicState::Deleting => {
                 self.check_deletion_affects_no_other_topic(name, &file, existing)?;
-                self.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
+                self.admin.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
             }
             TopicState::Creating => {
                 let numbers = existing.iter().filter(|number| **number < file.partitions);
@@ -334,7 +330,11 @@ impl<'a> TopicLoader<'a> {
             self.report.removed.push(partition.to_string());
         } else {
             self.report.ignored.push(partition.to_string());
-            self.strays.entry(partition.topic().to_owned()).or_default().insert(partition.partition());
+            self.admin
+                .stray_partition_dirs
+                .entry(partition.topic().to_owned())
+                .or_default()
+                .insert(partition.partition());
         }
     }
 

@@ -23,17 +23,10 @@ use crate::topic::{Partition, Topic, Topics};
 pub(crate) struct InternalTopic {
     topics: Arc<Topics>,
     name: &'static str,
-    layout: TopicLayout,
+    /// The partition count of a new topic whose partitions each get their directory when they are first written. An existing
+    /// topic keeps its own count. `None` means one partition, which is created together with the topic.
+    on_demand_partitions: Option<i32>,
     config: TopicConfig,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum TopicLayout {
-    /// One partition, which is created together with the topic.
-    Single,
-    /// The topic has `partitions` partitions, and each gets its directory when it is first written. If the topic
-    /// already exists, it keeps its own partition count.
-    OnDemand { partitions: i32 },
 }
 
 impl InternalTopic {
@@ -44,12 +37,12 @@ impl InternalTopic {
         partitions: i32,
         config: TopicConfig,
     ) -> Self {
-        InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::OnDemand { partitions }, config }
+        InternalTopic { topics: Arc::clone(topics), name, on_demand_partitions: Some(partitions), config }
     }
 
     /// Defines a topic with one partition.
     pub(crate) fn with_single_partition(topics: &Arc<Topics>, name: &'static str, config: TopicConfig) -> Self {
-        InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::Single, config }
+        InternalTopic { topics: Arc::clone(topics), name, on_demand_partitions: None, config }
     }
 
     /// Returns the topic, or `None` if it has not been created.
@@ -69,10 +62,10 @@ impl InternalTopic {
 
     /// Returns the partition whose number `choose` computes from the topic's partition count.
     fn get_or_create_partition(&self, choose: &dyn Fn(i32) -> i32) -> Result<Arc<Partition>> {
-        let topic = match (self.get_if_exists()?, self.layout) {
+        let topic = match (self.get_if_exists()?, self.on_demand_partitions) {
             (Some(topic), _) => topic,
-            (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(choose(partitions)))?,
-            (None, TopicLayout::Single) => match self.topics.create(self.name, 1, self.config.clone()) {
+            (None, Some(partitions)) => self.get_or_create(partitions, Some(choose(partitions)))?,
+            (None, None) => match self.topics.create(self.name, 1, self.config.clone()) {
                 // Another thread has just created the topic, so use that one.
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                     self.topics.get(self.name)?

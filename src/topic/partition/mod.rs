@@ -36,7 +36,7 @@ use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched, FollowingBatches, Log, LogCounts};
-use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::ForkGuard;
 use crate::topic::DirectoryLayout;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -61,7 +61,7 @@ pub struct Partition {
     /// an offset.
     fetch_waiters: Waiters,
     /// The read progress of group consumers, for detecting records that are deleted unread.
-    consumer_positions: ConsumerReadPositions,
+    consumer_positions: Mutex<ConsumerReadPositions>,
     fetch_limits: Arc<FetchLimits>,
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
@@ -89,7 +89,7 @@ pub struct Partition {
 
 impl Partition {
     pub(super) fn new(layout: &DirectoryLayout, name: &TopicPartition, topic_id: Uuid, log: Result<Log>) -> Self {
-        let consumer_positions = ConsumerReadPositions::new(log.as_ref().map_or(0, Log::log_start));
+        let consumer_positions = Mutex::new(ConsumerReadPositions::new(log.as_ref().map_or(0, Log::log_start)));
         let is_owned = !log.as_ref().is_ok_and(Log::is_written_by_other_process);
         Partition {
             name: name.clone(),

@@ -12,28 +12,20 @@ pub(crate) struct PendingWrite {
     partition: Arc<Partition>,
     /// The offset after the last record.
     end_offset: Offset,
-    requirement: CompletionCondition,
-}
-
-/// The condition that completes a [`PendingWrite`]. With either variant, the records must also meet the topic's own
-/// durability setting.
-#[derive(Clone, Copy, Debug)]
-enum CompletionCondition {
-    /// The records are as durable as the appends that wrote them requested. See [`Partition::is_acknowledgeable`].
-    Acknowledgeable,
-    /// The records have reached at least this durability.
-    Durability(Durability),
+    /// The durability to reach, in addition to the topic's own. `None` means the durability that the appends requested: see
+    /// [`Partition::is_acknowledgeable`].
+    requirement: Option<Durability>,
 }
 
 impl PendingWrite {
     /// Tracks the records below `end_offset` until they are as durable as their topic and their appends require.
     pub(crate) fn new(partition: Arc<Partition>, end_offset: Offset) -> Self {
-        PendingWrite { partition, end_offset, requirement: CompletionCondition::Acknowledgeable }
+        PendingWrite { partition, end_offset, requirement: None }
     }
 
     /// Tracks the records below `end_offset` until they are as durable as their topic and `durability` require.
     pub(crate) fn with_durability(partition: Arc<Partition>, end_offset: Offset, durability: Durability) -> Self {
-        PendingWrite { partition, end_offset, requirement: CompletionCondition::Durability(durability) }
+        PendingWrite { partition, end_offset, requirement: Some(durability) }
     }
 
     /// Returns the same write, which completes only once it has reached `durability`.
@@ -74,16 +66,13 @@ impl PendingWrite {
     /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`.
     /// Otherwise this does nothing, so a sync that is due at the flush interval is not brought forward.
     pub(crate) fn request_sync(&self) {
-        self.partition.request_immediate_sync_if_needed(match self.requirement {
-            CompletionCondition::Acknowledgeable => Durability::Os,
-            CompletionCondition::Durability(durability) => durability,
-        });
+        self.partition.request_immediate_sync_if_needed(self.requirement.unwrap_or(Durability::Os));
     }
 
     fn is_complete(&self) -> Result<bool> {
         match self.requirement {
-            CompletionCondition::Acknowledgeable => self.partition.is_acknowledgeable(self.end_offset),
-            CompletionCondition::Durability(durability) => self.partition.meets_durability(self.end_offset, durability),
+            None => self.partition.is_acknowledgeable(self.end_offset),
+            Some(durability) => self.partition.meets_durability(self.end_offset, durability),
         }
     }
 }

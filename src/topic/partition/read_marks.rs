@@ -6,15 +6,12 @@
 use std::ops::Range;
 
 use crate::collections::HashMap;
-use crate::sync::{Arc, AtomicI64, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicI64, Ordering, Weak};
 use crate::types::Offset;
 
 /// The read positions of all consumers that read a partition for a group.
 #[derive(Debug, Default)]
-pub(in crate::topic) struct ConsumerReadPositions(Mutex<ConsumerReadPositionsState>);
-
-#[derive(Debug, Default)]
-struct ConsumerReadPositionsState {
+pub(in crate::topic) struct ConsumerReadPositions {
     /// The read position of each consumer, in order of registration. If a group has several consumers here, the
     /// position of the most recently registered one is used for the group.
     consumers: Vec<Weak<ConsumerReadPosition>>,
@@ -46,18 +43,15 @@ impl ConsumerReadPosition {
 impl ConsumerReadPositions {
     /// Creates an empty set of consumer read positions for a log that starts at `log_start`.
     pub(in crate::topic) fn new(log_start: Offset) -> Self {
-        ConsumerReadPositions(Mutex::new(ConsumerReadPositionsState {
-            last_checked_log_start: log_start,
-            ..ConsumerReadPositionsState::default()
-        }))
+        ConsumerReadPositions { last_checked_log_start: log_start, ..ConsumerReadPositions::default() }
     }
 
     /// Registers a consumer that starts reading for `group`, and returns the handle through which it updates its read
     /// position.
-    pub(in crate::topic) fn add(&self, group: &Arc<str>) -> Arc<ConsumerReadPosition> {
+    pub(in crate::topic) fn add(&mut self, group: &Arc<str>) -> Arc<ConsumerReadPosition> {
         let mark =
             Arc::new(ConsumerReadPosition { group: Arc::clone(group), next_offset: AtomicI64::new(Offset::MIN) });
-        let marks = &mut self.0.lock().consumers;
+        let marks = &mut self.consumers;
         if marks.len() == marks.capacity() {
             marks.retain(|mark| mark.strong_count() > 0);
         }
@@ -67,26 +61,7 @@ impl ConsumerReadPositions {
 
     /// Records which offsets below `log_start` were deleted before each group had read them. A consumer must call this
     /// before moving its read position past deleted records.
-    pub(in crate::topic) fn record_offsets_deleted_unread(&self, log_start: Offset) {
-        self.0.lock().record_offsets_deleted_unread(log_start);
-    }
-
-    /// Returns, for each consumer group, the offset ranges that were deleted before the group had read them, since the
-    /// previous call. `log_start` is the current log start offset. A group that missed nothing has an empty list, if
-    /// its read position is known.
-    pub(super) fn take_ranges_deleted_unread(&self, log_start: Offset) -> DeletedUnreadRanges {
-        let mut state = self.0.lock();
-        state.record_offsets_deleted_unread(log_start);
-        let mut unread = std::mem::take(&mut state.deleted_unread);
-        for group in state.positions_by_group().into_keys() {
-            _ = unread.entry(group).or_default();
-        }
-        unread
-    }
-}
-
-impl ConsumerReadPositionsState {
-    fn record_offsets_deleted_unread(&mut self, log_start: Offset) {
+    pub(in crate::topic) fn record_offsets_deleted_unread(&mut self, log_start: Offset) {
         if log_start <= self.last_checked_log_start {
             return;
         }
@@ -98,6 +73,18 @@ impl ConsumerReadPositionsState {
                 .or_default()
                 .extend(Some(deleted_unread).filter(|deleted_unread| !deleted_unread.is_empty()));
         }
+    }
+
+    /// Returns, for each consumer group, the offset ranges that were deleted before the group had read them, since the
+    /// previous call. `log_start` is the current log start offset. A group that missed nothing has an empty list, if
+    /// its read position is known.
+    pub(super) fn take_ranges_deleted_unread(&mut self, log_start: Offset) -> DeletedUnreadRanges {
+        self.record_offsets_deleted_unread(log_start);
+        let mut unread = std::mem::take(&mut self.deleted_unread);
+        for group in self.positions_by_group().into_keys() {
+            _ = unread.entry(group).or_default();
+        }
+        unread
     }
 
     /// Returns the read position of each group whose position is known.
@@ -114,7 +101,7 @@ mod tests {
 
     #[test]
     fn offsets_deleted_before_a_group_reads_them_are_reported() {
-        let (marks, [g, h]) = (ConsumerReadPositions::new(10), ["g", "h"].map(Arc::<str>::from));
+        let (mut marks, [g, h]) = (ConsumerReadPositions::new(10), ["g", "h"].map(Arc::<str>::from));
         let [first, second, other, unknown] = [&g, &g, &h, &Arc::from("i")].map(|group| marks.add(group));
         first.set(100);
         second.set(15);
@@ -136,10 +123,10 @@ mod tests {
 
     #[test]
     fn read_positions_of_dropped_consumers_do_not_accumulate() {
-        let (marks, group) = (ConsumerReadPositions::default(), Arc::from("g"));
+        let (mut marks, group) = (ConsumerReadPositions::default(), Arc::from("g"));
         for _ in 0..1000 {
             drop(marks.add(&group));
         }
-        assert!(marks.0.lock().consumers.len() < 10);
+        assert!(marks.consumers.len() < 10);
     }
 }

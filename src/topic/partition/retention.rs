@@ -105,18 +105,20 @@ impl Partition {
     /// Registers a consumer that starts reading this partition for `group`, and returns the handle through which it
     /// updates its read position.
     pub(crate) fn register_consumer_position(&self, group: &Arc<str>) -> Arc<ConsumerReadPosition> {
-        self.consumer_positions.add(group)
+        self.consumer_positions.lock().add(group)
     }
 
     /// Records, for each consumer group, which deleted offsets it had not read yet. A consumer calls this before it
     /// moves its position past deleted records.
     pub(crate) fn record_offsets_deleted_unread(&self) {
-        self.consumer_positions.record_offsets_deleted_unread(self.log.as_ref().map_or(0, Log::log_start));
+        let log_start = self.log.as_ref().map_or(0, Log::log_start);
+        self.consumer_positions.lock().record_offsets_deleted_unread(log_start);
     }
 
     /// Returns, for each group with a consumer on this partition, the offsets that were deleted before the group had
     /// read them. Each range is returned only once.
     pub(crate) fn take_ranges_deleted_unread(&self) -> DeletedUnreadRanges {
-        self.consumer_positions.take_ranges_deleted_unread(self.log.as_ref().map_or(0, Log::log_start))
+        let log_start = self.log.as_ref().map_or(0, Log::log_start);
+        self.consumer_positions.lock().take_ranges_deleted_unread(log_start)
     }
 }
