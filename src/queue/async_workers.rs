@@ -117,7 +117,7 @@ impl Queue {
         H: AsyncFn(&Delivery) -> E,
         E: IntoEnd,
     {
-        self.deliveries().work_async(concurrency, handler)
+        self.deliveries.work_async(concurrency, handler)
     }
 
     /// Runs the jobs that are due like [`run_due`](Queue::run_due), with an async handler. It is meant for tests, and can

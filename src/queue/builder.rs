@@ -222,7 +222,7 @@ fn with_max_attempts(mut record: OwnedRecord, count: Option<i32>) -> Result<Owne
     Ok(record)
 }
 
-fn new_job<'a>(
+pub(super) fn new_job<'a>(
     record: &'a OwnedRecord,
     priority: Priority,
     due_at: Option<Timestamp>,

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use super::browser::JobState;
 pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
+use super::builder::new_job;
 use super::control::{JobInfo, copy_job};
 pub(crate) use super::ipc::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};
 use crate::broker::Engine;
@@ -166,10 +167,7 @@ impl PushJob {
         let (tracker, stamp) = (tracker_for_push(engine, &queue)?, stamp.check()?);
         let pending = match if is_repeated { tracker.find_stamped(stamp, due_at)? } else { None } {
             Some(stored) => stored,
-            None => {
-                let key = key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
-                tracker.push(NewJob { record: record.as_record(), priority, due_at, key, stamp: Some(stamp) })?
-            }
+            None => tracker.push(NewJob { stamp: Some(stamp), ..new_job(&record, priority, due_at, key.as_ref()) })?,
         };
         Ok(PendingAppend::new(Some(pending.write().clone()), move || pending.wait()))
     }

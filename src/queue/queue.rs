@@ -41,7 +41,7 @@ pub struct Queue {
     /// The number of this handle's deferred jobs that `producer` could overtake. It is raised before the push returns, and lowered
     /// after the append. A stale value that is too high only costs a lookup.
     pub(super) deferred_pushes: Arc<AtomicUsize>,
-    deliveries: Deliveries,
+    pub(super) deliveries: Deliveries,
     backend: Backend,
 }
 
@@ -407,10 +407,6 @@ impl Queue {
         &self.backend
     }
 
-    pub(super) fn deliveries(&self) -> &Deliveries {
-        &self.deliveries
-    }
-
     /// Runs a call in the process that has the directory open. On a cluster, it fails with an error that names `feature`.
     #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only a cluster lacks features"))]
     pub(super) fn call<C: Run<Engine>>(&self, feature: &str, call: C) -> Result<C::Response> {
@@ -578,7 +574,7 @@ impl Queue {
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
         #[cfg(feature = "kafka")]
         if let Backend::Cluster(cluster) = &self.backend {
-            let check = cluster.empty_check();
+            let check = EmptyCheck::new(&cluster.backlog);
             return self.run_on_threads(workers, &|| {
                 self.deliveries.work_until(&handler, EmptyCheck::INTERVAL, || check.is_empty())
             });
@@ -728,7 +724,7 @@ impl Queue {
     fn count(&self, enough: u64) -> Result<u64> {
         #[cfg(feature = "kafka")]
         if let Backend::Cluster(cluster) = &self.backend {
-            return cluster.count(enough);
+            return cluster.backlog.count(enough);
         }
         self.call("counting jobs", CountJobs { queue: self.shared_name() })
     }

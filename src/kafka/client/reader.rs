@@ -367,8 +367,8 @@ impl ConsumerTransport for KafkaReader {
         if !is_by_group || moved.is_empty() || (!is_cooperative && is_assignment_pending) {
             return Ok(());
         }
-        let list = partition_offset_list(moved.iter().copied())?;
-        let sought = self.client.seek_partitions(partition_offset_list(moved)?, REQUEST_TIMEOUT);
+        let list = partition_offset_list(moved)?;
+        let sought = self.client.seek_partitions(list.clone(), REQUEST_TIMEOUT);
         if sought.is_ok_and(|sought| sought.elements().iter().all(|part| part.error().is_ok())) {
             return Ok(());
         }

@@ -205,7 +205,12 @@ impl<'a> InboundSession<'a> {
             |_| self.cluster.watermarks(remote),
             |ends| !ends.as_ref().is_ok_and(|(_, end)| *end < known),
         )?;
-        if end < known || (start < known && !self.record_matches(remote, known - 1, last.as_ref())?) {
+        // A record that compaction has removed on either side counts as a match.
+        let is_same = match last.as_ref().and_then(|records| records.iter().next()) {
+            Some(last) if start < known && known <= end => self.cluster.record_matches(remote, known - 1, &last)?,
+            _ => None,
+        };
+        if end < known || is_same == Some(false) {
             let text = "the cluster's records differ from those that were copied; the topic may have been deleted and \
              recreated. Delete the local copy, or give it another name";
             return Err(ClusterFailure::Permanent(Error::illegal_state(text).in_partition(partition.name())));
@@ -239,13 +244,6 @@ impl<'a> InboundSession<'a> {
         committed
             .map(|resume_offset| (Some(resume_offset), None))
             .ok_or_else(|| Error::illegal_state(text).in_partition(name))
-    }
-
-    /// Returns `false` if the cluster has a different record at `offset`. A record that compaction has removed on
-    /// either side counts as a match.
-    fn record_matches(&self, remote: &TopicPartition, offset: Offset, record: Option<&Records>) -> ClusterResult<bool> {
-        let Some(known) = record.and_then(|records| records.iter().next()) else { return Ok(true) };
-        Ok(self.cluster.record_matches(remote, offset, &known)?.unwrap_or(true))
     }
 
     /// Assigns these partitions to the consumer, each at its resume offset.

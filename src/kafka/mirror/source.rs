@@ -151,10 +151,7 @@ impl MirrorSource {
     ) -> ClusterResult<()> {
         let topics = config.local_topics(engine).map_err(ClusterFailure::Permanent)?;
         let there: Vec<_> = topics.iter().flat_map(|topic| topic.partitions()).map(Arc::as_ptr).collect();
-        let gone = self.partitions.iter().filter(|(_, part)| !there.contains(&Arc::as_ptr(&part.partition)));
-        let gone: Vec<_> = gone.map(|(name, _)| name.clone()).collect();
-        for name in gone {
-            self.partitions.remove(&name);
+        for (name, _) in self.partitions.extract_if(|_, part| !there.contains(&Arc::as_ptr(&part.partition))) {
             self.fetcher.remove(&name);
         }
         for topic in &topics {

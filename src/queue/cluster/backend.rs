@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backlog::{Backlog, EmptyCheck};
+use super::backlog::Backlog;
 use super::job::{delayed_record, scheduled_job_id_of};
 use super::pool::CLOSE_TIMEOUT;
 use super::pushes::{PUSH_TIMEOUT, Pushes};
@@ -26,7 +26,7 @@ pub(in crate::queue) struct ClusterBackend {
     retry: Arc<RetryTopic>,
     max_job_bytes: usize,
     pushes: Arc<Pushes>,
-    backlog: Backlog,
+    pub(in crate::queue) backlog: Backlog,
     watcher: Arc<JobWatcher>,
 }
 
@@ -75,15 +75,6 @@ impl ClusterBackend {
         let closed = close.await?;
         let flushed = flushed.wait_async(self.retry.queue().transport.deadlines(), deadline).await;
         flushed.unwrap_or_else(|| Err(unconfirmed_pushes())).map(|()| closed)
-    }
-
-    /// Counts the unfinished jobs, or at least `enough` of them.
-    pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
-        self.backlog.count(enough)
-    }
-
-    pub(in crate::queue) fn empty_check(&self) -> EmptyCheck<'_> {
-        EmptyCheck::new(&self.backlog)
     }
 
     pub(in crate::queue) fn status(&self, id: JobId) -> Result<JobStatus> {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::job::{PortableJob, is_probe};
 use super::outage::OutageLog;
 use super::progress::{Mark, Progress};
-use super::reader::{QueueReader, offset_of};
+use super::reader::QueueReader;
 use super::state::{Report, UpgradePhase};
 use super::topics::{ClusterQueue, PartitionId, partitions_of};
 use super::transport::{Boundary, cluster_error};
@@ -60,7 +60,7 @@ impl Backlog {
     }
 
     /// Counts the unfinished jobs, except those that are scheduled for later. It may stop once it has found `enough`.
-    pub(super) fn count(&self, enough: u64) -> Result<u64> {
+    pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
         self.with_partitions(|reader, partitions| {
             let (mut count, now) = (0, SystemClock.now());
             for PartitionBacklog { name, progress, extent, hidden, .. } in &partitions {
@@ -76,8 +76,7 @@ impl Backlog {
                 }
                 // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
                 let mut bytes = 0;
-                reader.scan(name, from..extent.end, |record| {
-                    let offset = offset_of(&record);
+                reader.scan(name, from..extent.end, |offset, record| {
                     let is_job = progress.next_unfinished(offset) == offset && !record.as_ref().is_ok_and(is_probe);
                     let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
                     count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
@@ -111,9 +110,8 @@ impl Backlog {
                 reader.scan_whole(
                     &name,
                     progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end,
-                    |record| {
-                        let record = record.map_err(|(_, error)| error)?;
-                        let offset = record.offset;
+                    |offset, record| {
+                        let record = record?;
                         if progress.next_unfinished(offset) == offset && !is_probe(&record) {
                             visit(id, offset, PortableJob::decode(&self.queue.topics, record))?;
                         }
@@ -203,7 +201,7 @@ pub(in crate::queue) struct EmptyCheck<'a> {
 impl<'a> EmptyCheck<'a> {
     pub(in crate::queue) const INTERVAL: Duration = Duration::from_millis(100);
 
-    pub(super) fn new(backlog: &'a Backlog) -> Self {
+    pub(in crate::queue) fn new(backlog: &'a Backlog) -> Self {
         let outage = Mutex::new(OutageLog::new(&backlog.queue.topics.jobs, "the check for an empty queue"));
         EmptyCheck { backlog, next_request: Mutex::new(Some(SystemClock.instant())), outage }
     }

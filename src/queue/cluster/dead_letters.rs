@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::job::PortableJob;
-use super::reader::{QueueReader, offset_of};
+use super::reader::QueueReader;
 use super::retry_topic::RetryTopic;
 use super::state::{HANDLED_LETTERS_MAX, Handling, StateChange, push_range};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
@@ -77,7 +77,7 @@ impl ClusterQueue {
             return Ok(None);
         }
         let record = reader.record_at(&dead.origin, dead.offset)?.transpose();
-        let record = record.map_err(|(_, error)| error.in_partition(&dead.origin))?;
+        let record = record.map_err(|error| error.in_partition(&dead.origin))?;
         let original = record.filter(|record| dead.may_match_original_timestamp(record.timestamp));
         // The time of a corrupt job is unknown, but a job that is newer than its letter belongs to a recreated topic.
         let original = original.filter(|record| 0 <= dead.timestamp || record.timestamp <= dead.letter.timestamp);
@@ -142,14 +142,13 @@ impl ClusterQueue {
                 range.filter(|range| range.contains(&from)).map_or(from, |range| range.end)
             };
             let from = if id.number == first { extent.start.max(last_seen.saturating_add(1)) } else { extent.start };
-            reader.scan(partition, next_unhandled(from)..extent.end, |record| {
-                let offset = offset_of(&record);
+            reader.scan(partition, next_unhandled(from)..extent.end, |offset, record| {
                 match record.map(DeadLetter::new) {
                     Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.topics.jobs => {
                         flow = visit(id, dead)?
                     }
                     Ok(_) => {}
-                    Err((_, error)) => _ = corruption.get_or_insert(error.in_partition(partition)),
+                    Err(error) => _ = corruption.get_or_insert(error.in_partition(partition)),
                 }
                 Ok(if flow.is_break() { extent.end } else { next_unhandled(offset + 1) })
             })?;

@@ -87,7 +87,7 @@ impl Drop for EndedJob {
 
 pub(super) struct HeldJobs {
     retry: Arc<RetryTopic>,
-    settings: ClusterQueueSettings,
+    pub(super) settings: ClusterQueueSettings,
     isolation: Isolation,
     /// What a crash means for the running jobs, as of the last [`update_stages`](Self::update_stages).
     blame: Blame,
@@ -109,14 +109,6 @@ impl HeldJobs {
             ended: BTreeMap::new(),
             returned: BTreeMap::new(),
         }
-    }
-
-    pub(super) fn settings(&self) -> &ClusterQueueSettings {
-        &self.settings
-    }
-
-    pub(super) fn set_settings(&mut self, settings: ClusterQueueSettings) {
-        self.settings = settings;
     }
 
     pub(super) fn contains(&self, position: Position) -> bool {
@@ -181,7 +173,8 @@ impl HeldJobs {
             Some(End::Accept) => None,
             Some(End::Postpone(delay)) => copy(after(delay), None),
             Some(End::Fail(reason)) if may_retry => {
-                let (first, longest) = self.settings.backoff;
+                let group = &self.settings.group;
+                let (first, longest) = (group.get_share_retry_backoff(), group.get_share_retry_backoff_max());
                 copy(after(retry_backoff(first, longest, count.attempts(), position.1.unsigned_abs())), Some(reason))
             }
             Some(End::RetryAfter(delay, reason)) if may_retry => copy(after(delay), Some(reason)),

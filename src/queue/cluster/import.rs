@@ -123,13 +123,9 @@ impl Import {
         let (ids, names) = self.targets()?;
         for ((id, name), extent) in ids.iter().zip(&names).zip(reader.extents(&names)?) {
             let from = ends.iter().find(|(other, _)| other == id).map_or(0, |(_, end)| *end);
-            reader.scan_whole(name, from.max(extent.start)..extent.end, |record| {
+            reader.scan_whole(name, from.max(extent.start)..extent.end, |offset, record| {
                 // The job of a corrupt record is sent again.
-                let record = match record {
-                    Ok(record) => record,
-                    Err((offset, _)) => return Ok(offset + 1),
-                };
-                let next = record.offset + 1;
+                let Ok(record) = record else { return Ok(offset + 1) };
                 self.arrived.extend(if name.topic() == self.letters {
                     let dead = DeadLetter::new(record).filter(|dead| dead.group == *topics.jobs);
                     dead.and_then(|dead| Some(identity_of(dead.job_id()?, &dead.letter, true)))
@@ -137,7 +133,7 @@ impl Import {
                     let job = PortableJob::decode(&topics, record);
                     Some(identity_of(job.id, &job.record, false))
                 });
-                Ok(next)
+                Ok(offset + 1)
             })?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use super::reader::{QueueReader, offset_of};
+use super::reader::QueueReader;
 use super::topics::{PartitionId, Position, partitions_of};
 use super::transport::Boundary;
 use crate::clock::{Clock, SystemClock};
@@ -43,8 +43,7 @@ impl LetterIndex {
         for (name, extent) in names.into_iter().zip(extents) {
             let id = PartitionId { tag: topic.tag, number: name.partition() };
             let from = self.indexed.get(&id).copied().filter(|end| *end <= extent.end).unwrap_or(0);
-            reader.scan_whole(&name, from.max(extent.start)..extent.end, |record| {
-                let offset = offset_of(&record);
+            reader.scan_whole(&name, from.max(extent.start)..extent.end, |offset, record| {
                 match record.map(|record| DeadLetter::new(record).filter(|dead| dead.group == *queue.topics.jobs)) {
                     Ok(None) => {}
                     Ok(Some(dead)) => self.add(&dead, (id, offset)),
@@ -87,7 +86,7 @@ impl LetterIndex {
                     last_failure: dead.message,
                 };
                 let status = record.map(|record| DeadLetter::new(record).map_or(JobStatus::Unknown, dead));
-                answer(*job, status.map_err(|(_, error)| error.in_partition(name)));
+                answer(*job, status.map_err(|error| error.in_partition(name)));
             })?;
         }
         Ok(())

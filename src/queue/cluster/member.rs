@@ -127,8 +127,8 @@ impl Member<'_> {
             if !is_busy {
                 let pool = self.pool;
                 let session = Session::open(&pool.retry_topic, &pool.settings, &mut self.writer, &pool.member_waiter)?;
-                pool.set_job_timeout(session.settings().job_timeout);
-                self.held.set_settings(session.settings().clone());
+                pool.set_job_timeout(session.settings().group.get_max_poll_interval());
+                self.held.settings = session.settings().clone();
                 self.session = Some(session);
             }
             return Ok(());
@@ -191,7 +191,7 @@ impl Member<'_> {
         let cause =
             written.as_ref().err().map(|error| error.source().and_then(|cause| cause.downcast_ref()).unwrap_or(error));
         if let Some(ErrorKind::UnknownTopicOrPartition { topic, .. }) = cause.map(Error::kind)
-            && self.held.settings().dead_letter_topic.as_ref() == Some(topic)
+            && self.held.settings.dead_letter_topic.as_ref() == Some(topic)
         {
             queue.transport.create_dead_letter_topic(&queue.topics.jobs, topic)?;
         }

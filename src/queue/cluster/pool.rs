@@ -202,13 +202,12 @@ fn wake(waiters: impl IntoIterator<Item = Arc<Waiter>>) {
 
 impl ClusterPool {
     pub(in crate::queue) fn new(retry_topic: Arc<RetryTopic>, settings: ClusterQueueSettings) -> Arc<Self> {
-        let (gate, watchers) = (PoolGate::default(), Waiters::default());
         Arc::new(ClusterPool(Arc::new(PoolCore {
             queue: retry_topic.queue().clone(),
             retry_topic,
             settings,
-            gate,
-            watchers,
+            gate: PoolGate::default(),
+            watchers: Waiters::default(),
             member_waiter: Arc::default(),
             state: Mutex::default(),
         })))

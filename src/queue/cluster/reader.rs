@@ -52,12 +52,8 @@ pub(super) struct QueueReader {
     readable: Range<Instant>,
 }
 
-/// A record, or the offset and the error of one that cannot be decoded.
-pub(super) type Scanned = std::result::Result<ConsumedRecord, (Offset, Error)>;
-
-pub(super) fn offset_of(record: &Scanned) -> Offset {
-    record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset)
-}
+/// A record, or the error for an offset whose batch is corrupt.
+pub(super) type Scanned = Result<ConsumedRecord>;
 
 fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 3]> {
     let tag = |topic| transport.describe(topic).map(|topic| topic.tag);
@@ -158,11 +154,11 @@ impl QueueReader {
     }
 
     pub(super) fn stored_settings(&self) -> Option<&str> {
-        self.state.settings(self.jobs_tag())
+        self.state.settings.get(&self.jobs_tag()).map(String::as_str)
     }
 
     pub(super) fn dead_letter_topic(&self) -> String {
-        self.state.dead_letter_topic().map_or_else(|| format!("dlq.{}", self.queue.topics.jobs), str::to_owned)
+        self.state.dead_letter_topic.clone().unwrap_or_else(|| format!("dlq.{}", self.queue.topics.jobs))
     }
 
     pub(super) fn jobs_tag(&self) -> u64 {
@@ -174,7 +170,7 @@ impl QueueReader {
     }
 
     pub(super) fn letter_log(&self) -> Option<LetterLog> {
-        self.state.letter_log(self.jobs_tag())
+        self.state.letter_logs.get(&self.jobs_tag()).copied()
     }
 
     pub(super) fn id_of(&self, partition: &TopicPartition) -> PartitionId {
@@ -209,8 +205,7 @@ impl QueueReader {
         let Range { start, end } = self.extent(&partition)?;
         let from = if (start..=end).contains(&self.state_position) { self.state_position } else { start };
         let mut state = std::mem::take(&mut self.state);
-        let scanned =
-            self.scan(&partition, from..end, |record| apply_record(&mut state, &record.map_err(|(_, error)| error)?));
+        let scanned = self.scan(&partition, from..end, |_, record| apply_record(&mut state, &record?));
         (self.state, self.is_following) = (state, self.is_following && self.state_position == end);
         scanned.map(|()| self.state_position = end)
     }
@@ -257,7 +252,7 @@ impl QueueReader {
         &mut self,
         partition: &TopicPartition,
         offsets: Range<Offset>,
-        visit: impl FnMut(Scanned) -> Result<Offset>,
+        visit: impl FnMut(Offset, Scanned) -> Result<Offset>,
     ) -> Result<()> {
         if offsets.is_empty() {
             return self.fetcher.check_connection();
@@ -273,10 +268,10 @@ impl QueueReader {
         &mut self,
         partition: &TopicPartition,
         offsets: Range<Offset>,
-        mut visit: impl FnMut(Scanned) -> Result<Offset>,
+        mut visit: impl FnMut(Offset, Scanned) -> Result<Offset>,
     ) -> Result<()> {
         let mut wanted = offsets.start;
-        self.scan(partition, offsets.clone(), |record| visit(record).inspect(|next| wanted = *next))?;
+        self.scan(partition, offsets.clone(), |offset, record| visit(offset, record).inspect(|next| wanted = *next))?;
         if offsets.end <= wanted {
             return Ok(());
         }
@@ -293,8 +288,7 @@ impl QueueReader {
         mut visit: impl FnMut(&T, Scanned),
     ) -> Result<()> {
         let (Some(&first), Some(&last)) = (wanted.keys().next(), wanted.keys().next_back()) else { return Ok(()) };
-        self.scan_whole(partition, first..last + 1, |record| {
-            let offset = offset_of(&record);
+        self.scan_whole(partition, first..last + 1, |offset, record| {
             if let Some(item) = wanted.get(&offset) {
                 visit(item, record);
             }
@@ -305,7 +299,7 @@ impl QueueReader {
     /// Returns the record at an offset within the log, if there is one.
     pub(super) fn record_at(&mut self, partition: &TopicPartition, offset: Offset) -> Result<Option<Scanned>> {
         let mut found = None;
-        self.scan(partition, offset..offset + 1, |record| {
+        self.scan(partition, offset..offset + 1, |_, record| {
             found = Some(record);
             Ok(offset + 1)
         })?;
@@ -351,7 +345,7 @@ impl QueueReader {
         &mut self,
         partition: &TopicPartition,
         Range { start: mut wanted, end }: Range<Offset>,
-        mut visit: impl FnMut(Scanned) -> Result<Offset>,
+        mut visit: impl FnMut(Offset, Scanned) -> Result<Offset>,
     ) -> Result<()> {
         let (mut position, mut deadline) = (wanted, None);
         while wanted < end {
@@ -373,12 +367,12 @@ impl QueueReader {
                     return Err(cluster_error("records were deleted while they were read", true));
                 }
                 FetchEvent::Corrupt(reason) => {
-                    (position, Err((position, Error::new(ErrorKind::CorruptRecord { offset: position, reason }))))
+                    (position, Err(Error::new(ErrorKind::CorruptRecord { offset: position, reason })))
                 }
             };
             position = offset + 1;
             if wanted <= offset {
-                wanted = visit(scanned)?.max(position);
+                wanted = visit(offset, scanned)?.max(position);
             }
             if wanted < end && (must_restart || SEEK_DISTANCE < wanted - position) {
                 position = wanted;

@@ -64,7 +64,7 @@ impl Session {
         let settings = settings.in_effect(&reader)?;
         let stored_settings = reader.stored_settings().map(str::to_owned);
         // As on a broker, the settings of a handle replace the stored ones.
-        if settings.is_given() && stored_settings.as_ref().is_some_and(|stored| *stored != settings.to_text()) {
+        if settings.is_given && stored_settings.as_ref().is_some_and(|stored| *stored != settings.to_text()) {
             writer.write_state(&[StateChange::Settings(reader.jobs_tag(), settings.to_text())])?;
         }
         let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
@@ -126,7 +126,7 @@ impl Session {
             self.unloaded = None;
         }
         self.reader.follow()?;
-        if !self.settings.is_given() && self.reader.stored_settings() != self.stored_settings.as_deref() {
+        if !self.settings.is_given && self.reader.stored_settings() != self.stored_settings.as_deref() {
             return Ok(SessionEvent::Outdated);
         }
         self.awaits_reports = assignment.awaits_reports().unwrap_or(self.awaits_reports);

@@ -31,17 +31,15 @@ const UNUSED_KEYS: [&str; 4] = ["client.id", "group.id", "max.poll.records", "sh
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterQueueSettings {
-    pub(super) job_timeout: Duration,
     pub(super) isolation: IsolationLevel,
-    /// The first and the longest retry backoff.
-    pub(super) backoff: (Duration, Duration),
     /// `None` if the application has turned dead letters off.
     pub(crate) dead_letter_topic: Option<String>,
     pub(super) limit: AttemptLimit,
-    group: ShareConsumerConfig,
-    topic: TopicConfig,
+    pub(super) group: ShareConsumerConfig,
+    /// The settings of a new queue's topic. Kafka's retention would delete unfinished jobs, so it is turned off.
+    pub(crate) topic: TopicConfig,
     /// Whether the application has chosen these settings. Otherwise those that a migration has stored apply.
-    is_given: bool,
+    pub(super) is_given: bool,
 }
 
 /// Returns the settings of `group` that differ from the defaults.
@@ -82,13 +80,13 @@ impl ClusterQueueSettings {
             return Err(Error::new(ErrorKind::InvalidTopic { topic: topic.to_owned(), reason }));
         }
         Ok(ClusterQueueSettings {
-            job_timeout: group.get_max_poll_interval(),
             isolation: group.get_share_isolation_level(),
-            backoff: (group.get_share_retry_backoff(), group.get_share_retry_backoff_max()),
             dead_letter_topic,
             limit: AttemptLimit::new(group.get_share_delivery_count_limit()),
             group,
-            topic: config.topic_settings(),
+            topic: TopicConfig::new()
+                .retention(None)
+                .max_message_bytes(config.topic_settings().get_max_message_bytes()),
             is_given,
         })
     }
@@ -128,10 +126,6 @@ impl ClusterQueueSettings {
         })
     }
 
-    pub(super) fn is_given(&self) -> bool {
-        self.is_given
-    }
-
     /// Returns the isolation level, unless the stored settings decide it.
     pub(super) fn given_isolation(&self) -> Option<IsolationLevel> {
         self.is_given.then_some(self.isolation)
@@ -144,11 +138,6 @@ impl ClusterQueueSettings {
             || Ok(self.clone()),
             |text| Ok(Self { is_given: false, ..Self::from_text(&reader.queue().topics.jobs, text)? }),
         )
-    }
-
-    /// Returns the settings of a new queue's topic. Kafka's retention would delete unfinished jobs, so it is turned off.
-    pub(crate) fn topic_config(&self) -> TopicConfig {
-        TopicConfig::new().retention(None).max_message_bytes(self.topic.get_max_message_bytes())
     }
 
     /// Returns the settings of a new retry or dead-letter topic for jobs of up to `max_job_bytes`.

@@ -174,10 +174,10 @@ pub(super) struct QueueState {
     /// Each report has the time at which it was read, because the clocks of two members may differ. One that was
     /// obviously outdated by then has none.
     reports: BTreeMap<Position, (Report, Option<Instant>)>,
-    dead_letter_topic: Option<String>,
+    pub(super) dead_letter_topic: Option<String>,
     handled: BTreeSet<(PartitionId, Offset, Offset, Handling)>,
-    settings: HashMap<u64, String>,
-    letter_logs: HashMap<u64, LetterLog>,
+    pub(super) settings: HashMap<u64, String>,
+    pub(super) letter_logs: HashMap<u64, LetterLog>,
     lost_at: HashMap<u64, Timestamp>,
     may_add_lanes: bool,
 }
@@ -244,18 +244,6 @@ impl QueueState {
     pub(super) fn reports_of(&self, id: PartitionId, offsets: Range<Offset>) -> impl Iterator<Item = (Offset, Report)> {
         let reports = self.reports.range((id, offsets.start)..(id, offsets.end.max(offsets.start)));
         reports.map(|((_, offset), (report, _))| (*offset, *report))
-    }
-
-    pub(super) fn dead_letter_topic(&self) -> Option<&str> {
-        self.dead_letter_topic.as_deref()
-    }
-
-    pub(super) fn settings(&self, tag: u64) -> Option<&str> {
-        self.settings.get(&tag).map(String::as_str)
-    }
-
-    pub(super) fn letter_log(&self, tag: u64) -> Option<LetterLog> {
-        self.letter_logs.get(&tag).copied()
     }
 
     /// Returns when the retry topic was last found to have deleted unfinished jobs, or 0.

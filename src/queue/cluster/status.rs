@@ -11,7 +11,7 @@ use super::backlog::PartitionBacklog;
 use super::job::{PortableJob, job_id_of};
 use super::letter_index::LetterIndex;
 use super::progress::Mark;
-use super::reader::{QueueReader, offset_of};
+use super::reader::QueueReader;
 use super::state::Handling;
 use super::topics::{PartitionId, Position, QueueTopics};
 use crate::clock::{Clock, SystemClock};
@@ -154,7 +154,7 @@ impl<'a> Lookup<'a> {
                     let id = PortableJob::decode(topics, record).id;
                     sightings.extend(ids.contains(&id).then_some((id, sighting)));
                 }
-                Err((_, error)) => answers.extend(ids.iter().map(|id| (*id, Err(error.clone().in_partition(name))))),
+                Err(error) => answers.extend(ids.iter().map(|id| (*id, Err(error.clone().in_partition(name))))),
             })?;
             // A job whose first record was deleted may still have a copy or a dead letter.
             for (offset, id) in jobs.into_iter().filter(|(offset, _)| extent.start <= *offset) {
@@ -215,8 +215,7 @@ impl<'a> Lookup<'a> {
         let (PartitionBacklog { id, name, progress, extent, .. }, Lookup { index, reader, topics, .. }) =
             (partition, self);
         let from = index.indexed.get(id).copied().filter(|end| *end <= extent.end).unwrap_or(0).max(extent.start);
-        reader.scan_whole(name, progress.next_unfinished(from)..extent.end, |record| {
-            let offset = offset_of(&record);
+        reader.scan_whole(name, progress.next_unfinished(from)..extent.end, |offset, record| {
             match record.map(|record| PortableJob::decode(topics, record)) {
                 _ if partition.mark_of(offset).is_none() => {}
                 Ok(job) if !topics.is_retry(name) && origin_of(topics, job.id) == Some((id.number, offset)) => {}
@@ -284,8 +283,7 @@ impl<'a> Lookup<'a> {
                 if is_over(&unseen) {
                     break;
                 }
-                self.reader.scan(name, from..end, |record| {
-                    let offset = offset_of(&record);
+                self.reader.scan(name, from..end, |offset, record| {
                     if let Ok(record) = record {
                         let sighting = Sighting { position: (id, offset), time: record.timestamp };
                         let job = unseen.take(&PortableJob::decode(&self.topics, record).id);

@@ -64,7 +64,7 @@ impl IpcDelivery {
         LentJob { record, terms }: LentJob,
         is_for_handler: bool,
     ) -> Result<Self> {
-        let (pool, record) = (Arc::clone(active.pool()), JobRecord::from_consumed(&record)?);
+        let (pool, record) = (Arc::clone(&active.pool), JobRecord::from_consumed(&record)?);
         let LeaseTerms { delivery, id, priority, delivery_count, time_left, .. } = terms;
         let location =
             JobLocation { priority, partition: record.topic_partition().partition(), offset: record.offset() };

@@ -55,17 +55,13 @@ struct RunningJob {
 
 /// An acquisition or a delivery, which closing the pool waits for.
 #[derive(Debug)]
-pub(super) struct ActiveDelivery(Arc<IpcPool>);
-
-impl ActiveDelivery {
-    pub(super) fn pool(&self) -> &Arc<IpcPool> {
-        &self.0
-    }
+pub(super) struct ActiveDelivery {
+    pub(super) pool: Arc<IpcPool>,
 }
 
 impl Drop for ActiveDelivery {
     fn drop(&mut self) {
-        self.0.gate.leave();
+        self.pool.gate.leave();
     }
 }
 
@@ -154,7 +150,7 @@ impl IpcPool {
     ) -> Result<Option<PendingTake<'_>>> {
         self.client.check_open()?;
         self.gate.enter();
-        let active = ActiveDelivery(Arc::clone(self));
+        let active = ActiveDelivery { pool: Arc::clone(self) };
         if self.gate.is_closing() {
             return Ok(None);
         }
@@ -244,7 +240,7 @@ impl IpcPool {
 
     /// Counts the end of a delivery as in flight until the result is dropped.
     pub(super) fn begin_end(active: ActiveDelivery, delivery: DeliveryNumber) -> EndInFlight {
-        active.0.state.lock().ends_in_flight += 1;
+        active.pool.state.lock().ends_in_flight += 1;
         EndInFlight(active, delivery)
     }
 
@@ -323,7 +319,7 @@ pub(super) struct EndInFlight(ActiveDelivery, DeliveryNumber);
 
 impl Drop for EndInFlight {
     fn drop(&mut self) {
-        let pool = self.0.pool();
+        let pool = &self.0.pool;
         let mut state = pool.state.lock();
         state.jobs.remove(&self.1);
         state.ends_in_flight -= 1;

@@ -44,11 +44,9 @@ impl Drop for IdleWorkerGuard<'_> {
     fn drop(&mut self) {
         let next = {
             let mut idle = self.idle.0.lock();
-            let was_first = idle.front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter));
-            if let Some(index) = idle.iter().position(|waiter| Arc::ptr_eq(waiter, &self.waiter)) {
-                idle.remove(index);
-            }
-            idle.front().filter(|_| was_first).cloned()
+            let Some(index) = idle.iter().position(|waiter| Arc::ptr_eq(waiter, &self.waiter)) else { return };
+            idle.remove(index);
+            idle.front().filter(|_| index == 0).cloned()
         };
         if let Some(next) = next {
             next.wake_catching_panic(); // it checks for more records, then waits on the log

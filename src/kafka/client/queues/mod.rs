@@ -49,7 +49,7 @@ impl Cluster {
         self.connection().check_open()?;
         let settings = ClusterQueueSettings::new(name, config)?;
         let admin = &self.connection().admin;
-        admin.ensure_topic(name, 1, &settings.topic_config())?;
+        admin.ensure_topic(name, 1, &settings.topic)?;
         let topic = admin.topic_config(name)?;
         check_not_compacted(name, &topic)?;
         warn_of_retention(name, &topic);
