@@ -10,7 +10,7 @@ use super::status::JobStatus;
 use super::tracker::Tracker;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::wait::{Completion, CompletionFuture, Offload, Offloaded, Reply, Waiter};
+use crate::wait::{Completion, CompletionFuture, Offload, Offloaded, Reply, ResultSource, Waiter};
 
 /// The end of a job, from [`Queue::finished`](crate::queue::Queue::finished).
 ///
@@ -19,60 +19,45 @@ use crate::wait::{Completion, CompletionFuture, Offload, Offloaded, Reply, Waite
 #[derive(Debug)]
 #[must_use = "this does nothing unless you await it or call `wait`"]
 pub struct JobCompletion {
-    job: CompletionFuture<WatchedJob>,
+    id: JobId,
+    job: CompletionFuture<ResultSource<WatchedJob, JobStatus>>,
     /// The call that builds the queue's index, while a task waits for it.
     indexing: Option<(Arc<Offload>, Offloaded<Result<()>>)>,
 }
 
 #[derive(Debug)]
 struct WatchedJob {
-    source: StatusSource,
+    tracker: Arc<Tracker>,
     id: JobId,
-}
-
-#[derive(Debug)]
-enum StatusSource {
-    Local(Arc<Tracker>),
-    /// The owner of the directory reports the end, or the result is already known.
-    Reply(Reply<JobStatus>),
 }
 
 impl Completion for WatchedJob {
     type Output = Result<JobStatus>;
 
     fn try_get(&self) -> Option<Result<JobStatus>> {
-        match &self.source {
-            StatusSource::Local(tracker) => tracker.final_status(self.id).transpose(),
-            StatusSource::Reply(reply) => reply.try_get(),
-        }
+        self.tracker.final_status(self.id).transpose()
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
-        match &self.source {
-            StatusSource::Local(tracker) => tracker.add_waiter(self.id, waiter),
-            StatusSource::Reply(reply) => reply.register(waiter),
-        }
+        self.tracker.add_waiter(self.id, waiter);
     }
 
     fn unregister(&self, waiter: &Arc<Waiter>) {
-        match &self.source {
-            StatusSource::Local(tracker) => tracker.remove_waiter(self.id, waiter),
-            StatusSource::Reply(reply) => reply.unregister(waiter),
-        }
+        self.tracker.remove_waiter(self.id, waiter);
     }
 }
 
 impl JobCompletion {
     pub(crate) fn new(tracker: Result<Arc<Tracker>>, id: JobId) -> Self {
-        let source = tracker.map_or_else(|error| StatusSource::Reply(Reply::ready(Err(error))), StatusSource::Local);
-        JobCompletion { job: CompletionFuture::new(WatchedJob { source, id }), indexing: None }
+        let source = match tracker {
+            Ok(tracker) => ResultSource::Local(WatchedJob { tracker, id }),
+            Err(error) => ResultSource::Reply(Reply::ready(Err(error))),
+        };
+        JobCompletion { id, job: CompletionFuture::new(source), indexing: None }
     }
 
     pub(crate) fn from_reply(reply: Reply<JobStatus>, id: JobId) -> Self {
-        JobCompletion {
-            job: CompletionFuture::new(WatchedJob { source: StatusSource::Reply(reply), id }),
-            indexing: None,
-        }
+        JobCompletion { id, job: CompletionFuture::new(ResultSource::Reply(reply)), indexing: None }
     }
 
     /// Blocks until the job has ended. For a dead job, that includes storing its dead letter.
@@ -91,12 +76,8 @@ impl JobCompletion {
     ///
     /// The errors of [`wait`](JobCompletion::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<JobStatus> {
-        let job = self.job.completion();
-        let ended = match &job.source {
-            StatusSource::Local(_) => job.wait_timeout(timeout),
-            StatusSource::Reply(reply) => reply.wait_timeout(timeout),
-        };
-        ended.unwrap_or_else(|| Err(Error::timeout(format!("job {} has not ended within {timeout:?}", job.id))))
+        let ended = self.job.completion().wait_timeout(timeout);
+        ended.unwrap_or_else(|| Err(Error::timeout(format!("job {} has not ended within {timeout:?}", self.id))))
     }
 
     /// Returns the result, or `None` if the job has not ended yet.
@@ -109,8 +90,7 @@ impl Future for JobCompletion {
     type Output = Result<JobStatus>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let (WatchedJob { source: StatusSource::Local(tracker), id }, None) = (self.job.completion(), &self.indexing)
-        {
+        if let (ResultSource::Local(WatchedJob { tracker, id }), None) = (self.job.completion(), &self.indexing) {
             self.indexing = tracker.prepare_lookup_in_background(*id);
         }
         if let Some((_, indexing)) = &mut self.indexing {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::id::JobId;
@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::{DeferrableAppend, PendingWrite};
-use crate::wait::{Completion, CompletionFuture, Reply};
+use crate::wait::{Completion, CompletionFuture, Reply, ResultSource, Waiter};
 
 /// The result of a push. It prints as the job's id, and the calls that take an id also accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,15 +44,11 @@ impl fmt::Display for Pushed {
 #[derive(Debug)]
 #[must_use = "the push may have failed: await this acknowledgement, or call `wait` or `detach`"]
 pub struct PushAck {
-    state: PushState,
+    state: CompletionFuture<PushState>,
     is_result_returned_to_caller: AtomicBool,
 }
 
-#[derive(Debug)]
-enum PushState {
-    Local(CompletionFuture<DeferrableAppend<PendingPush>>),
-    Remote(CompletionFuture<Reply<Pushed>>),
-}
+type PushState = ResultSource<DeferrableAppend<PendingPush>, Pushed>;
 
 /// A job that is in a log, but may not be durable yet.
 #[derive(Debug)]
@@ -86,9 +82,19 @@ impl PendingPush {
     }
 }
 
-impl AsRef<PendingWrite> for PendingPush {
-    fn as_ref(&self) -> &PendingWrite {
-        &self.write
+impl Completion for PendingPush {
+    type Output = Result<Pushed>;
+
+    fn try_get(&self) -> Option<Result<Pushed>> {
+        Some(self.write.try_get()?.map(|()| self.pushed))
+    }
+
+    fn register(&self, waiter: &Arc<Waiter>) {
+        self.write.register(waiter);
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        self.write.unregister(waiter);
     }
 }
 
@@ -98,18 +104,18 @@ impl PushAck {
     }
 
     pub(crate) fn from_append(append: DeferrableAppend<PendingPush>) -> Self {
-        let state = PushState::Local(CompletionFuture::new(append));
+        let state = CompletionFuture::new(PushState::Local(append));
         PushAck { state, is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
     pub(crate) fn from_reply(reply: Reply<Pushed>) -> Self {
-        let state = PushState::Remote(CompletionFuture::new(reply));
+        let state = CompletionFuture::new(PushState::Reply(reply));
         PushAck { state, is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
     fn state_for_caller(&self) -> &PushState {
         self.is_result_returned_to_caller.store(true, Ordering::Relaxed);
-        &self.state
+        self.state.completion()
     }
 
     /// Blocks until the job is durable. The calling thread performs the fsync unless another thread is already syncing.
@@ -119,8 +125,8 @@ impl PushAck {
     /// The errors that [`push`](crate::queue::JobBuilder::push) lists.
     pub fn wait(self) -> Result<Pushed> {
         match self.state_for_caller() {
-            PushState::Local(append) => append.completion().appended()?.wait(),
-            PushState::Remote(reply) => reply.completion().wait(),
+            PushState::Local(append) => append.appended()?.wait(),
+            PushState::Reply(reply) => reply.wait(),
         }
     }
 
@@ -132,21 +138,13 @@ impl PushAck {
     ///
     /// The errors of [`wait`](PushAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Pushed> {
-        let result = match self.state_for_caller() {
-            PushState::Local(append) => {
-                append.completion().wait_timeout(timeout).map(|done| pushed(append.completion(), done))
-            }
-            PushState::Remote(reply) => reply.completion().wait_timeout(timeout),
-        };
+        let result = self.state_for_caller().wait_timeout(timeout);
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout)))
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<Pushed>> {
-        match self.state_for_caller() {
-            PushState::Local(append) => Some(pushed(append.completion(), append.completion().try_get()?)),
-            PushState::Remote(reply) => reply.completion().try_get(),
-        }
+        self.state_for_caller().try_get()
     }
 
     /// Discards the acknowledgement, after completing a [deferred](crate::queue::JobBuilder::push) append.
@@ -154,37 +152,28 @@ impl PushAck {
     pub fn detach(self) {}
 }
 
-fn pushed(append: &DeferrableAppend<PendingPush>, done: Result<()>) -> Result<Pushed> {
-    done.and_then(|()| Ok(append.appended()?.pushed))
-}
-
 /// The future does not block on an fsync. The broker's background thread performs it.
 impl Future for PushAck {
     type Output = Result<Pushed>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.state_for_caller();
-        let append = match &mut self.state {
-            PushState::Local(append) => append,
-            PushState::Remote(reply) => return Pin::new(reply).poll(context),
-        };
-        if let Some(Ok(pending)) = append.completion().try_appended()
+        if let PushState::Local(append) = self.state_for_caller()
+            && let Some(Ok(pending)) = append.try_appended()
             && !pending.tracker.context.timer.has_thread()
         {
             return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
         }
-        let done = ready!(Pin::new(&mut *append).poll(context));
-        Poll::Ready(pushed(append.completion(), done))
+        Pin::new(&mut self.state).poll(context)
     }
 }
 
 impl Drop for PushAck {
     fn drop(&mut self) {
         let log = |error: &Error| tracing::warn!("a job was not pushed: {error}");
-        match &self.state {
+        match self.state.completion() {
             _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
-            PushState::Local(append) => _ = append.completion().appended().inspect_err(log),
-            PushState::Remote(reply) => reply.completion().log_failure(log),
+            PushState::Local(append) => _ = append.appended().inspect_err(log),
+            PushState::Reply(reply) => reply.log_failure(log),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::id::ScheduledId;
 use crate::error::{Error, Result};
 use crate::topic::PendingWrite;
-use crate::wait::{Completion, CompletionFuture, Reply};
+use crate::wait::{Completion, CompletionFuture, Reply, ResultSource};
 
 /// The acknowledgement of a scheduled record.
 ///
@@ -18,19 +18,12 @@ use crate::wait::{Completion, CompletionFuture, Reply};
 #[must_use = "the record may not be durable yet: call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct ScheduleAck {
     id: ScheduledId,
-    write: Write,
-}
-
-#[derive(Debug)]
-enum Write {
-    Local(CompletionFuture<PendingWrite>),
-    /// Another process or a cluster stores the record.
-    Remote(CompletionFuture<Reply<()>>),
+    write: CompletionFuture<ResultSource<PendingWrite>>,
 }
 
 impl ScheduleAck {
     pub(crate) fn new(id: ScheduledId, write: PendingWrite) -> Self {
-        ScheduleAck { id, write: Write::Local(CompletionFuture::new(write)) }
+        ScheduleAck { id, write: CompletionFuture::new(ResultSource::Local(write)) }
     }
 
     pub(crate) fn durable(id: ScheduledId) -> Self {
@@ -38,11 +31,11 @@ impl ScheduleAck {
     }
 
     pub(crate) fn from_reply(id: ScheduledId, reply: Reply<()>) -> Self {
-        ScheduleAck { id, write: Write::Remote(CompletionFuture::new(reply)) }
+        ScheduleAck { id, write: CompletionFuture::new(ResultSource::Reply(reply)) }
     }
 
     pub(crate) fn pending_write(&self) -> Option<&PendingWrite> {
-        if let Write::Local(write) = &self.write { Some(write.completion()) } else { None }
+        if let ResultSource::Local(write) = self.write.completion() { Some(write) } else { None }
     }
 
     /// Returns the id of the scheduled record. The id is not valid if [`wait`](ScheduleAck::wait) fails.
@@ -57,9 +50,9 @@ impl ScheduleAck {
     /// [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io) if the record may not be durable, and
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn wait(self) -> Result<ScheduledId> {
-        let result = match &self.write {
-            Write::Local(write) => write.completion().wait(),
-            Write::Remote(reply) => reply.completion().wait(),
+        let result = match self.write.completion() {
+            ResultSource::Local(write) => write.wait(),
+            ResultSource::Reply(reply) => reply.wait(),
         };
         result.map(|()| self.id)
     }
@@ -72,20 +65,13 @@ impl ScheduleAck {
     ///
     /// The errors of [`wait`](ScheduleAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<ScheduledId> {
-        let result = match &self.write {
-            Write::Local(write) => write.completion().wait_timeout(timeout),
-            Write::Remote(reply) => reply.completion().wait_timeout(timeout),
-        };
+        let result = self.write.completion().wait_timeout(timeout);
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout))).map(|()| self.id)
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<ScheduledId>> {
-        let result = match &self.write {
-            Write::Local(write) => write.completion().try_get(),
-            Write::Remote(reply) => reply.completion().try_get(),
-        };
-        Some(result?.map(|()| self.id))
+        Some(self.write.completion().try_get()?.map(|()| self.id))
     }
 
     /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error.
@@ -97,10 +83,6 @@ impl Future for ScheduleAck {
     type Output = Result<ScheduledId>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = match &mut self.write {
-            Write::Local(write) => Pin::new(write).poll(context),
-            Write::Remote(reply) => Pin::new(reply).poll(context),
-        };
-        polled.map_ok(|()| self.id)
+        Pin::new(&mut self.write).poll(context).map_ok(|()| self.id)
     }
 }

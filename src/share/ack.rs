@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
-use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::sync::{AtomicBool, Ordering};
 use crate::topic::PendingWrite;
-use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
+use crate::wait::{Completion, CompletionFuture, Reply, ResultSource};
 
 /// The result of acknowledging a record.
 ///
@@ -22,65 +22,25 @@ use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
 /// Through a [`Connection`](crate::Connection) and on a cluster, the acknowledgement is in the log only once this has resolved.
 #[derive(Debug)]
 pub struct ShareAck {
-    write: CompletionFuture<AckStateLogWrite>,
+    write: CompletionFuture<ResultSource<PendingWrite>>,
     /// Whether the application has received the result.
     is_result_returned_to_caller: AtomicBool,
 }
 
-#[derive(Debug)]
-enum AckStateLogWrite {
-    /// The result of appending the acknowledgement to the share state log. It is `Ok(None)` if there was nothing to write.
-    Local(Result<Option<PendingWrite>>),
-    Remote(Reply<()>),
-}
-
-impl Completion for AckStateLogWrite {
-    type Output = Result<()>;
-
-    fn try_get(&self) -> Option<Result<()>> {
-        match self {
-            AckStateLogWrite::Local(Ok(Some(write))) => write.try_get(),
-            AckStateLogWrite::Local(Ok(None)) => Some(Ok(())),
-            AckStateLogWrite::Local(Err(error)) => Some(Err(error.clone())),
-            AckStateLogWrite::Remote(reply) => reply.try_get(),
-        }
-    }
-
-    fn register(&self, waiter: &Arc<Waiter>) {
-        match self {
-            AckStateLogWrite::Local(Ok(Some(write))) => write.register(waiter),
-            AckStateLogWrite::Local(_) => {}
-            AckStateLogWrite::Remote(reply) => reply.register(waiter),
-        }
-    }
-
-    fn unregister(&self, waiter: &Arc<Waiter>) {
-        match self {
-            AckStateLogWrite::Local(Ok(Some(write))) => write.unregister(waiter),
-            AckStateLogWrite::Local(_) => {}
-            AckStateLogWrite::Remote(reply) => reply.unregister(waiter),
-        }
-    }
-
-    fn wait_timeout(&self, timeout: Duration) -> Option<Result<()>> {
-        match self {
-            AckStateLogWrite::Local(Ok(Some(write))) => write.wait_timeout(timeout),
-            AckStateLogWrite::Local(_) => self.try_get(),
-            AckStateLogWrite::Remote(reply) => reply.wait_timeout(timeout), // fails on the thread that delivers replies
-        }
-    }
-}
-
 impl ShareAck {
+    /// Takes the result of appending the acknowledgement to the share state log. It is `Ok(None)` if there was nothing to write.
     pub(crate) fn new(write: Result<Option<PendingWrite>>) -> Self {
-        ShareAck::with_state(AckStateLogWrite::Local(write))
+        match write {
+            Ok(Some(write)) => ShareAck::with_source(ResultSource::Local(write)),
+            known => ShareAck::from_reply(Reply::ready(known.map(drop))),
+        }
     }
 
     pub(crate) fn from_reply(reply: Reply<()>) -> Self {
-        ShareAck::with_state(AckStateLogWrite::Remote(reply))
+        ShareAck::with_source(ResultSource::Reply(reply))
     }
 
-    fn with_state(write: AckStateLogWrite) -> Self {
+    fn with_source(write: ResultSource<PendingWrite>) -> Self {
         ShareAck { write: CompletionFuture::new(write), is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
@@ -94,10 +54,8 @@ impl ShareAck {
     pub fn wait(self) -> Result<()> {
         self.mark_result_returned_to_caller();
         match self.write.completion() {
-            AckStateLogWrite::Local(write) => {
-                write.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), PendingWrite::wait)
-            }
-            AckStateLogWrite::Remote(reply) => reply.wait(),
+            ResultSource::Local(write) => write.wait(),
+            ResultSource::Reply(reply) => reply.wait(),
         }
     }
 
@@ -139,11 +97,10 @@ impl Future for ShareAck {
 
 impl Drop for ShareAck {
     fn drop(&mut self) {
-        let log = |error: &Error| tracing::warn!("the acknowledgement of a record failed: {error}");
-        match self.write.completion() {
-            _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
-            AckStateLogWrite::Local(write) => write.as_ref().err().map_or((), log),
-            AckStateLogWrite::Remote(reply) => reply.log_failure(log),
+        if let ResultSource::Reply(reply) = self.write.completion()
+            && !self.is_result_returned_to_caller.load(Ordering::Relaxed)
+        {
+            reply.log_failure(|error| tracing::warn!("the acknowledgement of a record failed: {error}"));
         }
     }
 }

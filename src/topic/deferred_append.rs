@@ -4,7 +4,6 @@
 //! thread. Later appends for the same topic are queued after it, until none is left. A caller that blocks on the acknowledgement,
 //! or drops it without having waited, completes the append itself. A detached record thus survives the process.
 
-use super::PendingWrite;
 use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::collections::SortedMap;
@@ -143,11 +142,11 @@ impl<T> DeferrableAppend<T> {
     }
 }
 
-impl<T: AsRef<PendingWrite>> Completion for DeferrableAppend<T> {
-    type Output = Result<()>;
+impl<T: Completion<Output = Result<U>>, U> Completion for DeferrableAppend<T> {
+    type Output = Result<U>;
 
-    fn try_get(&self) -> Option<Result<()>> {
-        self.try_appended()?.map_or_else(|error| Some(Err(error)), |appended| appended.as_ref().try_get())
+    fn try_get(&self) -> Option<Result<U>> {
+        self.try_appended()?.map_or_else(|error| Some(Err(error)), T::try_get)
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
@@ -156,7 +155,7 @@ impl<T: AsRef<PendingWrite>> Completion for DeferrableAppend<T> {
             queued.slot.is_set.register(waiter);
         }
         if let Some(Ok(appended)) = self.try_appended() {
-            appended.as_ref().register(waiter);
+            appended.register(waiter);
         }
     }
 
@@ -165,7 +164,7 @@ impl<T: AsRef<PendingWrite>> Completion for DeferrableAppend<T> {
             queued.slot.is_set.unregister(waiter);
         }
         if let Some(Ok(appended)) = self.try_appended() {
-            appended.as_ref().unregister(waiter);
+            appended.unregister(waiter);
         }
     }
 }

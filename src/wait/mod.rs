@@ -2,7 +2,7 @@
 //!
 //! - [`Waiter`] is one waiting thread or task. [`Waiters`] wakes each waiter when a counter reaches its target.
 //! - [`Completion`] is the protocol for waiting on a result, as a blocking call or as a [`CompletionFuture`].
-//! - [`Reply`] is the completion of a request to another process.
+//! - [`Reply`] is the completion of a request to another process. [`ResultSource`] is either that or a local completion.
 //! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout, and
 //!   [`Offload`] to run their blocking calls.
 //!
@@ -37,7 +37,7 @@ pub(crate) use handles::OpenHandles;
 pub(crate) use offload::{Offload, Offloaded, is_deferring_blocking_steps, run_blocking_step};
 pub(crate) use oneshot::OneShot;
 pub(crate) use panics::{PanicCounter, contain_panic};
-pub(crate) use reply::{Reply, check_may_wait_for_replies, forbid_waiting_for_replies};
+pub(crate) use reply::{Reply, ResultSource, check_may_wait_for_replies, forbid_waiting_for_replies};
 pub(crate) use timer::{Timer, TimerTask};
 pub(crate) use waiters::{Waiter, Waiters};
 pub use waker::Waker;

@@ -114,3 +114,43 @@ impl<T> fmt::Debug for Reply<T> {
         f.debug_struct("Reply").field("is_complete", &self.result.is_complete()).finish()
     }
 }
+
+/// The source of a result that either this process or another one produces.
+#[derive(Debug)]
+pub(crate) enum ResultSource<L, T = ()> {
+    Local(L),
+    /// Another process or a cluster reports the result, or it is already known.
+    Reply(Reply<T>),
+}
+
+impl<L: Completion<Output = Result<T>>, T: Clone> Completion for ResultSource<L, T> {
+    type Output = Result<T>;
+
+    fn try_get(&self) -> Option<Result<T>> {
+        match self {
+            ResultSource::Local(local) => local.try_get(),
+            ResultSource::Reply(reply) => reply.try_get(),
+        }
+    }
+
+    fn register(&self, waiter: &Arc<Waiter>) {
+        match self {
+            ResultSource::Local(local) => local.register(waiter),
+            ResultSource::Reply(reply) => reply.register(waiter),
+        }
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        match self {
+            ResultSource::Local(local) => local.unregister(waiter),
+            ResultSource::Reply(reply) => reply.unregister(waiter),
+        }
+    }
+
+    fn wait_timeout(&self, timeout: Duration) -> Option<Result<T>> {
+        match self {
+            ResultSource::Local(local) => local.wait_timeout(timeout),
+            ResultSource::Reply(reply) => reply.wait_timeout(timeout), // fails on the thread that delivers replies
+        }
+    }
+}
