@@ -188,7 +188,7 @@ impl Schedule {
         if end <= start {
             return Ok(false);
         }
-        match slot.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock) {
+        match slot.sync_to_under_lock(end) {
             Err(error) if error.is_retriable() => return Err(error),
             _ => {} // the unsynced records of a failed slot were not acknowledged
         }

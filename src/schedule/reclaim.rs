@@ -73,7 +73,7 @@ impl Schedule {
         let mut marks = ScanReport::default();
         let marked_end = for_each_record(slot, offsets.clone(), &mut |entry| marks.add_marker(entry))?.next_offset;
         if !marks.sent_early.is_empty() {
-            slot.sync_to_with_callback(marked_end, &Partition::handle_sync_result_under_lock)?;
+            slot.sync_to_under_lock(marked_end)?;
         }
         // The progress need not be committed, as at the end of an hour: a wheel that restarts earlier only finds less to send again.
         let progress = Some(self.overdue.lock().wheel_progress()).filter(|it| wheel_slot_of_hour(it.hour) == number);

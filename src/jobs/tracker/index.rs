@@ -136,9 +136,7 @@ impl Locked<'_> {
         for (first, partition, share) in sources {
             let has_state = tracker.share_of(partition).is_ok(); // or finished jobs would hold keys, and be replaced
             // The sync makes all records visible. If it fails for good, the others stay invisible until the next open.
-            let synced =
-                partition.sync_to_with_callback(partition.log_end()?, &Partition::handle_sync_result_under_lock);
-            ignore_permanent_error(synced)?;
+            ignore_permanent_error(partition.sync_to_under_lock(partition.log_end()?))?;
             scan_records(partition, &std::convert::identity, &mut |record| {
                 let Some(offset) = has_job_headers(record).then(|| record.offset()) else { return };
                 let location = first.with_offset(offset);

@@ -149,7 +149,7 @@ impl Locked<'_> {
     pub(super) fn sync_store(&mut self) -> Result<()> {
         let (store, end) = self.tracker.context.store.end()?;
         self.wakeups.wake_partition(&store);
-        store.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock)
+        store.sync_to_under_lock(end)
     }
 
     /// Appends tombstones for keys that the machine has already dropped.

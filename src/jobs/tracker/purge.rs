@@ -150,7 +150,7 @@ impl Tracker {
     fn append_push_times(&self, first: JobLocation, records: Vec<(Offset, Timestamp)>) -> Result<()> {
         let Some(((last, _), partition)) = records.last().zip(self.partition_at(first)?) else { return Ok(()) };
         // A job that can still be lost must not be listed. A producer's callback must not run under the caller's lock.
-        partition.sync_to_with_callback(last + 1, &Partition::handle_sync_result_under_lock)?;
+        partition.sync_to_under_lock(last + 1)?;
         self.context.store.create()?;
         let mut locked = self.lock();
         partition.check_exists()?; // or the times would outlive the deletion of the topic

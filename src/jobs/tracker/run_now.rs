@@ -170,8 +170,6 @@ impl Tracker {
             }
             Ok(())
         });
-        let sync =
-            |log: &Arc<Partition>| log.sync_to_with_callback(log.log_end()?, &Partition::handle_sync_result_under_lock);
-        partitions.iter().try_for_each(sync).and(appended)
+        partitions.iter().try_for_each(|log| log.sync_to_under_lock(log.log_end()?)).and(appended)
     }
 }

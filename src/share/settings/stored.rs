@@ -70,7 +70,7 @@ impl ShareContext {
         let end = partition.append(batch, Durability::Fsync, true)?.end_offset;
         self.settings.unsynced_groups.lock().insert(name.to_owned());
         // Sync without waking waiters on this thread. Waking runs application code, and the caller holds `alter_lock`.
-        partition.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock)?;
+        partition.sync_to_under_lock(end)?;
         self.settings.unsynced_groups.lock().clear(); // the sync covers all earlier changes
         Ok(())
     }

@@ -56,11 +56,7 @@ impl PendingWrite {
     /// Like [`wait`](PendingWrite::wait), but safe to call while holding a lock. Woken tasks might need that lock, so
     /// the flush thread wakes the partition's waiters instead of the calling thread.
     pub(crate) fn wait_under_lock(&self) -> Result<()> {
-        if self.is_complete()? {
-            Ok(())
-        } else {
-            self.partition.sync_to_with_callback(self.end_offset, &Partition::handle_sync_result_under_lock)
-        }
+        if self.is_complete()? { Ok(()) } else { self.partition.sync_to_under_lock(self.end_offset) }
     }
 
     /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`.

@@ -70,6 +70,11 @@ impl Partition {
         self.sync_to_with_callback(target, &Self::handle_sync_result)
     }
 
+    /// Like [`sync_to`](Partition::sync_to), but safe to call while holding a lock: the flush thread wakes the waiters.
+    pub(crate) fn sync_to_under_lock(self: &Arc<Self>, target: Offset) -> Result<()> {
+        self.sync_to_with_callback(target, &Self::handle_sync_result_under_lock)
+    }
+
     /// Like [`sync_to`](Partition::sync_to), but passes the result of each sync to `after` instead of
     /// `handle_sync_result`.
     pub(crate) fn sync_to_with_callback(self: &Arc<Self>, target: Offset, after: &AfterSync<'_>) -> Result<()> {

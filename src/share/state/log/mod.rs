@@ -387,7 +387,7 @@ impl StateLog {
         for (key, stored) in orphans.iter().filter(|(key, _)| matches(key)) {
             let mut writer = StateWriter::new(key.clone(), self.partition(key)?, stored.progress);
             let end = writer.write_tombstone(now)?;
-            writer.log.sync_to_with_callback(end, &Partition::handle_sync_result_under_lock)?;
+            writer.log.sync_to_under_lock(end)?;
         }
         orphans.retain(|(key, _)| !matches(key));
         Ok(())
