@@ -78,14 +78,14 @@ impl Newest {
             let chain = find_chain(objects, epoch, None, parent)?;
             if claimed < epoch {
                 // Either the claim was lost, or these objects are strays.
-                let is_intact = |id| Ok::<_, Error>(separate_damage(objects.read_header(id))?.is_ok());
                 match chain {
                     Some(chain) if separate_damage(objects.read_head::<ManifestHead>(chain.manifest))?.is_ok() => {
                         (newest.epoch, newest.claim) = (epoch, read_claim(objects, epoch)?);
                     }
                     _ => {
                         let last = chain.map(|chain| chain.last).filter(|_| newest.orphan.is_none());
-                        newest.orphan = if last.map_or(Ok(false), is_intact)? { last } else { newest.orphan };
+                        newest.orphan =
+                            if last.map_or(Ok(false), |id| objects.has_header(id))? { last } else { newest.orphan };
                         newest.occupied.push(epoch);
                         continue;
                     }
@@ -143,10 +143,10 @@ impl Newest {
         }
     }
 
-    /// Claims a new epoch, which fences every other writer. Returns it with its claim, and with the chain that it must continue.
+    /// Claims a new epoch, which fences every other writer. Returns it with its claim's nonce, and with the chain that it must continue.
     ///
     /// The previous writer may have flushed a point just before the claim, so that chain can be newer than `self.chain`.
-    pub(super) fn claim_next(&self, objects: &Objects, writer: Uuid) -> Result<(Epoch, Claim, Option<Chain>)> {
+    pub(super) fn claim_next(&self, objects: &Objects, writer: Uuid) -> Result<((Epoch, u64), Option<Chain>)> {
         let parent = self.chain.map(|chain| chain.last);
         let claim = Claim { writer, nonce: random_u64(), parent };
         // A writer looks only for the claim after its own, so none is left out unless there is none at all.
@@ -172,7 +172,7 @@ impl Newest {
         let test = || if self.is_known { objects.check_is_not_overwritten(&id.to_string(), &bytes) } else { Ok(()) };
         let find = || if self.epoch == 0 { Ok(None) } else { find_chain(objects, self.epoch, self.chain, None) };
         let (chain, ()) = join(objects.parallelism(), find, test)?;
-        Ok((epoch, claim, chain.or(self.chain)))
+        Ok(((epoch, claim.nonce), chain.or(self.chain)))
     }
 }
 
@@ -197,7 +197,7 @@ fn find_chain(
     // A damaged point follows another one. An object that neither does nor has our header is a stray.
     while let [.., previous, stray] = increments[..]
         && 1 < stray.number.saturating_sub(previous.number)
-        && separate_damage(objects.read_header(stray))?.is_err()
+        && !objects.has_header(stray)?
         && !objects.exists(ObjectId { number: stray.number - 1, kind: Kind::Manifest, ..stray })?
     {
         increments.pop();
@@ -275,9 +275,5 @@ impl Identity {
         let (path, points) =
             (directory.join(REPLICA_WRITER_FILE), [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName]);
         write_via_temporary(disk, REPLICA_WRITER_TEMP, &path, self.to_text().as_bytes(), points)
-    }
-
-    pub(super) fn write_error(directory: &Path, error: io::Error) -> Error {
-        Error::io("write", &directory.join(REPLICA_WRITER_FILE), error)
     }
 }

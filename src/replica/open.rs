@@ -1,7 +1,7 @@
 //! Opening a broker with its replica: the restore before it, and the writer after it.
 
+use std::io;
 use std::path::Path;
-use std::{fmt, io};
 
 use super::reader::Replica;
 use super::restore::RestoreOptions;
@@ -31,12 +31,6 @@ impl Host {
         let (read_mode, barrier) = (config.get_read_mode(), config.get_sync_barrier());
         let new_disk = Arc::new(move || Arc::new(RealDisk::with_read_mode(read_mode).with_barrier(barrier)) as _);
         Host { new_disk, store_disk: Arc::new(RealDisk::default()), clock: Arc::new(SystemClock) }
-    }
-}
-
-impl fmt::Debug for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Host").finish_non_exhaustive()
     }
 }
 

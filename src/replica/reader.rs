@@ -11,8 +11,10 @@ use super::open::Host;
 use super::store::{Access, Objects};
 use crate::broker::has_data;
 use crate::config::BrokerConfig;
+use crate::entries::REPLICA_WRITER_FILE;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{AtomicU64, Ordering};
+use crate::sys::IoContext;
 
 /// A replica, for listing, verifying and restoring its points. It works on any machine, also while a broker writes to the replica.
 ///
@@ -114,7 +116,7 @@ impl Replica {
         }
         let identity = Identity::new();
         Newest::find(&self.objects)?.claim_next(&self.objects, identity.writer)?;
-        identity.write(&*disk, directory).map_err(|error| Identity::write_error(directory, error))
+        identity.write(&*disk, directory).context("write", &directory.join(REPLICA_WRITER_FILE))
     }
 }
 

@@ -7,7 +7,7 @@ use super::claims::{Chain, Identity, Newest};
 use super::contents::{ChainContents, Contents, LogContents};
 use super::format::{Epoch, Extent, Kind, ObjectId};
 use super::history::{Point, describe_time};
-use super::knowledge::{Base, Note, Snapshot};
+use super::knowledge::{Note, Snapshot};
 use super::notes::NoteFile;
 use super::open::open_without_replica;
 use super::reader::Replica;
@@ -16,7 +16,7 @@ use crate::broker::{BackgroundMode, BackupTarget, LOCK_RETRY_INTERVAL, finish_re
 use crate::clock::{Clock, SystemClock};
 use crate::collections::SortedMap;
 use crate::config::BrokerConfig;
-use crate::entries::{META_PROPERTIES, REPLICA_STATE_FILE};
+use crate::entries::{META_PROPERTIES, REPLICA_STATE_FILE, REPLICA_WRITER_FILE};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::encode;
 use crate::log::create_segment_copy;
@@ -97,7 +97,7 @@ impl Replica {
         let target = BackupTarget::check_for_restore(&*disk, target.as_ref())?;
         let restored = self.select(options).and_then(|chain| {
             target.remove_abandoned_attempts();
-            target.fill(|dir| self.write_point(&disk, dir, (chain, None), options))
+            target.fill(|dir| self.write_point(&disk, dir, chain, None, options))
         });
         restored.map_err(|error| self.with_newest_intact_point(error))
     }
@@ -144,17 +144,14 @@ impl Replica {
         target.remove_abandoned_attempts();
         let restored = target.fill_under_lock(|dir| {
             // The claim comes first, so that the point has everything that the previous writer has flushed.
-            let (epoch, claim, chain) = newest.claim_next(&self.objects, identity.writer)?;
+            let (claim, chain) = newest.claim_next(&self.objects, identity.writer)?;
             let write = |chain| {
-                let point = if options.at.is_some() {
-                    (self.select(options)?, None)
-                } else {
-                    (chain, Some((epoch, claim.nonce)))
-                };
-                self.write_point(&disk, dir, point, options)
+                let (chain, claim) =
+                    if options.at.is_some() { (self.select(options)?, None) } else { (chain, Some(claim)) };
+                self.write_point(&disk, dir, chain, claim, options)
             };
             let report = chain.map(write).transpose()?;
-            identity.write(&*disk, dir).map(|()| report).map_err(|error| Identity::write_error(dir, error))
+            identity.write(&*disk, dir).map(|()| report).context("write", &dir.join(REPLICA_WRITER_FILE))
         });
         restored.map(Option::flatten)
     }
@@ -205,16 +202,17 @@ impl Replica {
         &self,
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        (chain, claim): (Chain, Option<(Epoch, u64)>),
+        chain: Chain,
+        claim: Option<(Epoch, u64)>,
         options: &RestoreOptions,
     ) -> Result<RestoreReport> {
         let read = ChainContents::read(&self.objects, chain)?;
         read.damage.clone().map_or(Ok(()), Err)?;
-        let knowledge = claim.map(|_| Snapshot::of(chain, &read)).map(|snapshot| {
-            encode(&Note::Snapshot(Box::new(Snapshot {
-                base: Base { claim, is_restored: true, ..snapshot.base },
-                ..snapshot
-            })))
+        let knowledge = claim.map(|_| {
+            let mut snapshot = Snapshot::of(chain, &read);
+            snapshot.base.claim = claim;
+            snapshot.base.is_restored = true;
+            encode(&Note::Snapshot(Box::new(snapshot)))
         });
         let ChainContents { info, mut contents, .. } = read;
         let topics =
@@ -227,7 +225,7 @@ impl Replica {
                 log.metadata.start_leader_epoch();
             }
             log.metadata.write_to(&**disk, &dir).context("write the log's metadata to", &dir)?;
-            expiring_topics.extend(self.is_expiring(&**disk, &dir, &topics, (topic, log)).then(|| topic.to_owned()));
+            expiring_topics.extend(self.is_expiring(&**disk, &dir, &topics, topic, log).then(|| topic.to_owned()));
         }
         expiring_topics.dedup();
         let ends = contents.logs.iter().map(|(partition, log)| (partition, log.metadata.checkpoint.log_end));
@@ -294,13 +292,7 @@ impl Replica {
     }
 
     /// Returns whether the first batch of a restored log is older than its topic's `retention.ms`.
-    fn is_expiring(
-        &self,
-        disk: &dyn Disk,
-        dir: &Path,
-        topics: &ImageTopics,
-        (topic, log): (&str, &LogContents),
-    ) -> bool {
+    fn is_expiring(&self, disk: &dyn Disk, dir: &Path, topics: &ImageTopics, topic: &str, log: &LogContents) -> bool {
         let config = topics.get(topic).map(|file| &file.config);
         let config = config
             .filter(|it| it.get_cleanup_policy().deletes() && !it.get_retention_share_hold() && !is_internal(topic));

@@ -12,7 +12,6 @@ use crate::replica::format::Kind;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{Disk, OpenMode, SyncPoint, if_exists, read_start};
 
-#[derive(Debug)]
 pub(super) struct DirectoryStore {
     disk: Arc<dyn Disk>,
     root: PathBuf,

@@ -20,11 +20,7 @@ const PACK_TIME: Duration = Duration::from_secs(1);
 /// The most copies of one request. Those of a large put would slow each other down, so it has only two.
 const COPIES_MAX: usize = 4;
 
-#[derive(Debug)]
-pub(super) struct Link(Mutex<Measured>);
-
-#[derive(Clone, Copy, Debug)]
-struct Measured {
+pub(super) struct Link {
     pack_bytes: usize,
     /// A failed put lowers this, and each successful one raises it a little.
     ceiling: usize,
@@ -34,11 +30,11 @@ struct Measured {
 
 impl Default for Link {
     fn default() -> Self {
-        Link(Mutex::new(Measured { pack_bytes: PACK_BYTES_FIRST, ceiling: PACK_BYTES_MAX, latency: None }))
+        Link { pack_bytes: PACK_BYTES_FIRST, ceiling: PACK_BYTES_MAX, latency: None }
     }
 }
 
-impl Measured {
+impl Link {
     /// Returns how many bytes take the time of a pack, if `len` bytes take `time`.
     fn bytes_per_pack(&self, len: usize, time: Duration) -> usize {
         (len as u128 * self.pack_time().as_micros() / time.as_micros().max(1)).try_into().unwrap_or(usize::MAX)
@@ -48,45 +44,40 @@ impl Measured {
     fn pack_time(&self) -> Duration {
         (5 * self.latency.unwrap_or_default()).clamp(PACK_TIME, 10 * PACK_TIME)
     }
-}
 
-impl Link {
     pub(super) fn pack_bytes(&self) -> usize {
-        self.0.lock().pack_bytes.min(PACK_BYTES.get())
+        self.pack_bytes.min(PACK_BYTES.get())
     }
 
     /// Fits the size of packs to a put. It grows in steps, because a link can pass a short burst much faster than a long one.
-    pub(super) fn record_put(&self, len: usize, time: Duration) {
-        let mut measured = self.0.lock();
-        measured.ceiling = (measured.ceiling + measured.ceiling / 16).min(PACK_BYTES_MAX);
+    pub(super) fn record_put(&mut self, len: usize, time: Duration) {
+        self.ceiling = (self.ceiling + self.ceiling / 16).min(PACK_BYTES_MAX);
         if len < PACK_BYTES_MIN / 4 {
-            measured.latency = Some(measured.latency.map_or(time, |latency| latency.min(time)));
+            self.latency = Some(self.latency.map_or(time, |latency| latency.min(time)));
             return;
         }
-        let fitting = measured.bytes_per_pack(len, time).min(4 * len);
+        let fitting = self.bytes_per_pack(len, time).min(4 * len);
         // A small put that was quick says little, because its time is mostly latency.
-        let least = if time < measured.pack_time() { measured.pack_bytes } else { measured.pack_bytes / 8 };
-        measured.pack_bytes = fitting.max(least).clamp(PACK_BYTES_MIN, measured.ceiling);
+        let least = if time < self.pack_time() { self.pack_bytes } else { self.pack_bytes / 8 };
+        self.pack_bytes = fitting.max(least).clamp(PACK_BYTES_MIN, self.ceiling);
     }
 
     /// A link that breaks or refuses long requests may pass shorter ones.
-    pub(super) fn record_failed_put(&self, len: usize, time: Duration) {
-        let mut measured = self.0.lock();
+    pub(super) fn record_failed_put(&mut self, len: usize, time: Duration) {
         if PACK_BYTES_MIN < len {
-            measured.ceiling = (measured.pack_bytes.min(len) / 2).max(PACK_BYTES_MIN);
-            measured.pack_bytes = measured.bytes_per_pack(len, time).clamp(PACK_BYTES_MIN, measured.ceiling);
+            self.ceiling = (self.pack_bytes.min(len) / 2).max(PACK_BYTES_MIN);
+            self.pack_bytes = self.bytes_per_pack(len, time).clamp(PACK_BYTES_MIN, self.ceiling);
         }
     }
 
     /// Returns whether an object is much larger than what the link has lately passed.
     pub(super) fn is_too_large(&self, len: usize) -> bool {
-        4 * self.0.lock().pack_bytes <= len
+        4 * self.pack_bytes <= len
     }
 
     /// Returns how long a request with `len` bytes may show no progress. Buffers on its way can hide all of its transfer.
     pub(super) fn patience(&self, len: usize) -> Duration {
-        let measured = *self.0.lock();
-        measured.pack_time().mul_f64(2.0 + 4.0 * (len as f64 / measured.pack_bytes as f64).min(8.0))
+        self.pack_time().mul_f64(2.0 + 4.0 * (len as f64 / self.pack_bytes as f64).min(8.0))
     }
 }
 
@@ -110,7 +101,8 @@ type Request<T> = Arc<dyn Fn(&Arc<Transfer>) -> io::Result<T> + Send + Sync>;
 /// Runs `request` on a thread, and again on another one whenever it makes no progress for `patience`, which doubles each time.
 /// Returns the first success. The earlier copies go on meanwhile, also if a later one fails, so one that is only slow loses nothing.
 pub(super) fn repeat_if_unanswered<T: Send + 'static>(
-    (mut patience, len): (Duration, usize),
+    mut patience: Duration,
+    len: usize,
     is_stopped: &AtomicBool,
     request: Request<T>,
 ) -> io::Result<T> {
@@ -162,7 +154,7 @@ mod tests {
     #[test]
     fn packs_take_about_a_second_on_any_link() {
         for (rate, latency_ms) in [(60_000.0, 30), (187_500.0, 80), (1_250_000.0, 80), (1_250_000.0, 600), (1e9, 1)] {
-            let (link, latency) = (Link::default(), Duration::from_millis(latency_ms));
+            let (mut link, latency) = (Link::default(), Duration::from_millis(latency_ms));
             let time_of = |len: usize| latency + Duration::from_secs_f64(len as f64 / rate);
             link.record_put(100, time_of(100));
             for _ in 0..8 {
@@ -187,7 +179,7 @@ mod tests {
             _ => Ok(transfer.is_abandoned()),
         };
         assert!(
-            !repeat_if_unanswered((Duration::from_millis(100), 0), &AtomicBool::new(false), Arc::new(request)).unwrap()
+            !repeat_if_unanswered(Duration::from_millis(100), 0, &AtomicBool::new(false), Arc::new(request)).unwrap()
         );
         release.wake();
     }

@@ -16,7 +16,7 @@ use self::link::{Link, Transfer, repeat_if_unanswered};
 use self::remembering::RememberingStore;
 pub(super) use self::remembering::{Answers, SaveAnswer};
 use super::format::{Epoch, HEADER_LEN, Header, Kind, ObjectId, ObjectRef, decode, parse_epoch};
-use super::{ReplicaFailure, replica_error};
+use super::{ReplicaFailure, replica_error, separate_damage};
 use crate::cap::Cap;
 use crate::clock::Stopwatch;
 use crate::collections::SharedSort;
@@ -24,7 +24,7 @@ use crate::config::{BrokerConfig, ReplicaLocation};
 use crate::error::{Error, Result};
 use crate::ipc::Wire;
 use crate::random::random_u64;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::{Disk, if_exists};
 
 /// The end of the name of an object that only its creator needs, and only for a moment.
@@ -40,7 +40,7 @@ const OBJECTS_PER_REQUEST: Cap<usize> = Cap::new(1000, 3);
 ///
 /// The error kinds `PermissionDenied`, `InvalidInput`, `NotADirectory`, `ReadOnlyFilesystem` and `Unsupported` mean that a retry is
 /// pointless until someone acts.
-trait Store: fmt::Debug + Send + Sync {
+trait Store: Send + Sync {
     /// Durably creates an object, or fails with `AlreadyExists` if a durable one has this name.
     fn create(&self, name: &str, bytes: &Bytes, transfer: &Arc<Transfer>) -> io::Result<()>;
 
@@ -88,7 +88,7 @@ pub(super) struct Listing {
 }
 
 /// The objects of a replica. Clones share the store and its counts.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Objects {
     store: Arc<dyn Store>,
     state: Arc<State>,
@@ -96,14 +96,21 @@ pub(super) struct Objects {
     is_urgent: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     url: String,
-    link: Link,
+    link: Mutex<Link>,
     is_stopped: AtomicBool,
     requests: AtomicU64,
     puts: AtomicU64,
     uploaded_bytes: AtomicU64,
+}
+
+/// Omits the store, whose client has credentials.
+impl fmt::Debug for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.url().fmt(f)
+    }
 }
 
 impl Objects {
@@ -148,12 +155,12 @@ impl Objects {
 
     /// Returns the size of a pack that suits the speed of the last uploads.
     pub(super) fn pack_bytes(&self) -> usize {
-        self.state.link.pack_bytes()
+        self.state.link.lock().pack_bytes()
     }
 
     /// Returns whether an object of `len` bytes is much larger than what the link has lately passed.
     pub(super) fn is_too_large(&self, len: usize) -> bool {
-        self.state.link.is_too_large(len)
+        self.state.link.lock().is_too_large(len)
     }
 
     /// Returns the numbers of requests, of puts, and of uploaded bytes.
@@ -175,7 +182,9 @@ impl Objects {
     /// Makes a request that sends `len` bytes. It must be harmless to make it several times at once.
     fn request<T: Send + 'static>(
         &self,
-        (operation, name, len): (&str, &str, usize),
+        operation: &str,
+        name: &str,
+        len: usize,
         run: impl Fn(&dyn Store, &str, &Arc<Transfer>) -> io::Result<T> + Send + Sync + 'static,
     ) -> Result<T> {
         self.check_not_stopped()?;
@@ -184,9 +193,11 @@ impl Objects {
             state.requests.fetch_add(1, Ordering::Relaxed);
             run(&*store, &owned_name, transfer)
         };
-        let result = match self.is_urgent {
-            true => repeat_if_unanswered((self.state.link.patience(len), len), &self.state.is_stopped, Arc::new(run)),
-            false => run(&Arc::default()),
+        let result = if self.is_urgent {
+            let patience = self.state.link.lock().patience(len);
+            repeat_if_unanswered(patience, len, &self.state.is_stopped, Arc::new(run))
+        } else {
+            run(&Arc::default())
         };
         result.map_err(|error| store_error(&format!("{operation} {name} of"), self.url(), &error))
     }
@@ -194,14 +205,16 @@ impl Objects {
     /// Returns false if the name is taken.
     fn create(&self, name: &str, bytes: &Bytes) -> Result<bool> {
         let (bytes, state) = (bytes.clone(), Arc::clone(&self.state));
-        self.request(("write", name, bytes.len()), move |store, name, transfer| {
+        self.request("write", name, bytes.len(), move |store, name, transfer| {
             state.puts.fetch_add(1, Ordering::Relaxed);
             let stopwatch = Stopwatch::start();
             let created = none_if(io::ErrorKind::AlreadyExists, store.create(name, &bytes, transfer));
+            let time = stopwatch.elapsed();
             match &created {
-                Ok(Some(())) if !transfer.is_abandoned() => state.link.record_put(bytes.len(), stopwatch.elapsed()),
-                Err(_) if !transfer.is_abandoned() => state.link.record_failed_put(bytes.len(), stopwatch.elapsed()),
-                _ => {}
+                _ if transfer.is_abandoned() => {}
+                Ok(Some(())) => state.link.lock().record_put(bytes.len(), time),
+                Err(_) => state.link.lock().record_failed_put(bytes.len(), time),
+                Ok(None) => {}
             }
             Ok(created?.is_some())
         })
@@ -210,7 +223,7 @@ impl Objects {
     fn get(&self, id: ObjectId, len_max: usize) -> Result<Option<Bytes>> {
         // A long download shows no progress here, and would be taken for unanswered.
         let objects = Objects { is_urgent: self.is_urgent && len_max <= HEAD_READ_BYTES.get(), ..self.clone() };
-        objects.request(("read", &id.to_string(), 0), move |store, name, _| if_exists(store.get(name, len_max)))
+        objects.request("read", &id.to_string(), 0, move |store, name, _| if_exists(store.get(name, len_max)))
     }
 
     /// Durably creates an object. After an error, the outcome is unknown, and a repetition with the same bytes settles it.
@@ -257,8 +270,9 @@ impl Objects {
         Ok((Header::parse(id, &bytes)?, bytes))
     }
 
-    pub(super) fn read_header(&self, id: ObjectId) -> Result<Header> {
-        Ok(self.read_start(id, HEADER_LEN)?.0)
+    /// Returns whether the object exists and has an intact header.
+    pub(super) fn has_header(&self, id: ObjectId) -> Result<bool> {
+        Ok(separate_damage(self.read_start(id, HEADER_LEN))?.is_ok())
     }
 
     /// Reads and verifies the head of an object, without its body.
@@ -279,7 +293,7 @@ impl Objects {
     /// Lists the objects of one kind in an epoch, or only those whose number is above that of `after`.
     pub(super) fn list(&self, kind: Kind, epoch: Epoch, after: Option<ObjectId>) -> Result<Listing> {
         let (directory, after) = (kind.directory(epoch), after.map(ObjectId::file_name).unwrap_or_default());
-        let found = self.request(("list", &directory, 0), move |store, directory, _| store.list(directory, &after))?;
+        let found = self.request("list", &directory, 0, move |store, directory, _| store.list(directory, &after))?;
         self.state.requests.fetch_add((found.len() / OBJECTS_PER_REQUEST.get()) as u64, Ordering::Relaxed);
         let mut listing = Listing::default();
         for (name, len) in found {
@@ -292,7 +306,7 @@ impl Objects {
 
     /// Returns the epochs that may have objects besides their claim, in ascending order.
     pub(super) fn list_epochs(&self) -> Result<Vec<Epoch>> {
-        let names = self.request(("list", "the top", 0), |store, _, _| store.list_directories())?;
+        let names = self.request("list", "the top", 0, |store, _, _| store.list_directories())?;
         let mut epochs: Vec<_> = names.iter().filter_map(|name| parse_epoch(name)).collect();
         epochs.shared_sort();
         Ok(epochs)
@@ -302,7 +316,7 @@ impl Objects {
         names
             .chunks(OBJECTS_PER_REQUEST.get())
             .map(<[_]>::to_vec)
-            .try_for_each(|names| self.request(("delete", "objects", 0), move |store, _, _| store.delete(&names)))
+            .try_for_each(|names| self.request("delete", "objects", 0, move |store, _, _| store.delete(&names)))
     }
 
     pub(super) fn remove_if_empty(&self, epoch: Epoch) {

@@ -1,6 +1,6 @@
 //! A store that does not repeat the requests of an earlier process, so that a long sweep continues where that has ended.
 
-use std::{fmt, io};
+use std::io;
 
 use bytes::Bytes;
 
@@ -70,11 +70,5 @@ impl Store for RememberingStore {
 
     fn parallelism(&self) -> usize {
         self.store.parallelism()
-    }
-}
-
-impl fmt::Debug for RememberingStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.store.fmt(f)
     }
 }

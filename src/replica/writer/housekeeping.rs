@@ -117,8 +117,8 @@ impl<T: Clone + Send + 'static> Job<T> {
 impl Housekeeping {
     pub(super) fn new(shared: &Shared, state: &mut State, claim: (Epoch, u64)) -> Self {
         let latest = claim.0.saturating_add(EPOCHS_PER_ROUND.get());
-        state.change_marks(shared, |marks| marks.round_due = Some(marks.round_due.unwrap_or(latest).min(latest)));
-        let (now, is_sweep_resumed) = (shared.clock().instant(), state.knowledge().marks().sweep.is_some());
+        state.change_marks(|marks| marks.round_due = Some(marks.round_due.unwrap_or(latest).min(latest)));
+        let (now, is_sweep_resumed) = (shared.instant(), state.knowledge().marks().sweep.is_some());
         Housekeeping {
             claim,
             needs_check: true,
@@ -145,11 +145,11 @@ impl Housekeeping {
     }
 
     fn is_paused(&self, shared: &Shared) -> bool {
-        self.failed_at.is_some_and(|at| shared.clock().instant() < at + PAUSE)
+        self.failed_at.is_some_and(|at| shared.instant() < at + PAUSE)
     }
 
     fn fail(&mut self, shared: &Shared, task: &str, error: &Error) {
-        self.failed_at = Some(shared.clock().instant());
+        self.failed_at = Some(shared.instant());
         if shared.objects.check_not_stopped().is_ok() {
             tracing::warn!("cannot {task}; points continue, and the writer tries again later: {error}");
             shared.record_error(error);
@@ -178,7 +178,7 @@ impl Housekeeping {
     /// Looks for the oldest object and the last pack that the newest point needs, and for the start of its chain. Those go first if a
     /// lifecycle rule or an operator deletes a part of the replica. Returns whether one is gone, in which case a check follows.
     pub(super) fn sample(&mut self, shared: &Shared, known: &Knowledge) -> Result<bool> {
-        let now = shared.clock().instant();
+        let now = shared.instant();
         if self.needs_check || now < self.sampled_at + SAMPLE_INTERVAL {
             return Ok(false);
         }
@@ -204,15 +204,15 @@ impl Housekeeping {
         if let Some(result) = self.pack.as_mut().and_then(|(_, job)| job.finish()) {
             self.pack = None;
             match result {
-                Ok((pack, moves)) => state.note(shared, Note::Moved(pack, moves)),
+                Ok((pack, moves)) => state.note(Note::Moved(pack, moves)),
                 Err(error) => self.fail(shared, "upload a pack to the replica", &error),
             }
         }
         if let Some(result) = self.sweep.as_mut().and_then(Job::finish) {
             let may_pass = result.as_ref().is_err_and(is_interruption);
             (self.sweep, self.is_sweep_resumed) = (None, may_pass);
-            self.sweep_failed_at = may_pass.then(|| shared.clock().instant());
-            state.change_marks(shared, |marks| marks.sweep = marks.sweep.filter(|_| may_pass));
+            self.sweep_failed_at = may_pass.then(|| shared.instant());
+            state.change_marks(|marks| marks.sweep = marks.sweep.filter(|_| may_pass));
             match &result {
                 Ok(outcome) => shared.record_sweep(outcome.damaged_objects),
                 Err(error) if *error.kind() == ErrorKind::Closed => {}
@@ -226,7 +226,7 @@ impl Housekeeping {
 
     /// Starts the sweep whose limits are published, if there is one.
     pub(super) fn sweep(&mut self, shared: &Arc<Shared>, known: &Knowledge) {
-        let is_paused = || self.sweep_failed_at.is_some_and(|at| shared.clock().instant() < at + SWEEP_PAUSE);
+        let is_paused = || self.sweep_failed_at.is_some_and(|at| shared.instant() < at + SWEEP_PAUSE);
         if let Some(sweep) = known.marks().sweep.filter(|_| self.sweep.is_none() && !is_paused()) {
             let (claim, is_resumed) = (self.claim, self.is_sweep_resumed);
             self.sweep =
@@ -240,21 +240,23 @@ impl Housekeeping {
     pub(super) fn pack(
         &mut self,
         shared: &Arc<Shared>,
-        (state, uploads, names): (&mut State, &Uploads, &mut PackNames),
+        state: &mut State,
+        uploads: &Uploads,
+        names: &mut PackNames,
         is_link_full: bool,
     ) -> bool {
-        let now = shared.clock().instant();
+        let now = shared.instant();
         if self.pack.is_some() || self.is_paused(shared) || is_link_full && now < self.last_pack_at + PAUSE {
             return false;
         }
         let is_new = self.round.is_none();
         if is_new && is_round_due(shared, state.knowledge(), self.claim.0) {
-            state.change_marks(shared, |marks| marks.round_due = Some(0));
+            state.change_marks(|marks| marks.round_due = Some(0));
             self.round = Some(sources_to_empty(state.knowledge(), shared.objects.pack_bytes() as u64));
         }
         let (Some(sources), mut reading) = (&mut self.round, None) else { return false };
         let mut read =
-            |image: &_| read_moved_bytes(shared, (state.knowledge(), uploads, names), image, sources, &mut reading);
+            |image: &_| read_moved_bytes(shared, state.knowledge(), uploads, names, image, sources, &mut reading);
         match if sources.is_empty() { Ok(None) } else { with_image(&shared.topics, &mut read) } {
             Ok(Some(MovedBytes { id, object, moves })) => {
                 let upload = move |shared: &Arc<Shared>| Ok((shared.objects.put(id, &object)?, moves));
@@ -263,7 +265,7 @@ impl Housekeeping {
             }
             Ok(None) => {
                 let due = self.claim.0.saturating_add(EPOCHS_PER_ROUND.get());
-                state.change_marks(shared, |marks| marks.round_due = Some(due));
+                state.change_marks(|marks| marks.round_due = Some(due));
                 self.round = None;
                 return !is_new;
             }

@@ -52,7 +52,9 @@ struct Work<'a> {
 /// The packs that were finished are staged, so the next call continues from there, also in another process.
 pub(super) fn upload_new_bytes(
     shared: &Shared,
-    (state, uploads, names): (&mut State, &Uploads, &mut PackNames),
+    state: &mut State,
+    uploads: &Uploads,
+    names: &mut PackNames,
     image: &DirectoryImage,
     point: ObjectId,
 ) -> Result<(Vec<u8>, SortedMap<SegmentName, Tail>)> {
@@ -157,7 +159,7 @@ impl Packer<'_> {
         let id = self.names.take();
         let parts = self.take_parts(id);
         let pack = self.shared.urgent_objects.put(id, &add_header(id, std::mem::take(&mut self.bytes), HEADER_LEN)?)?;
-        self.state.note(self.shared, Note::Staged(pack, parts));
+        self.state.note(Note::Staged(pack, parts));
         Ok(())
     }
 
@@ -186,7 +188,9 @@ pub(super) struct MovedBytes {
 /// so that the extents get long. After an error, `reading` is the source whose local bytes could not be read.
 pub(super) fn read_moved_bytes(
     shared: &Shared,
-    (known, uploads, names): (&Knowledge, &Uploads, &mut PackNames),
+    known: &Knowledge,
+    uploads: &Uploads,
+    names: &mut PackNames,
     image: &DirectoryImage,
     sources: &SortedSet<ObjectId>,
     reading: &mut Option<ObjectId>,

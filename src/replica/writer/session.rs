@@ -66,6 +66,7 @@ enum PendingHead {
 }
 
 impl Session {
+    /// Records the claim in `state`, and starts its epoch.
     pub(super) fn new(
         shared: &Shared,
         state: &mut State,
@@ -73,6 +74,7 @@ impl Session {
         (epoch, nonce): (Epoch, u64),
         uploads: Uploads,
     ) -> Self {
+        state.note(Note::Claimed(epoch, nonce));
         let now = shared.topics.current_time_for_retention();
         let now = state.knowledge().base().link.as_ref().map_or(now, |link| link.steady_time.max(now));
         Session {
@@ -116,7 +118,7 @@ impl Session {
         // Without threads, a round takes no time, and its manifest is this point.
         while !shared.has_threads && self.tidy(shared, state) {}
         let (position, now, retention) = (shared.position(), self.steady_time(shared), Retention::of(&shared.config));
-        let (started, known) = (shared.clock().instant(), state.knowledge());
+        let (started, known) = (shared.instant(), state.knowledge());
         let is_sweep_due = |limits: &Limits| {
             let is_wanted = known.marks().sweep.is_none() && self.sweep_wanted_at.is_some_and(|at| at <= now);
             is_wanted && limits.swept_at.saturating_add(retention.sweep_interval()) <= now
@@ -137,7 +139,7 @@ impl Session {
             self.mark = Some(position.mark);
             shared.record_progress(position, None);
         }
-        let time = shared.clock().instant().saturating_duration_since(started);
+        let time = shared.instant().saturating_duration_since(started);
         self.is_link_full = shared.config.get_replica_interval().max(Duration::from_secs(1)) < time;
         self.housekeeping.sweep(shared, state.knowledge());
         Ok(has_published || is_new)
@@ -163,8 +165,7 @@ impl Session {
         }
         self.collect(shared, state);
         if self.mark.is_some() && state.knowledge().lost().is_empty() {
-            let parts = (state, &self.uploads, &mut self.pack_names);
-            if self.housekeeping.pack(shared, parts, self.is_link_full) {
+            if self.housekeeping.pack(shared, state, &self.uploads, &mut self.pack_names, self.is_link_full) {
                 self.needs_manifest = true;
                 self.has_moved_bytes = true;
             }
@@ -184,7 +185,7 @@ impl Session {
             tracing::error!("{}; the writer uploads its bytes again", first.damage("is missing or damaged"));
             shared.forget_progress();
             self.needs_manifest = true;
-            state.note(shared, Note::Lost(findings.lost.into_iter().collect()));
+            state.note(Note::Lost(findings.lost.into_iter().collect()));
         }
     }
 
@@ -213,7 +214,7 @@ impl Session {
         self.next.kind = if self.needs_manifest { Kind::Manifest } else { Kind::Increment };
         self.uploads.follow(shared, state, image)?;
         self.replace_lost_bytes(shared, state, image)?;
-        let (inline, tails) = upload_new_bytes(shared, (state, &self.uploads, &mut self.pack_names), image, self.next)?;
+        let (inline, tails) = upload_new_bytes(shared, state, &self.uploads, &mut self.pack_names, image, self.next)?;
         let known = state.knowledge();
         let (changes, gap_records) = self.uploads.changes(known, image, tails, self.needs_manifest);
         let has_changes = !(changes.files.is_empty() && changes.logs.is_empty() && changes.removed_logs.is_empty());
@@ -255,13 +256,11 @@ impl Session {
         }
         let staged = state.knowledge().staged().iter();
         let staged = staged.filter(|(_, staged)| staged.extents.iter().any(|it| lost.contains(&it.source)));
-        Vec::from_iter(staged.map(|(name, _)| name.clone()))
-            .into_iter()
-            .for_each(|it| state.note(shared, Note::Unstaged(it)));
+        Vec::from_iter(staged.map(|(name, _)| name.clone())).into_iter().for_each(|it| state.note(Note::Unstaged(it)));
         while let Some(MovedBytes { id, object, moves }) =
-            read_moved_bytes(shared, (state.knowledge(), &self.uploads, &mut self.pack_names), image, &lost, &mut None)?
+            read_moved_bytes(shared, state.knowledge(), &self.uploads, &mut self.pack_names, image, &lost, &mut None)?
         {
-            state.note(shared, Note::Moved(shared.urgent_objects.put(id, &object)?, moves));
+            state.note(Note::Moved(shared.urgent_objects.put(id, &object)?, moves));
             self.has_moved_bytes = true;
         }
         Ok(())
@@ -287,7 +286,7 @@ impl Session {
                 Note::Snapshot(Box::new(Snapshot { base, contents, sources: packs, marks, ..Snapshot::default() }))
             }
         };
-        state.record(shared, note).map(|()| true)
+        state.record(note).map(|()| true)
     }
 
     /// New limits begin a sweep. They also begin a round, or an idle writer would keep deleted records in its increments for ever.

@@ -102,8 +102,12 @@ impl Shared {
         &*self.topics.layout().clock
     }
 
+    pub(super) fn instant(&self) -> Instant {
+        self.clock().instant()
+    }
+
     pub(super) fn position(&self) -> Position {
-        let (at, appended_bytes) = (self.clock().instant(), self.topics.disk_usage().total_appended_bytes());
+        let (at, appended_bytes) = (self.instant(), self.topics.disk_usage().total_appended_bytes());
         Position { at, appended_bytes, mark: self.topics.change_mark() }
     }
 

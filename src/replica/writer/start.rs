@@ -39,10 +39,9 @@ pub(super) fn resume(shared: &Shared, state: &mut State, ends: &LogEnds) -> Resu
         check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
     };
     let uploads = continue_from(before.chain)?; // before the claim, with which a stale copy would fence the original
-    let (epoch, claim, chain) = before.claim_next(objects, identity.writer)?;
+    let (claim, chain) = before.claim_next(objects, identity.writer)?;
     let uploads = if chain == before.chain { uploads } else { continue_from(chain)? };
-    state.note(shared, Note::Claimed(epoch, claim.nonce));
-    Ok(Session::new(shared, state, identity, (epoch, claim.nonce), uploads))
+    Ok(Session::new(shared, state, identity, claim, uploads))
 }
 
 pub(super) fn take_over(shared: &Shared, state: &mut State) -> Result<Session> {
@@ -56,11 +55,10 @@ fn with_new_identity(shared: &Shared, state: &mut State, before: &Newest) -> Res
     let unused = Identity::read(&*layout.disk, &layout.dir)?.filter(|_| before.epoch == 0);
     let identity = unused.unwrap_or_else(Identity::new);
     shared.write_identity(identity)?;
-    let (epoch, claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
+    let (claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
     catch_up(shared, state, chain)?;
-    state.note(shared, Note::Claimed(epoch, claim.nonce));
     let uploads = Uploads::new(state.knowledge(), identity);
-    Ok(Session::new(shared, state, identity, (epoch, claim.nonce), uploads))
+    Ok(Session::new(shared, state, identity, claim, uploads))
 }
 
 /// Searches from what the directory knows, and forgets that if it is of another replica, or if its manifest is gone.
@@ -73,7 +71,7 @@ fn find_newest(shared: &Shared, state: &mut State) -> Result<Newest> {
     }
     let newest = Newest::find(objects)?; // first, because a volume that is not mounted must cost no knowledge
     if known.landmark().is_some() || known.chain().is_some() {
-        state.replace(shared, Snapshot::default());
+        state.replace(Snapshot::default());
     }
     Ok(newest)
 }
@@ -89,7 +87,7 @@ fn catch_up(shared: &Shared, state: &mut State, chain: Option<Chain>) -> Result<
             let steady_time = shared.topics.current_time_for_retention();
             let link = Some(Link { manifest: chain.manifest, steady_time, increments: Vec::new() });
             let base = Base { last: Some(chain.last), link, ..Base::default() };
-            state.replace(shared, Snapshot { base, ..Snapshot::default() });
+            state.replace(Snapshot { base, ..Snapshot::default() });
         }
     }
     Ok(())
@@ -102,8 +100,8 @@ fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option
         let first = Chain::ending_at(chain.manifest, None);
         let read = ChainContents::read(objects, first)?;
         let sweep = unfinished_sweep(state.knowledge(), chain.manifest, &read.head);
-        state.replace(shared, Snapshot::of(first, &read));
-        state.change_marks(shared, |marks| marks.sweep = sweep);
+        state.replace(Snapshot::of(first, &read));
+        state.change_marks(|marks| marks.sweep = sweep);
     }
     let Base { last, newest, link, .. } = state.knowledge().base();
     let (last, has_gap) = (*last, link.iter().flat_map(|link| link.increments.last()).any(|it| it.object.len == 0));
@@ -111,13 +109,13 @@ fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option
         return Ok(None);
     }
     let Some(nonce) = newest.filter(|_| !has_gap).map(|newest| newest.nonce) else {
-        state.note(shared, Note::Unreadable(None, chain.last));
+        state.note(Note::Unreadable(None, chain.last));
         return Ok(None);
     };
     let unknown = chain.increments().filter(|id| last < Some(*id));
-    let mut note = |object, head| state.record(shared, Note::Increment(object, Box::new(head)));
+    let mut note = |object, head| state.record(Note::Increment(object, Box::new(head)));
     let Some((id, damage)) = read_increments(objects, unknown, nonce, &mut note)? else { return Ok(None) };
-    state.note(shared, Note::Unreadable(Some(id), chain.last));
+    state.note(Note::Unreadable(Some(id), chain.last));
     Ok(Some(damage))
 }
 

@@ -71,23 +71,23 @@ impl Uploads {
                 let published = known.contents().logs.get(partition).filter(|it| it.topic_id == log.topic_id);
                 let mut published = published.and_then(|log| log.segments.get(&segment.base()));
                 if let Some(SegmentContents { extents, end, .. }) = published
-                    && !has_bytes(shared, segment, (extents, *end), may_differ || !self.is_own_history)?
+                    && !has_bytes(shared, segment, extents, *end, may_differ || !self.is_own_history)?
                 {
                     (published, diverged) = (None, diverged.or_else(|| (!may_differ).then(|| partition.clone())));
                 }
                 let (is_published, start) = (published.is_some(), published.map_or(0, |it| it.end.len));
                 if let Some(Staged { topic_id, extents, end }) = known.staged().get(&name)
                     && !((*topic_id, extents.first().map(|it| it.start)) == (log.topic_id, Some(start))
-                        && has_bytes(shared, segment, (extents, *end), may_differ)?)
+                        && has_bytes(shared, segment, extents, *end, may_differ)?)
                 {
-                    state.note(shared, Note::Unstaged(name));
+                    state.note(Note::Unstaged(name));
                 }
                 seen.insert(segment.base(), LocalSegment { id: segment.id(), is_published });
             }
         }
         let is_gone = |(partition, base): &&SegmentName| self.local(partition, *base).is_none();
         let gone: Vec<_> = state.knowledge().staged().keys().filter(is_gone).cloned().collect();
-        gone.into_iter().for_each(|name| state.note(shared, Note::Unstaged(name)));
+        gone.into_iter().for_each(|name| state.note(Note::Unstaged(name)));
         Ok(diverged)
     }
 
@@ -196,7 +196,8 @@ fn segment_change(
 fn has_bytes(
     shared: &Shared,
     local: CutSegment<'_>,
-    (extents, end): (&[Extent], BatchesEnd),
+    extents: &[Extent],
+    end: BatchesEnd,
     compares_all: bool,
 ) -> Result<bool> {
     let len = extents.last().map_or(0, Extent::end).max(end.len);

@@ -51,7 +51,7 @@ impl Worker {
             fenced: None,
             attempted_at: None,
             backoff: Duration::ZERO,
-            claim_checked_at: shared.clock().instant(),
+            claim_checked_at: shared.instant(),
             is_busy_since_claim_check: false,
         };
         worker.note_lag(true);
@@ -71,19 +71,20 @@ impl Worker {
 
     /// Returns whether an attempt was due.
     pub(super) fn run_due(&mut self) -> bool {
-        self.due().filter(|due| *due <= self.shared.clock().instant()).inspect(|_| self.attempt()).is_some()
+        self.due().filter(|due| *due <= self.shared.instant()).inspect(|_| self.attempt()).is_some()
     }
 
     /// Continues the housekeeping, unless the store is failing, and tells a close whether there is any to wait for.
     fn tidy(&mut self) {
-        let (shared, state, is_working) = (&self.shared, &mut self.state, self.backoff.is_zero());
+        let (shared, state) = (&self.shared, &mut self.state);
+        let may_tidy = self.backoff.is_zero() && shared.has_threads;
         let panics = &shared.topics.flusher().sync_thread.panics;
         let tidy = |session: &mut Session| panics.catch("replication", || session.tidy(shared, state));
-        if self.session.as_mut().filter(|_| is_working && shared.has_threads).map(tidy) == Some(None) {
+        if self.session.as_mut().filter(|_| may_tidy).map(tidy) == Some(None) {
             self.end_session();
         }
         let is_tidying = self.session.as_ref().is_some_and(Session::is_tidying);
-        self.shared.set_tidying(is_tidying && is_working && self.shared.has_threads);
+        self.shared.set_tidying(is_tidying && may_tidy);
     }
 
     fn end_session(&mut self) {
@@ -98,12 +99,12 @@ impl Worker {
         if has_changed || lag.is_some() != self.state.knowledge().marks().is_behind {
             let complete_at = now.saturating_sub(whole_millis(lag.unwrap_or_default()));
             let change = (Some(complete_at), lag.is_some());
-            self.state.change_marks(&self.shared, |marks| (marks.complete_at, marks.is_behind) = change);
+            self.state.change_marks(|marks| (marks.complete_at, marks.is_behind) = change);
         }
     }
 
     fn due(&self) -> Option<Instant> {
-        let Some(attempted_at) = self.attempted_at else { return Some(self.shared.clock().instant()) };
+        let Some(attempted_at) = self.attempted_at else { return Some(self.shared.instant()) };
         attempted_at.checked_add(match self.shared.requests() {
             Some(_) => self.backoff.min(BACKOFF_MAX_FOR_FLUSH),
             None if self.fenced.is_some() => return None,
@@ -114,7 +115,7 @@ impl Worker {
 
     /// Brings the replica up to date once, and answers the requests that were made before.
     pub(super) fn attempt(&mut self) {
-        let (shared, started) = (Arc::clone(&self.shared), self.shared.clock().instant());
+        let (shared, started) = (Arc::clone(&self.shared), self.shared.instant());
         let (requests, panics) = (shared.requests(), &shared.topics.flusher().sync_thread.panics);
         self.note_lag(false);
         let result = panics.catch("replication", || self.replicate(requests)).unwrap_or_else(|| {
@@ -133,7 +134,7 @@ impl Worker {
         }
         (self.attempted_at, self.backoff) = match failure {
             Some(ReplicaFailure::Fenced) | None => (Some(started), Duration::ZERO),
-            Some(_) => (Some(shared.clock().instant()), (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX)),
+            Some(_) => (Some(shared.instant()), (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX)),
         };
         shared.record_attempt(&self.fenced.clone().map_or(result.clone(), Err));
         self.note_lag(result.is_ok() && (requests.is_some() || self.state.knowledge().marks().is_behind));
@@ -164,7 +165,7 @@ impl Worker {
         // A writer that fails is the one that an operator replaces, so it checks its claim as often as a busy one.
         let published = session.publish(&shared, &mut self.state, requests.is_some());
         self.is_busy_since_claim_check |= !matches!(published, Ok(false));
-        let ((epoch, nonce), now) = (session.claim(), shared.clock().instant());
+        let ((epoch, nonce), now) = (session.claim(), shared.instant());
         // A writer that claims after this check reads the replica after that, and so finds what was just flushed.
         let is_store_down =
             published.as_ref().is_err_and(|error| failure_of(error) == Some(ReplicaFailure::Unavailable));
@@ -187,7 +188,7 @@ impl Worker {
             Err(error) if takes_over && is_fenced(&error) => start::take_over(shared, state),
             resumed => resumed,
         }?;
-        (self.fenced, self.claim_checked_at) = (None, shared.clock().instant());
+        (self.fenced, self.claim_checked_at) = (None, shared.instant());
         Ok(session)
     }
 }

@@ -41,7 +41,8 @@ impl Failure {
     /// Returns the failure that a response reports, if any. A deletion of several objects reports it with the status 200.
     pub(super) fn of_response(
         request: &HttpRequest,
-        (status, headers): (StatusCode, &HeaderMap),
+        status: StatusCode,
+        headers: &HeaderMap,
         body: &[u8],
     ) -> Option<Self> {
         let (method, sent) = (request.method(), request.headers());

@@ -167,7 +167,7 @@ impl BucketClient {
             return Err(failure);
         }
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        Failure::of_response(request, (status, &headers), &body).map_or(Ok(()), Err)?;
+        Failure::of_response(request, status, &headers, &body).map_or(Ok(()), Err)?;
         let mut response = HttpResponse::new(Bytes::from(body).into());
         *response.status_mut() = status;
         *response.headers_mut() = headers;

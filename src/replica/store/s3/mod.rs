@@ -6,7 +6,7 @@ mod failure;
 mod http;
 
 use std::time::Duration;
-use std::{env, fmt, io};
+use std::{env, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -245,12 +245,6 @@ async fn list_numbers(client: &AmazonS3, directory: &Path, after: Option<Path>) 
 impl Drop for S3Store {
     fn drop(&mut self) {
         self.cancel();
-    }
-}
-
-impl fmt::Debug for S3Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("S3Store").finish_non_exhaustive() // the client has credentials
     }
 }
 
