@@ -71,6 +71,7 @@ pub(super) fn translate_group_offsets_to_cluster(
         }
         let committer: BaseConsumer =
             consumer_config(&config.properties).set("group.id", name).create().map_err(to_failure)?;
+        let mut request = TopicPartitionList::new();
         for mut position in offsets.elements() {
             if position.offset() == KafkaOffset::Beginning {
                 let ends = committer
@@ -78,9 +79,6 @@ pub(super) fn translate_group_offsets_to_cluster(
                     .map_err(to_failure)?;
                 position.set_offset(KafkaOffset::Offset(ends.0)).map_err(to_failure)?;
             }
-        }
-        let mut request = TopicPartitionList::new();
-        for position in &offsets.elements() {
             request.add_partition(position.topic(), position.partition());
         }
         let known = committer.committed_offsets(request, REQUEST_TIMEOUT).map_err(to_failure)?;

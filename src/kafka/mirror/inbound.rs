@@ -246,15 +246,19 @@ impl<'a> InboundSession<'a> {
             .ok_or_else(|| Error::illegal_state(text).in_partition(name))
     }
 
-    /// Assigns these partitions to the consumer, each at its resume offset.
-    fn assign<'t>(&self, partitions: impl Iterator<Item = &'t TopicPartition>) -> Result<()> {
+    /// Assigns the partitions of `topic`, or of all topics, that are not blocked, each at its resume offset. Returns their numbers.
+    fn assign(&self, topic: Option<&str>) -> Result<HashSet<i32>> {
         let failed = |error: KafkaError| self.cluster.classify_error("assign partitions", &error);
-        let mut all = TopicPartitionList::new();
-        for name in partitions {
-            let next = self.copies.get(name).map_or(0, |copy| copy.next_cluster_offset);
-            all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::Offset(next)).map_err(failed)?;
+        let (mut all, mut numbers) = (TopicPartitionList::new(), HashSet::new());
+        for (name, copy) in &self.copies {
+            if copy.blocking_error.is_none() && topic.is_none_or(|topic| topic == name.topic()) {
+                let next = KafkaOffset::Offset(copy.next_cluster_offset);
+                all.add_partition_offset(name.topic(), name.partition(), next).map_err(failed)?;
+                numbers.insert(name.partition());
+            }
         }
-        self.cluster.consumer.assign(&all).map_err(failed)
+        self.cluster.consumer.assign(&all).map_err(failed)?;
+        Ok(numbers)
     }
 
     /// Fetches the end offsets. Returns the number of offsets left to copy, and the earliest timestamp among the last
@@ -295,23 +299,22 @@ impl<'a> InboundSession<'a> {
         topics.shared_sort();
         topics.dedup();
         for topic in topics {
-            let mut open_partitions = self.assign_topic(&topic)?;
+            let mut open_partitions = self.assign(Some(&topic))?;
             while !open_partitions.is_empty() {
                 let (end, count) = match self.poll_record(REQUEST_TIMEOUT)? {
                     InboundPollOutcome::Nothing => {
                         return Err(ClusterFailure::transient("timed out while reading a topic"));
                     }
-                    InboundPollOutcome::End(partition) => (Some(partition), 0),
-                    InboundPollOutcome::Record(end, stored) => (end, stored),
+                    InboundPollOutcome::Progress(end, stored) => (end, stored),
                     InboundPollOutcome::Unreadable => {
                         let stored = self.block_partitions_with_unreadable_batch(|name| name.topic() == topic)?;
-                        open_partitions = self.assign_topic(&topic)?;
+                        open_partitions = self.assign(Some(&topic))?;
                         (None, stored)
                     }
                     InboundPollOutcome::Blocked => {
                         let stored = self.append_all_buffered()?;
                         self.cluster.unassign()?;
-                        open_partitions = self.assign_topic(&topic)?;
+                        open_partitions = self.assign(Some(&topic))?;
                         (None, stored)
                     }
                 };
@@ -326,17 +329,6 @@ impl<'a> InboundSession<'a> {
             self.cluster.unassign()?;
         }
         Ok(true)
-    }
-
-    /// Starts reading the partitions of a topic that are not blocked, and returns their numbers.
-    fn assign_topic(&self, topic: &str) -> ClusterResult<HashSet<i32>> {
-        let partitions = || self.unblocked_partitions().filter(|name| name.topic() == topic);
-        self.assign(partitions())?;
-        Ok(partitions().map(TopicPartition::partition).collect())
-    }
-
-    fn unblocked_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.copies.iter().filter(|(_, copy)| copy.blocking_error.is_none()).map(|(name, _)| name)
     }
 
     /// Handles an unreadable batch from the cluster. Appends the records received before that batch, and then stops
@@ -383,7 +375,8 @@ impl<'a> InboundSession<'a> {
     pub(super) fn assign_all(&mut self) -> ClusterResult<()> {
         self.append_all_buffered()?;
         self.cluster.unassign()?;
-        Ok(self.assign(self.unblocked_partitions())?)
+        self.assign(None)?;
+        Ok(())
     }
 
     /// Copies records for up to `LINGER`, or until none arrives within `wait`. Returns the number of appended records.
@@ -392,8 +385,7 @@ impl<'a> InboundSession<'a> {
         while SystemClock.instant() < until {
             match self.poll_record(wait)? {
                 InboundPollOutcome::Nothing => break,
-                InboundPollOutcome::End(_) => {}
-                InboundPollOutcome::Record(_, count) => stored += count,
+                InboundPollOutcome::Progress(_, count) => stored += count,
                 InboundPollOutcome::Unreadable => {
                     stored += self.block_partitions_with_unreadable_batch(|_| true)?;
                     self.assign_all()?;
@@ -410,18 +402,20 @@ impl<'a> InboundSession<'a> {
     fn poll_record(&mut self, wait: Duration) -> ClusterResult<InboundPollOutcome> {
         let message = match self.cluster.poll(wait) {
             None => return Ok(InboundPollOutcome::Nothing),
-            Some(Err(KafkaError::PartitionEOF(partition))) => return Ok(InboundPollOutcome::End(partition)),
+            Some(Err(KafkaError::PartitionEOF(partition))) => {
+                return Ok(InboundPollOutcome::Progress(Some(partition), 0));
+            }
             Some(Err(error)) if is_unreadable_batch_error(&error) => return Ok(InboundPollOutcome::Unreadable),
             Some(message) => message.map_err(|error| self.cluster.classify_error("read", &error))?,
         };
         let name = TopicPartition::new(message.topic(), message.partition());
-        let Some(copy) = self.copies.get_mut(&name) else { return Ok(InboundPollOutcome::Record(None, 0)) };
+        let Some(copy) = self.copies.get_mut(&name) else { return Ok(InboundPollOutcome::Progress(None, 0)) };
         if copy.blocking_error.is_some() {
             return Ok(InboundPollOutcome::Blocked);
         }
         copy.buffer(&message);
         let end = (copy.cluster_end_offset - 1 <= message.offset()).then_some(message.partition());
-        Ok(InboundPollOutcome::Record(
+        Ok(InboundPollOutcome::Progress(
             end,
             if TARGET_BATCH_BYTES <= copy.buffered_bytes { copy.append_buffered()? } else { 0 },
         ))
@@ -490,12 +484,9 @@ pub(super) fn is_copy_of(
 /// The result of one poll of the cluster.
 enum InboundPollOutcome {
     Nothing,
-    /// The consumer reached the end of the partition with this number.
-    End(i32),
-    /// A record was received. The first field is the record's partition number if the record reaches that partition's
-    /// last fetched end offset, and otherwise `None`. The second is the number of records that this poll appended
-    /// locally.
-    Record(Option<i32>, u64),
+    /// A record or the end of a partition was received. The first field is the number of the partition if it has reached its
+    /// end, or its last fetched end offset. The second is the number of records that this poll appended locally.
+    Progress(Option<i32>, u64),
     /// The next batch of some partition is unreadable.
     Unreadable,
     /// A record of a blocked partition was dropped. The partition is still assigned.
