@@ -20,7 +20,7 @@ use super::flush::checkpoint::Checkpoint;
 use super::log::Log;
 use super::producer::txn_index::write_txn_index_copy;
 use super::recovery::decision::DamageClassifier;
-use super::recovery::quarantine::copy_file;
+use super::recovery::quarantine::copy_range;
 use crate::cap::Cap;
 use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
@@ -135,12 +135,12 @@ pub(crate) fn write_backup_file(disk: &dyn Disk, path: &Path, content: &[u8]) ->
     file.sync(SyncPoint::Backup)
 }
 
-/// Copies a file into a backup and syncs it. Returns `false` if it does not exist. The caller must sync the directory.
-fn copy_backup_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
-    if !copy_file(disk, from, to)? {
-        return Ok(false);
-    }
-    disk.open(to, OpenMode::Write)?.sync(SyncPoint::Backup).map(|()| true)
+/// Copies a file into a backup and syncs it. Does nothing if it does not exist. The caller must sync the directory.
+fn copy_backup_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    let Some(file) = if_exists(disk.open(from, OpenMode::Read))? else { return Ok(()) };
+    copy_range(&*file, &*disk.open(to, OpenMode::Create)?, 0..file.len()?)?;
+    drop(file);
+    disk.open(to, OpenMode::Write)?.sync(SyncPoint::Backup)
 }
 
 /// Hard-links a segment file; the link is durable once the directory is synced. Returns `false` if linking fails, or if

@@ -114,7 +114,13 @@ impl Log {
     /// Returns the state of all producers, in the form in which a producer snapshot file stores it.
     #[cfg(test)]
     pub(crate) fn producer_snapshot_entries(&self) -> Vec<super::ProducerEntry> {
-        self.writer.lock().producers().snapshot_entries(self)
+        use super::producer::snapshot::{encode_snapshot, parse_snapshot};
+
+        self.writer
+            .lock()
+            .producers()
+            .with_loaded_states(self, 0, |states| parse_snapshot(&encode_snapshot(states)).unwrap())
+            .unwrap()
     }
 
     /// Registers a transaction that an earlier process left open, so that it holds back the last stable offset.

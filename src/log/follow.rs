@@ -79,7 +79,7 @@ impl Log {
 
     fn scan_read_only(mut context: LogContext, identity: Vec<u8>) -> Result<Self> {
         let checkpoint = read_checkpoint(&context)?;
-        let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_listing_is_stable(&context, None)?;
+        let (scanned, known_files, gaps_below) = scan_until_listing_is_stable(&context, None)?;
         context.offset_gaps_allowed_below = gaps_below;
         let (view, Some(follower)) = scanned else {
             return Err(Error::illegal_state("internal error: the read-only log has no active segment to follow")
@@ -187,7 +187,7 @@ impl Log {
         {
             catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?;
         } else {
-            let scanned = DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)));
+            let scanned = scan_until_listing_is_stable(&self.context, Some((&view, follower_state)));
             // The topic may have been deleted and recreated, so that the directory belongs to another log. Check for
             // that before updating any state, so that a failure leaves the state unchanged.
             check_partition_metadata_unchanged(&self.context, &follower_state.partition_metadata_bytes)?;
@@ -252,135 +252,134 @@ fn is_shorter_than_sealed_segment(file: &ListedSegment, view: &SegmentList) -> b
     same.is_some_and(|segment| !Arc::ptr_eq(segment, view.active()) && file.len < segment.written_end().file_pos)
 }
 
-/// One pass that builds a segment list from a directory listing.
-struct DirectoryScan<'a> {
-    context: &'a LogContext,
-    /// The checkpoint, read before the directory was listed. The segments that it declares sealed were therefore
-    /// already sealed when they were listed.
-    checkpoint: Option<Checkpoint>,
-}
-
 /// The result of scanning the directory of a read-only log: the segment list, and a new `SegmentFollower` to track
 /// appends to the last segment. The second value is `None` if the existing `SegmentFollower` can be reused.
 type ScannedSegments = (SegmentList, Option<SegmentFollower>);
 
-impl DirectoryScan<'_> {
-    /// Builds the segment list from a directory listing. Also returns the listed files, and the offset below which
-    /// there may be offset gaps.
-    ///
-    /// A listing takes several system calls, so it can miss a file that is being renamed. This function therefore lists
-    /// the directory again afterwards, and starts over if it finds a new file at or before the last segment. It also
-    /// starts over if the scan has failed and the files have changed, because retention may have deleted a listed file.
-    fn scan_until_listing_is_stable(
-        context: &LogContext,
-        previous: Option<(&SegmentList, &ReadOnlyLogState)>,
-    ) -> Result<(ScannedSegments, Vec<SegmentFileId>, Offset)> {
-        loop {
-            let checkpoint = read_checkpoint(context)?;
-            let listed = list_segment_files(context)?;
-            // Read the checkpoint again after listing the directory, to get the offset below which offset gaps are
-            // allowed. The writing process raises that offset before compaction creates a gap, so it covers the gaps in
-            // all listed segments.
-            let gaps_below =
-                read_checkpoint(context)?.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
-            let context = LogContext { offset_gaps_allowed_below: gaps_below, ..context.clone() };
-            let Some(files) = without_replaced_segments(&context, &listed, checkpoint)? else { continue };
-            let scanned = DirectoryScan { context: &context, checkpoint }.build_segment_list(&files, previous);
-            let now = list_segment_files(&context)?;
-            let last_base = listed.last().map_or(0, |last| last.id.base);
-            let is_known =
-                |file: &ListedSegment| last_base < file.id.base || listed.iter().any(|listed| listed.id == file.id);
-            let is_error_outdated = scanned.is_err() && segment_file_ids(&now) != segment_file_ids(&listed);
-            if now.iter().all(is_known) && !is_error_outdated {
-                return Ok((scanned?, segment_file_ids(&listed), gaps_below));
-            }
+/// Builds the segment list from a directory listing. Also returns the listed files, and the offset below which
+/// there may be offset gaps.
+///
+/// A listing takes several system calls, so it can miss a file that is being renamed. This function therefore lists
+/// the directory again afterwards, and starts over if it finds a new file at or before the last segment. It also
+/// starts over if the scan has failed and the files have changed, because retention may have deleted a listed file.
+fn scan_until_listing_is_stable(
+    context: &LogContext,
+    previous: Option<(&SegmentList, &ReadOnlyLogState)>,
+) -> Result<(ScannedSegments, Vec<SegmentFileId>, Offset)> {
+    loop {
+        let checkpoint = read_checkpoint(context)?;
+        let listed = list_segment_files(context)?;
+        // Read the checkpoint again after listing the directory, to get the offset below which offset gaps are
+        // allowed. The writing process raises that offset before compaction creates a gap, so it covers the gaps in
+        // all listed segments.
+        let gaps_below =
+            read_checkpoint(context)?.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
+        let context = LogContext { offset_gaps_allowed_below: gaps_below, ..context.clone() };
+        let Some(files) = without_replaced_segments(&context, &listed, checkpoint)? else { continue };
+        let scanned = build_segment_list(&context, checkpoint, &files, previous);
+        let now = list_segment_files(&context)?;
+        let last_base = listed.last().map_or(0, |last| last.id.base);
+        let is_known =
+            |file: &ListedSegment| last_base < file.id.base || listed.iter().any(|listed| listed.id == file.id);
+        let is_error_outdated = scanned.is_err() && segment_file_ids(&now) != segment_file_ids(&listed);
+        if now.iter().all(is_known) && !is_error_outdated {
+            return Ok((scanned?, segment_file_ids(&listed), gaps_below));
         }
     }
+}
 
-    /// Builds the segment list for these files, and reuses the open segments from `previous`.
-    fn build_segment_list(
-        &self,
-        listed: &[ListedSegment],
-        previous: Option<(&SegmentList, &ReadOnlyLogState)>,
-    ) -> Result<ScannedSegments> {
-        let Some((last, others)) = listed.split_last() else {
-            let reason = "the directory of the partition has no segment";
-            return Err(Error::storage(reason).at_file(&self.context.dir).in_partition(&self.context.partition));
-        };
-        let next_bases = others.iter().skip(1).map(|listed| listed.id.base).chain([last.id.base]);
-        let sealed = others.iter().zip(next_bases).map(|(listed, next_base)| {
-            let reused = previous.and_then(|(view, follower_state)| {
-                follower_state.find_open_segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
-            });
-            reused.map_or_else(|| self.open_sealed_segment(listed, next_base), Ok)
+/// Builds the segment list for these files, and reuses the open segments from `previous`.
+///
+/// `checkpoint` must have been read before the directory was listed, so that the segments that it declares sealed were
+/// already sealed when they were listed.
+fn build_segment_list(
+    context: &LogContext,
+    checkpoint: Option<Checkpoint>,
+    listed: &[ListedSegment],
+    previous: Option<(&SegmentList, &ReadOnlyLogState)>,
+) -> Result<ScannedSegments> {
+    let Some((last, others)) = listed.split_last() else {
+        let reason = "the directory of the partition has no segment";
+        return Err(Error::storage(reason).at_file(&context.dir).in_partition(&context.partition));
+    };
+    let next_bases = others.iter().skip(1).map(|listed| listed.id.base).chain([last.id.base]);
+    let sealed = others.iter().zip(next_bases).map(|(listed, next_base)| {
+        let reused = previous.and_then(|(view, follower_state)| {
+            follower_state.find_open_segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
         });
-        let sealed = sealed.collect::<Result<Vec<_>>>()?;
-        let followed = previous.and_then(|(view, follower_state)| {
-            let is_followed =
-                |segment: &Arc<Segment>| Arc::ptr_eq(segment, follower_state.active_segment_follower.segment());
-            follower_state
-                .find_open_segment(last, view)
-                .filter(is_followed)
-                .filter(|_| !follower_state.has_last_file_outgrown_map(listed))
-        });
-        if let Some(active) = followed {
-            return Ok((SegmentList::new(sealed, active), None));
+        reused.map_or_else(|| open_sealed_segment(context, checkpoint, listed, next_base), Ok)
+    });
+    let sealed = sealed.collect::<Result<Vec<_>>>()?;
+    let followed = previous.and_then(|(view, follower_state)| {
+        let is_followed =
+            |segment: &Arc<Segment>| Arc::ptr_eq(segment, follower_state.active_segment_follower.segment());
+        follower_state
+            .find_open_segment(last, view)
+            .filter(is_followed)
+            .filter(|_| !follower_state.has_last_file_outgrown_map(listed))
+    });
+    if let Some(active) = followed {
+        return Ok((SegmentList::new(sealed, active), None));
+    }
+    // Make the memory map at least twice as large as the file. Otherwise a file that exceeds `segment.bytes` would
+    // have to be mapped again after every append.
+    let capacity = context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
+    let durable_below = checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
+    let mut follower = SegmentFollower::new(context.segment_context(last.id.base), capacity, durable_below)
+        .map_err(|error| context.read_error(last.id.base, error))?;
+    catch_up_with_writer(context, &mut follower, checkpoint)?;
+    Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
+}
+
+/// Opens a segment other than the last one. Its batches are complete, because the writing process created the next
+/// segment only after writing them.
+fn open_sealed_segment(
+    context: &LogContext,
+    checkpoint: Option<Checkpoint>,
+    listed: &ListedSegment,
+    next_base: Offset,
+) -> Result<Arc<Segment>> {
+    let SegmentFileId { base, inode, has_swap_suffix } = listed.id;
+    let segment_context = context.segment_context(base);
+    let (disk, path) = (&context.disk, segment_context.log_path());
+    let path = if has_swap_suffix { with_suffix(&path, SWAP_SUFFIX) } else { path };
+    let finished_below = checkpoint.map_or(0, |checkpoint| checkpoint.active_segment_base_offset);
+    let measure = || -> io::Result<FilePos> {
+        let len = FilePos::try_from(disk.entry(&path)?.len).unwrap_or(FilePos::MAX); // the listed size may be outdated
+        if has_swap_suffix || base < finished_below {
+            return Ok(len); // durable, and without a preallocated tail
         }
-        // Make the memory map at least twice as large as the file. Otherwise a file that exceeds `segment.bytes` would
-        // have to be mapped again after every append.
-        let capacity = self.context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
-        let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
-        let mut follower = SegmentFollower::new(self.context.segment_context(last.id.base), capacity, durable_below)
-            .map_err(|error| self.context.read_error(last.id.base, error))?;
-        catch_up_with_writer(self.context, &mut follower, self.checkpoint)?;
-        Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
-    }
-
-    /// Opens a segment other than the last one. Its batches are complete, because the writing process created the next
-    /// segment only after writing them.
-    fn open_sealed_segment(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
-        let SegmentFileId { base, inode, has_swap_suffix } = listed.id;
-        let segment_context = self.context.segment_context(base);
-        let (disk, path) = (&self.context.disk, segment_context.log_path());
-        let path = if has_swap_suffix { with_suffix(&path, SWAP_SUFFIX) } else { path };
-        let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_segment_base_offset);
-        let measure = || -> io::Result<FilePos> {
-            let len = FilePos::try_from(disk.entry(&path)?.len).unwrap_or(FilePos::MAX); // the listed size may be outdated
-            if has_swap_suffix || base < finished_below {
-                return Ok(len); // durable, and without a preallocated tail
-            }
-            let file = disk.open(&path, OpenMode::Read)?;
-            // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
-            let from = self.checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base));
-            let start = SegmentEnd::start_of(base);
-            let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
-            let scan = |from: SegmentEnd| {
-                let offsets = segment_context.expected_offsets(from.offset);
-                scan_valid_prefix(&*file, from.file_pos..len, offsets, &mut |_, _| {}).map(|batches| batches.valid_end)
-            };
-            let mut end = scan(from)?;
-            // A compaction may have rewritten the segment since the checkpoint, whose position can then be inside a batch.
-            if end < len && from.file_pos > 0 && base < segment_context.offset_gaps_allowed_below {
-                end = end.max(scan(start)?);
-            }
-            if exposes_only_durable_records(self.context) {
-                file.sync(SyncPoint::FollowedSegment)?;
-                check_reached_device(&*file, from.file_pos..end)?;
-                disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
-            }
-            Ok(end)
+        let file = disk.open(&path, OpenMode::Read)?;
+        // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
+        let from = checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position_in(base));
+        let start = SegmentEnd::start_of(base);
+        let from = from.filter(|from| from.file_pos <= len).unwrap_or(start);
+        let scan = |from: SegmentEnd| {
+            let offsets = segment_context.expected_offsets(from.offset);
+            scan_valid_prefix(&*file, from.file_pos..len, offsets, &mut |_, _| {}).map(|batches| batches.valid_end)
         };
-        let measured = if_exists(measure()).map_err(|error| self.context.read_error(base, error))?;
-        let file_pos = measured.unwrap_or(listed.len); // deleted meanwhile, so reads will fail
-        // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
-        // records.
-        Ok(Arc::new(Segment::open_with_expected_inode(
-            segment_context,
-            SegmentEnd { offset: next_base, file_pos },
-            inode,
-            has_swap_suffix,
-        )))
-    }
+        let mut end = scan(from)?;
+        // A compaction may have rewritten the segment since the checkpoint, whose position can then be inside a batch.
+        if end < len && from.file_pos > 0 && base < segment_context.offset_gaps_allowed_below {
+            end = end.max(scan(start)?);
+        }
+        if exposes_only_durable_records(context) {
+            file.sync(SyncPoint::FollowedSegment)?;
+            check_reached_device(&*file, from.file_pos..end)?;
+            disk.sync_dir(&context.dir, SyncPoint::FollowedSegmentName)?;
+        }
+        Ok(end)
+    };
+    let measured = if_exists(measure()).map_err(|error| context.read_error(base, error))?;
+    let file_pos = measured.unwrap_or(listed.len); // deleted meanwhile, so reads will fail
+    // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
+    // records.
+    Ok(Arc::new(Segment::open_with_expected_inode(
+        segment_context,
+        SegmentEnd { offset: next_base, file_pos },
+        inode,
+        has_swap_suffix,
+    )))
 }
 
 /// Makes the batches that the writing process has appended so far visible to readers in this process. With durability

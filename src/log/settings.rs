@@ -60,16 +60,11 @@ impl Log {
         self.config().get_durability() == Durability::Fsync
     }
 
-    /// Returns the current value of `segment.bytes`.
-    pub(super) fn segment_bytes(&self) -> FilePos {
-        FilePos::try_from(self.config().get_segment_bytes()).unwrap_or(FilePos::MAX)
-    }
-
     /// Returns the capacity and allocation policy for a segment under the current settings.
     pub(super) fn append_options(&self) -> AppendOptions {
         let config = self.config();
         AppendOptions {
-            capacity: self.segment_bytes(),
+            capacity: FilePos::try_from(config.get_segment_bytes()).unwrap_or(FilePos::MAX),
             // The limits count only batches, so preallocated space would let the directory grow far beyond them.
             preallocate: config.get_preallocate()
                 && self.context.disk_usage.limit_bytes().is_none()

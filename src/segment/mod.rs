@@ -51,7 +51,7 @@ mod time_index;
 pub(crate) use end::SegmentEnd;
 pub(crate) use follower::SegmentFollower;
 pub(crate) use header_scan::{HeaderScan, scan_headers};
-pub(crate) use headers::{LocatedCorruption, ReadFailure, treat_corruption_as_none};
+pub(crate) use headers::{ReadFailure, treat_corruption_as_none};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
 pub(crate) use names::{

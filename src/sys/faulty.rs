@@ -222,17 +222,15 @@ impl DiskFile for FaultyFile {
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
         self.faults.write_count.fetch_add(1, Ordering::SeqCst);
         self.faults.unblocked.wait_while(&mut self.faults.blocked.lock(), |held| held.writes);
-        if self.faults.next_write_error.lock().is_some() {
+        let fail_halfway = |error| {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
-        }
-        fire_fault(&self.faults.next_write_error)?;
+            Err(error)
+        };
+        fire_fault(&self.faults.next_write_error).or_else(fail_halfway)?;
         if self.faults.is_disk_full.load(Ordering::SeqCst) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let Err(error) = self.faults.count_mutation_or_fail() {
-            self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
-            return Err(error);
-        }
+        self.faults.count_mutation_or_fail().or_else(fail_halfway)?;
         self.file.write_at(bytes, pos)
     }
 

@@ -5,14 +5,15 @@ use std::ops::ControlFlow;
 
 use super::cleanable::{CleanableRange, durable_segments_below_lso};
 use super::progress::{CompactionProgress, UnfinishedRun};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
+use crate::log::decode::batch_check::decode_error;
 use crate::log::fetch::read::SegmentReadError;
 use crate::log::log::Log;
 use crate::record::{Batch, Malformed};
 use crate::segment::{Damage, ExpectedOffsets, ReadFailure, Segment, scan_until};
 use crate::sync::{Arc, RankedGuard};
 use crate::sys::{DiskFile, OpenMode};
-use crate::types::{FilePos, Offset, Timestamp};
+use crate::types::{FilePos, Timestamp};
 
 type BatchVisitor<'a> = dyn FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort> + 'a;
 
@@ -125,7 +126,10 @@ impl<'a> Cleaner<'a> {
             Ok(()) => Ok(CleanerOutcome { stats, is_complete: true }),
             Err(CleanerAbort::Cancelled) => Ok(CleanerOutcome { stats, is_complete: false }),
             Err(CleanerAbort::Failed(error)) => Err(error),
-            Err(CleanerAbort::Malformed(malformed)) => Err(self.corruption_error(None, 0, malformed)), // unreachable: callees add the location
+            // Unreachable: callees add the location.
+            Err(CleanerAbort::Malformed(malformed)) => {
+                Err(decode_error(0, malformed).in_partition(self.log.partition()))
+            }
         }
     }
 
@@ -239,7 +243,7 @@ impl<'a> Cleaner<'a> {
         match (abort, scan.damage) {
             (Some(abort), _) => Err(abort),
             (None, Some(Damage::Malformed(malformed))) => {
-                Err(self.corruption_error(Some((segment, scan.next_offset)), scan.valid_end, malformed).into())
+                Err(self.log.malformed_batch_error(segment, scan.next_offset, scan.valid_end, malformed).into())
             }
             (None, Some(damage)) => {
                 let corrupt = SegmentReadError::Corrupt(scan.next_offset, scan.valid_end, damage.to_string());
@@ -258,30 +262,9 @@ impl<'a> Cleaner<'a> {
     ) -> CleanerAbort {
         match abort {
             CleanerAbort::Malformed(malformed) => {
-                CleanerAbort::Failed(self.corruption_error(Some((segment, segment.base())), file_pos, malformed))
+                CleanerAbort::Failed(self.log.malformed_batch_error(segment, segment.base(), file_pos, malformed))
             }
             abort => abort,
-        }
-    }
-
-    #[cold]
-    fn corruption_error(
-        &self,
-        location: Option<(&Arc<Segment>, Offset)>,
-        file_pos: FilePos,
-        malformed: Malformed,
-    ) -> Error {
-        let kind = match malformed {
-            Malformed::UnsupportedCompression(codec) => ErrorKind::UnsupportedCompression { codec },
-            malformed => ErrorKind::CorruptRecord {
-                offset: location.map_or(0, |(_, offset)| offset),
-                reason: malformed.to_string(),
-            },
-        };
-        let error = Error::new(kind).in_partition(self.log.partition());
-        match location {
-            Some((segment, _)) => error.at_file(&segment.path()).at_file_pos(u64::from(file_pos)),
-            None => error,
         }
     }
 

@@ -70,6 +70,14 @@ impl From<Malformed> for DecodeFailure {
     }
 }
 
+/// Returns the error for the batch at `offset`, which cannot be decoded. A missing codec is not corruption.
+pub(in crate::log) fn decode_error(offset: Offset, malformed: Malformed) -> Error {
+    Error::new(match malformed {
+        Malformed::UnsupportedCompression(codec) => ErrorKind::UnsupportedCompression { codec },
+        _ => ErrorKind::CorruptRecord { offset, reason: malformed.to_string() },
+    })
+}
+
 /// Returns whether the transaction of `batch` was committed. If `transactions` is `None`, every batch counts as
 /// committed.
 #[inline]
@@ -270,25 +278,20 @@ impl<'a> BatchValidator<'a> {
     /// Builds the error for the batch at `cursor`.
     #[cold]
     pub(in crate::log) fn error(&self, cursor: BatchCursor, failure: DecodeFailure) -> Error {
-        let corrupt = |reason: String| {
-            let offset = self.expected.unwrap_or(0).max(self.fetched.offset());
-            ErrorKind::CorruptRecord { offset, reason }
-        };
-        let kind = match failure {
-            DecodeFailure::Malformed(Malformed::UnsupportedCompression(codec)) => {
-                ErrorKind::UnsupportedCompression { codec }
-            }
-            DecodeFailure::Malformed(malformed) => corrupt(malformed.to_string()),
+        let offset = self.expected.unwrap_or(0).max(self.fetched.offset());
+        let corrupt = |reason: &str| Error::new(ErrorKind::CorruptRecord { offset, reason: reason.to_owned() });
+        let error = match failure {
+            DecodeFailure::Malformed(malformed) => decode_error(offset, malformed),
             DecodeFailure::UnknownOutcome => corrupt(
                 "the outcome of this batch's transaction is unknown, because its commit or abort marker may lie \
-                 in a damaged part of the log; use read_uncommitted to read the records"
-                    .to_owned(),
+                 in a damaged part of the log; use read_uncommitted to read the records",
             ),
+            // Never happens for the first batch.
             DecodeFailure::DecompressionLimit => {
-                corrupt("the decompressed records of the batch do not fit into memory".to_owned())
-            } // never happens for the first batch
+                corrupt("the decompressed records of the batch do not fit into memory")
+            }
         };
-        let error = Error::new(kind).in_partition(self.fetched.partition());
+        let error = error.in_partition(self.fetched.partition());
         match self.fetched.segment_slices().get(cursor.slice) {
             Some(slice) => {
                 error.at_file(&slice.segment.path()).at_file_pos(u64::from(slice.range.start) + cursor.position as u64)

@@ -5,7 +5,6 @@ use super::decoder::FetchDecoder;
 use super::records::Records;
 use crate::error::Result;
 use crate::log::fetch::read::Fetched;
-use crate::record::Batch;
 use crate::types::Offset;
 
 /// The fetched records of one partition, which a consumer takes a few at a time. A batch is validated only when its
@@ -60,16 +59,7 @@ impl CompletedFetch {
 
     /// Returns the offset after the batch that contains `offset`.
     fn end_offset_of_batch(&self, offset: Offset) -> Offset {
-        for slice in self.fetched.segment_slices().iter() {
-            let mut bytes = slice.bytes();
-            while let Ok(Some(batch)) = Batch::parse_first(bytes) {
-                if offset < batch.next_offset() {
-                    return batch.next_offset();
-                }
-                bytes = bytes.get(batch.size()..).unwrap_or_default();
-            }
-        }
-        offset
+        self.fetched.raw_batches().map(|batch| batch.next_offset()).find(|end| offset < *end).unwrap_or(offset)
     }
 
     /// Decodes batches until `count` records are ready, if there are that many.

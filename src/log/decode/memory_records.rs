@@ -1,7 +1,6 @@
 //! [`Records`] that are built in memory instead of being read from a local log.
 
 use super::records::Records;
-use crate::log::fetch::slice::SegmentSlice;
 use crate::record::{BatchBuilder, Compression, Malformed, assign_offsets};
 #[cfg(feature = "kafka")]
 use crate::types::Timestamp;
@@ -28,8 +27,7 @@ impl Records {
             assign_offsets(batch, record.offset, NO_LEADER_EPOCH);
             bytes.extend_from_slice(batch);
         }
-        let slice = SegmentSlice::in_memory(bytes).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
-        Ok(Records::from_slice(partition.clone(), slice, records.len(), next_offset))
+        Records::from_batches(partition.clone(), bytes, records.len(), next_offset)
     }
 }
 
@@ -82,8 +80,7 @@ impl ReceivedRecordsBuilder {
     pub(crate) fn finish(mut self) -> Result<Records, Malformed> {
         let batch = self.batch.finish(Compression::None, None)?;
         assign_offsets(batch, self.base_offset, NO_LEADER_EPOCH);
-        let slice = SegmentSlice::in_memory(batch.to_vec()).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
-        Ok(Records::from_slice(self.partition, slice, self.count, self.next_offset))
+        Records::from_batches(self.partition, batch.to_vec(), self.count, self.next_offset)
     }
 }
 

@@ -7,7 +7,7 @@ use super::buffer_pool::DecompressedBuffer;
 use crate::log::fetch::read::Fetched;
 use crate::log::fetch::slice::{InlineList, SegmentSlice};
 use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
-use crate::record::{Batch, Compression, Record, RecordIter};
+use crate::record::{Batch, Compression, Malformed, Record, RecordIter};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
 
@@ -52,17 +52,15 @@ impl Records {
         Records { partition, slices, decompressed: None, transactions: None, start, count: 0, next_offset }
     }
 
-    /// Wraps the `count` records of `slice`, whose batches are uncompressed and have been validated.
-    pub(in crate::log) fn from_slice(
+    /// Wraps the `count` records in `batches`, which are uncompressed and have been validated.
+    pub(super) fn from_batches(
         partition: TopicPartition,
-        slice: SegmentSlice,
+        batches: Vec<u8>,
         count: usize,
         next_offset: Offset,
-    ) -> Self {
-        let mut records = Records::empty(partition, next_offset);
-        records.slices.push(slice);
-        records.count = count;
-        records
+    ) -> Result<Self, Malformed> {
+        let slice = SegmentSlice::in_memory(batches).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
+        Ok(Records { slices: InlineList::of(slice), count, ..Records::empty(partition, next_offset) })
     }
 
     /// Sets the start of this empty record set to the batch of `fetched` at `cursor`. Does not add any record yet.

@@ -4,12 +4,10 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use super::read::SegmentReadError;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::log::log::Log;
 use crate::record::{Batch, BatchHeader, Decompressor, Malformed, Record};
-use crate::segment::{
-    LocatedCorruption, ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets_error, has_expected_base_offset,
-};
+use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
@@ -173,7 +171,9 @@ impl Log {
     ) -> Result<Option<TimestampOffset>> {
         let failed =
             |offset, failure: ReadFailure| self.read_error(segment, 0, SegmentReadError::from_failure(failure, offset));
-        let corrupt = |offset, file_pos, malformed| failed(offset, LocatedCorruption { file_pos, malformed }.into());
+        let corrupt = |offset: Offset, file_pos, malformed| {
+            self.malformed_batch_error(segment, offset.max(0), file_pos, malformed)
+        };
         let reader = segment.reader().map_err(|error| failed(segment.base(), error.into()))?;
         let mut decompressor = Decompressor::default();
         let mut position = find_start(&reader).map_err(|failure| failed(segment.base(), failure))?;
@@ -194,13 +194,7 @@ impl Log {
                     visit(TimestampOffset { timestamp: record.timestamp(), offset: record.offset() })
                 };
                 let found = batch.verify_crc().and_then(|()| batch.for_each_record(&mut decompressor, visit));
-                let found = found.map_err(|malformed| match malformed {
-                    Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec })
-                        .in_partition(self.partition())
-                        .at_file(&segment.path())
-                        .at_file_pos(u64::from(position)),
-                    malformed => corrupt(next, position, malformed),
-                })?;
+                let found = found.map_err(|malformed| corrupt(next, position, malformed))?;
                 if found.is_some() {
                     return Ok(found);
                 }

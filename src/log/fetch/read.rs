@@ -11,13 +11,13 @@ use super::slice::{InlineList, SegmentSlice, SliceSource};
 use crate::cap::Cap;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::decode::batch_check::BatchCursor;
+use crate::log::decode::batch_check::{BatchCursor, decode_error};
 use crate::log::decode::decoder::FetchDecoder;
 use crate::log::decode::records::Records;
 use crate::log::log::Log;
 use crate::log::producer::aborted_txns::UncommittedTransactions;
 use crate::log::view::SegmentList;
-use crate::record::{Batch, Batches, HEADER_LEN};
+use crate::record::{Batch, Batches, HEADER_LEN, Malformed};
 use crate::segment::{ReadFailure, Segment, SegmentEnd};
 use crate::sync::Arc;
 use crate::sys::AccessPattern;
@@ -204,14 +204,8 @@ impl Fetched {
     /// Shortens this fetch result so that it ends at the last stable offset. `prefix` is the result of a second fetch
     /// that contains only the batches below that offset.
     pub(in crate::log) fn truncate_to(self, prefix: Fetched) -> Self {
-        let Fetched { slices, next_offset, following_batch_base_offset: following_offset, .. } = prefix;
-        Fetched {
-            slices,
-            next_offset,
-            following_batch_base_offset: following_offset,
-            stop_reason: FetchStopReason::Transaction,
-            ..self
-        }
+        let Fetched { slices, next_offset, following_batch_base_offset, .. } = prefix;
+        Fetched { slices, next_offset, following_batch_base_offset, stop_reason: FetchStopReason::Transaction, ..self }
     }
 
     fn with_stop_reason(mut self, stop: FetchStopReason) -> Self {
@@ -482,6 +476,21 @@ impl Log {
             }
         };
         error.in_partition(self.partition())
+    }
+
+    /// Returns the error for the batch of `segment` at `offset` and `file_pos`, which cannot be decoded.
+    #[cold]
+    pub(in crate::log) fn malformed_batch_error(
+        &self,
+        segment: &Segment,
+        offset: Offset,
+        file_pos: FilePos,
+        malformed: Malformed,
+    ) -> Error {
+        decode_error(offset, malformed)
+            .in_partition(self.partition())
+            .at_file(&segment.path())
+            .at_file_pos(file_pos.into())
     }
 
     /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.

@@ -29,19 +29,16 @@ pub(in crate::log) enum SliceSource {
     InMemory(Arc<Vec<u8>>),
 }
 
-/// Bytes that were copied from a segment file.
+/// A copy of exactly the range of a segment file that its [`SegmentSlice`] covers.
 pub(in crate::log) struct CopiedRange {
     context: Arc<SegmentContext>,
-    /// File position of the first copied byte.
-    from: FilePos,
     bytes: Vec<u8>,
 }
 
 impl CopiedRange {
     #[inline(never)]
     fn read(segment: &SegmentReader, range: Range<FilePos>) -> io::Result<Arc<Self>> {
-        let (context, from) = (Arc::clone(segment.context()), range.start);
-        Ok(Arc::new(CopiedRange { context, from, bytes: segment.bytes(range)?.into_owned() }))
+        Ok(Arc::new(CopiedRange { context: Arc::clone(segment.context()), bytes: segment.bytes(range)?.into_owned() }))
     }
 }
 
@@ -83,14 +80,13 @@ impl SegmentSlice {
 
     /// Returns a slice with the same bytes that keeps no removed segment.
     pub(in crate::log) fn to_unpinned(&self) -> Self {
-        match &self.segment {
-            SliceSource::Mapped(segment) if segment.is_segment_removed() => CopiedRange::read(
-                segment,
-                self.range.clone(),
-            )
-            .map_or_else(|_| self.clone(), |copy| Self { segment: SliceSource::CopiedRange(copy), ..self.clone() }),
-            _ => self.clone(),
+        if let SliceSource::Mapped(segment) = &self.segment
+            && segment.is_segment_removed()
+            && let Ok(copy) = CopiedRange::read(segment, self.range.clone())
+        {
+            return Self { segment: SliceSource::CopiedRange(copy), ..self.clone() };
         }
+        self.clone()
     }
 
     /// Creates a slice of batches that belong to no log. Returns `None` if they are too large for a slice.
@@ -101,16 +97,12 @@ impl SegmentSlice {
 
     #[inline]
     pub(in crate::log) fn bytes(&self) -> &[u8] {
-        let range = self.range.clone();
-        let bytes = match &self.segment {
-            SliceSource::Mapped(segment) => segment.mapped(range),
-            SliceSource::InMemory(bytes) => bytes.get(range.start as usize..range.end as usize),
-            SliceSource::CopiedRange(copied) => {
-                let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(copied.from) as usize);
-                copied.bytes.get(start..end)
-            }
-        };
-        bytes.unwrap_or_default() // a fetch uses only ranges of published bytes
+        match &self.segment {
+            // A fetch uses only ranges of published bytes.
+            SliceSource::Mapped(segment) => segment.mapped(self.range.clone()).unwrap_or_default(),
+            SliceSource::CopiedRange(copied) => &copied.bytes,
+            SliceSource::InMemory(bytes) => bytes,
+        }
     }
 
     #[inline]

@@ -28,7 +28,7 @@ impl GroupCommit {
         GroupCommit {
             durable_offset: AtomicI64::new(durable),
             durable_end: Mutex::new(None),
-            groups: SyncGroups::new(),
+            groups: SyncGroups::default(),
         }
     }
 

@@ -13,10 +13,10 @@
 //! data is durable.
 
 use crate::error::{Error, Result};
-use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, Mutex, OnceLock, Ordering, RankedMutex, count_rare_path};
+use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, OnceLock, Ordering, RankedMutex, count_rare_path};
 
 /// The threads that wait for the fsyncs of one log, or of the journal.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::log) struct SyncGroups(RankedMutex<FsyncWaiterGroups, { LockRank::Grouping as u8 }>);
 
 /// The result of [`SyncGroups::join`].
@@ -28,10 +28,6 @@ pub(in crate::log) enum SyncTurn<'a> {
 }
 
 impl SyncGroups {
-    pub(in crate::log) fn new() -> Self {
-        SyncGroups(RankedMutex::new(Mutex::new(FsyncWaiterGroups::default())))
-    }
-
     /// Waits until an fsync that starts after this call has finished, or until the caller must perform it. If the fsync
     /// that is already running covers the position `target`, this waits only for that one.
     pub(in crate::log) fn join(&self, target: Option<i64>) -> SyncTurn<'_> {

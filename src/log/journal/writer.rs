@@ -148,7 +148,7 @@ impl<O: LogOwner> JournalWriter<O> {
             directory,
             open_files,
             state: Mutex::new(state),
-            groups: SyncGroups::new(),
+            groups: SyncGroups::default(),
             durable_below: AtomicI64::new(0),
             failure: OnceLock::new(),
         })

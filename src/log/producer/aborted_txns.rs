@@ -169,7 +169,7 @@ impl Fetched {
 
     /// Returns the fetched batches without verifying their checksums. If a batch cannot be parsed, the rest of its
     /// segment slice is skipped.
-    fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
+    pub(in crate::log) fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
         self.segment_slices()
             .iter()
             .flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))

@@ -284,16 +284,6 @@ impl ProducerStateManager {
         Ok(self.states.as_ref().map(inspect).unwrap_or_default())
     }
 
-    /// Returns the state of all producers, in the form in which a snapshot file stores it.
-    #[cfg(test)]
-    pub(in crate::log) fn snapshot_entries(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
-        if self.states.is_none() {
-            self.load_producers(log, 0).unwrap();
-        }
-        let states = self.states.as_ref().unwrap();
-        parse_snapshot(&encode_snapshot(states)).unwrap()
-    }
-
     /// Returns the state for a cut, without I/O.
     pub(in crate::log) fn save(&self) -> SavedProducers {
         match (&self.states, self.snapshot_offsets.last()) {

@@ -52,7 +52,7 @@ pub(crate) fn quarantine_file(disk: &dyn Disk, path: &Path, len: u64) -> io::Res
 }
 
 /// Copies `range` of `file` to the start of `copy`. Stops early at the end of `file`.
-fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+pub(in crate::log) fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut chunk = Vec::new();
     let mut position = range.start;
     while position < range.end {
@@ -65,14 +65,6 @@ fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io
         position += chunk.len() as u64;
     }
     Ok(())
-}
-
-/// Copies a file without syncing it. Returns `false` if `from` does not exist.
-pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
-    let Some(file) = if_exists(disk.open(from, OpenMode::Read))? else { return Ok(false) };
-    let copy = disk.open(to, OpenMode::Create)?;
-    copy_range(&*file, &*copy, 0..file.len()?)?;
-    Ok(true)
 }
 
 /// Returns an unused path for a quarantine file.

@@ -360,11 +360,6 @@ impl Log {
 
     fn handle_write_failure(&self, active: &Segment, must_roll: &mut bool, failure: WriteFailure) -> Error {
         let file_pos = u64::from(active.written_end().file_pos);
-        let torn = |error| {
-            let reason = "a write failed and could not be undone, so the partition accepts no more writes; close the broker \
-             and open it again";
-            self.mark_failed(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
-        };
         match failure {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
             WriteFailure::RolledBack(error) => {
@@ -380,7 +375,11 @@ impl Log {
                 }
                 error
             }
-            WriteFailure::Torn(error) => torn(error),
+            WriteFailure::Torn(error) => {
+                let reason = "a write failed and could not be undone, so the partition accepts no more writes; close the \
+                     broker and open it again";
+                self.mark_failed(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
+            }
         }
     }
 

@@ -15,7 +15,7 @@ pub(crate) struct PinnedDirectory {
     path: PathBuf,
     files: LockFiles,
     /// The open lock file. `None` before locking and after release.
-    lock: Mutex<Option<File>>,
+    lock: Mutex<Option<HeldLock>>,
 }
 
 impl PinnedDirectory {
@@ -35,20 +35,20 @@ impl PinnedDirectory {
     /// Locks the directory until [`release`](PinnedDirectory::release) is called. Fails immediately if it is already
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
-        *self.lock.lock() = Some(calls::lock(&self.path.join(self.files.lock))?);
+        *self.lock.lock() = Some(HeldLock(Some(calls::lock(&self.path.join(self.files.lock))?)));
         Ok(())
     }
 
     /// Keeps brokers out until the result is dropped, without write access. Fails immediately if one has the directory open.
-    pub(crate) fn lock_shared(&self) -> Result<SharedLock, LockFailure> {
+    pub(crate) fn lock_shared(&self) -> Result<HeldLock, LockFailure> {
         let path = self.path.join(self.files.lock);
         let locked = match calls::lock_shared(&path) {
             Err(LockFailure::Io(error)) if error.kind() == io::ErrorKind::NotFound => calls::lock(&path),
             locked => locked,
         };
         match locked {
-            Err(LockFailure::Io(_)) => Ok(SharedLock(None)), // a read-only directory without a lock file
-            locked => locked.map(|file| SharedLock(Some(file))),
+            Err(LockFailure::Io(_)) => Ok(HeldLock(None)), // a read-only directory without a lock file
+            locked => locked.map(|file| HeldLock(Some(file))),
         }
     }
 
@@ -58,26 +58,18 @@ impl PinnedDirectory {
 
     /// Releases the directory lock.
     pub(crate) fn release(&self) {
+        *self.lock.lock() = None;
+    }
+}
+
+/// A broker's or a reader's lock on a data directory, which is released on drop.
+#[derive(Debug)]
+pub(crate) struct HeldLock(Option<File>);
+
+impl Drop for HeldLock {
+    fn drop(&mut self) {
         // Unlock explicitly: a child process that another thread is spawning holds a copy of the descriptor, so closing
         // it is not enough.
-        if let Some(file) = self.lock.lock().take() {
-            let _ = file.unlock();
-        }
-    }
-}
-
-impl Drop for PinnedDirectory {
-    fn drop(&mut self) {
-        self.release();
-    }
-}
-
-/// A reader's lock on a data directory.
-#[derive(Debug)]
-pub(crate) struct SharedLock(Option<File>);
-
-impl Drop for SharedLock {
-    fn drop(&mut self) {
         let _ = self.0.as_ref().map(File::unlock);
     }
 }

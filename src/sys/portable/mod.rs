@@ -10,7 +10,7 @@ mod no_map;
 mod process;
 mod socket;
 
-pub(crate) use directory::{DirectoryScope, PinnedDirectory, SharedLock};
+pub(crate) use directory::{DirectoryScope, HeldLock as SharedLock, PinnedDirectory};
 pub(crate) use disk::RealDisk;
 pub(super) use no_map::Mapping;
 pub(crate) use process::ForkGuard;

@@ -6,12 +6,11 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(super) use unix::{
-    identity, lock, lock_shared, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir,
-    write_at,
-};
+use unix as platform;
 #[cfg(windows)]
-pub(super) use windows::{
+use windows as platform;
+
+pub(super) use platform::{
     identity, lock, lock_shared, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir,
     write_at,
 };
