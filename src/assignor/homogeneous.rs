@@ -16,42 +16,35 @@ pub(super) fn assign_owners(pool: &IndexedAssignmentInput<'_>, claims: &Ownershi
     let Some(quota) = owners.len().checked_div(pool.members().len()) else { return owners };
     // If the partitions do not divide evenly, this many members get one partition more than the others.
     let mut extra_partitions = owners.len() % pool.members().len();
-    let mut unfilled = MembersWithSpareCapacity { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
+    // The members that can take more partitions. Those below the quota are paired with their partition count.
+    let (mut below_quota, mut at_quota) = (VecDeque::new(), Vec::new());
     for (member, mut owned) in claims.owned_partitions_by_member(pool).into_iter().enumerate() {
         let gets_extra = quota < owned.len() && 0 < extra_partitions;
         extra_partitions -= usize::from(gets_extra);
         keep_lowest_numbered_partitions(pool, &mut owned, quota + usize::from(gets_extra));
         owned.iter().for_each(|partition| owners[*partition] = Some(member));
-        unfilled.push(member, owned.len());
-    }
-    for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
-        // The members can take exactly as many partitions as exist, so `unfilled` is never empty here.
-        let Some((member, count)) = unfilled.pop() else { break };
-        *owner = Some(member);
-        unfilled.push(member, count + 1);
-    }
-    owners
-}
-
-/// The members that can take more partitions, as pairs of member index and current partition count.
-struct MembersWithSpareCapacity {
-    quota: usize,
-    below_quota: VecDeque<(usize, usize)>,
-    at_quota: VecDeque<(usize, usize)>,
-}
-
-impl MembersWithSpareCapacity {
-    fn push(&mut self, member: usize, count: usize) {
-        match count.cmp(&self.quota) {
-            Ordering::Less => self.below_quota.push_back((member, count)),
-            Ordering::Equal => self.at_quota.push_back((member, count)),
+        match owned.len().cmp(&quota) {
+            Ordering::Less => below_quota.push_back((member, owned.len())),
+            Ordering::Equal => at_quota.push(member),
             Ordering::Greater => {}
         }
     }
-
-    fn pop(&mut self) -> Option<(usize, usize)> {
-        self.below_quota.pop_front().or_else(|| self.at_quota.pop_front())
+    let mut unowned = owners.iter_mut().filter(|owner| owner.is_none());
+    while let Some((member, count)) = below_quota.pop_front()
+        && let Some(owner) = unowned.next()
+    {
+        *owner = Some(member);
+        if count + 1 < quota {
+            below_quota.push_back((member, count + 1));
+        } else {
+            at_quota.push(member);
+        }
     }
+    // Only extra partitions are left, and there are enough members at the quota to take them.
+    for (owner, member) in unowned.zip(at_quota) {
+        *owner = Some(member);
+    }
+    owners
 }
 
 /// Truncates `owned` to the `count` partitions with the lowest partition numbers. The result is unordered.

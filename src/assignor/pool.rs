@@ -1,6 +1,5 @@
 //! The input of an assignor, with partitions and members mapped to dense indexes.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -45,10 +44,10 @@ impl<'p> IndexedAssignmentInput<'p> {
     pub(super) fn new(
         partition_counts: &'p BTreeMap<Arc<str>, i32>,
         members: &'p [MemberSubscription],
-        order: fn(&MemberSubscription, &MemberSubscription) -> Ordering,
+        sort_key: fn(&MemberSubscription) -> (bool, &str),
     ) -> Self {
         let mut members: Vec<_> = members.iter().enumerate().collect();
-        members.shared_sort_by(|(_, one), (_, other)| order(one, other));
+        members.shared_sort_by(|(_, one), (_, other)| sort_key(one).cmp(&sort_key(other)));
         let mut subscribers: HashMap<&str, Vec<usize>, FastState> = HashMap::default();
         for (member, (_, subscription)) in members.iter().enumerate() {
             for topic in &subscription.topics {
@@ -126,14 +125,11 @@ impl<'p> IndexedAssignmentInput<'p> {
 
 /// Orders static members first, by instance id, and then the other members by member id. Follows Kafka's
 /// `AbstractPartitionAssignor.MemberInfo`.
-pub(super) fn static_members_first(one: &MemberSubscription, other: &MemberSubscription) -> Ordering {
-    fn sort_key(member: &MemberSubscription) -> (bool, &str) {
-        (member.instance_id.is_none(), member.instance_id.as_ref().unwrap_or(&member.member_id))
-    }
-    sort_key(one).cmp(&sort_key(other))
+pub(super) fn static_members_first(member: &MemberSubscription) -> (bool, &str) {
+    (member.instance_id.is_none(), member.instance_id.as_ref().unwrap_or(&member.member_id))
 }
 
 /// Orders members by member id, like Kafka's `AbstractStickyAssignor`, which ignores instance ids.
-pub(super) fn by_member_id(one: &MemberSubscription, other: &MemberSubscription) -> Ordering {
-    one.member_id.cmp(&other.member_id)
+pub(super) fn by_member_id(member: &MemberSubscription) -> (bool, &str) {
+    (true, &member.member_id) // the key of a dynamic member
 }

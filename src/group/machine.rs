@@ -6,7 +6,7 @@
 //! share one code path. Timers and the progress of a classic rebalance change in memory only.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::classic::{ClassicConfig, ClassicGroup, GroupEffects};
 use super::coordinator::share::ShareGroupMetadata;
@@ -15,8 +15,7 @@ use super::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, GroupResponse, JoinGroup, LeavingMember,
     MemberIdentity, RequestId, SyncGroup,
 };
-use super::group::count_offsets_at_or_after;
-use super::group::{Group, GroupKind, offset_record};
+use super::group::{Group, GroupKind, count_offsets_at_or_after, offset_record};
 use super::member::IN_PROCESS_CLIENT_HOST;
 use super::modern::{ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::offsets_log::RECORD_BYTES_MAX;
@@ -222,7 +221,7 @@ impl GroupStateMachine {
         leaving: &[LeavingMember],
         now: EventTime,
     ) -> (Vec<Result<(), GroupError>>, GroupEffects) {
-        let unknown = || (leaving.iter().map(|_| Err(GroupError::UnknownMemberId)).collect(), GroupEffects::default());
+        let unknown = || (vec![Err(GroupError::UnknownMemberId); leaving.len()], GroupEffects::default());
         self.update_classic_group(group, |group| group.leave(leaving, now)).unwrap_or_else(unknown)
     }
 
@@ -260,13 +259,11 @@ impl GroupStateMachine {
         group: &str,
         joins_with_consumer_protocol: bool,
     ) -> Vec<CoordinatorRecord> {
-        let is_other = |group: &&Group| match group.kind {
-            GroupKind::Simple | GroupKind::Share(_) => false,
-            GroupKind::Classic(_) => joins_with_consumer_protocol,
-            GroupKind::Modern(_) => !joins_with_consumer_protocol,
-        };
-        let leftover = self.groups.get(group).filter(is_other).filter(|group| group.is_empty());
-        leftover.map_or_else(Vec::new, |leftover| leftover.membership_tombstones(group))
+        let Some(leftover) = self.groups.get(group).filter(|group| group.is_empty()) else { return Vec::new() };
+        match (&leftover.kind, joins_with_consumer_protocol) {
+            (GroupKind::Classic(_), true) | (GroupKind::Modern(_), false) => leftover.membership_tombstones(group),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns whether the group uses the consumer protocol (KIP-848).
@@ -550,11 +547,6 @@ impl GroupStateMachine {
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
         Ok(records)
-    }
-
-    /// Returns tombstones for a group's offsets that have expired at `now`. See [`Group::expiry_tombstones`].
-    pub(super) fn expiry_tombstones(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
-        self.groups.get(name).map_or_else(Vec::new, |group| group.expiry_tombstones(name, now, retention))
     }
 
     /// Returns offset commit records that lower each committed offset beyond its partition's log end to that log end.

@@ -101,7 +101,8 @@ impl TestMachine {
             CoordinatorRecord::GroupMetadata { metadata: None, .. } | CoordinatorRecord::ConsumerGroup { .. } => -1,
             other => panic!("{other:?}"),
         };
-        self.machine.expiry_tombstones("g", now, RETENTION).into_iter().map(number).collect()
+        let tombstones = self.machine.group("g").map(|group| group.expiry_tombstones("g", now, RETENTION));
+        tombstones.into_iter().flatten().map(number).collect()
     }
 
     /// Sends a KIP-848 heartbeat in `epoch`, where 0 joins the group. Returns the member's new epoch.
@@ -148,7 +149,7 @@ fn standalone_consumer_offsets_expire_after_the_retention_period() {
     assert_eq!(harness.expired(1800), [0, 2]);
     assert_eq!(harness.expired(1801), [0, 1, 2]);
     assert!(
-        harness.machine.expiry_tombstones("g", Timestamp::MAX - 1, Duration::MAX).is_empty(),
+        harness.machine.group("g").unwrap().expiry_tombstones("g", Timestamp::MAX - 1, Duration::MAX).is_empty(),
         "the maximum retention must never expire"
     );
 }

@@ -1,5 +1,7 @@
 //! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
+use super::event::EventTime;
+use super::machine::GroupStateMachine;
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::cap::Cap;
@@ -49,22 +51,22 @@ impl OffsetsLog {
         OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: SortedMap::new() }
     }
 
-    /// Reads `__consumer_offsets`, and passes each record and its timestamp to `apply`, in log order within each
-    /// partition. Records of aborted and open transactions are skipped. Returns the offset commits in the open
+    /// Reads `__consumer_offsets`, and applies its records to a new state machine, in log order within each
+    /// partition. Records of aborted and open transactions are skipped. Also returns the offset commits in the open
     /// transactions of the producers in `resumed_producer_ids`.
     ///
     /// If a partition cannot be read completely, only the groups that are stored in it become unavailable. None of its records is
-    /// in the returned state, which `new_state` creates.
+    /// in the returned state.
     ///
     /// # Errors
     ///
     /// A transient read error, which the next open may not meet.
-    pub(super) fn replay<S>(
+    pub(super) fn replay(
         &mut self,
         resumed_producer_ids: &HashSet<i64>,
-        new_state: impl Fn() -> S,
-        apply: impl Fn(&mut S, CoordinatorRecord, Timestamp),
-    ) -> Result<(S, PendingTxnOffsets)> {
+        settings: &BrokerConfig,
+    ) -> Result<(GroupStateMachine, PendingTxnOffsets)> {
+        let instant = self.clock.instant();
         let errors = &mut self.replay_errors_by_partition;
         let topic = match self.topic.get_if_exists() {
             Ok(topic) => topic,
@@ -74,7 +76,8 @@ impl OffsetsLog {
             }
         };
         loop {
-            let (mut state, mut pending, known_errors) = (new_state(), PendingTxnOffsets::default(), errors.len());
+            let mut state = GroupStateMachine::new(settings.clone());
+            let (mut pending, known_errors) = (PendingTxnOffsets::default(), errors.len());
             for (partition, log) in topic.iter().flat_map(|topic| topic.logs()) {
                 let name = partition.name();
                 if errors.contains_key(&name.partition()) {
@@ -87,7 +90,7 @@ impl OffsetsLog {
                          is unknown whether they are valid: fix the error that was logged, and reopen the broker";
                         return Err(Error::storage(reason).in_partition(name));
                     }
-                    replay(partition, &mut |record, timestamp| apply(&mut state, record, timestamp))?;
+                    replay(partition, &mut |record, timestamp| state.apply(record, EventTime { instant, timestamp }))?;
                     replay_pending_txn_offsets(partition, resumed_producer_ids, &mut pending)
                 });
                 let Err(error) = replayed else { continue };

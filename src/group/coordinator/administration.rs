@@ -13,7 +13,7 @@ use crate::group::description::{GroupDescription, GroupListing, GroupOffset, Gro
 use crate::group::event::{GroupError, LeavingMember};
 use crate::group::group::{Group, GroupKind, offset_record};
 use crate::group::member::{IN_PROCESS_CLIENT_HOST, PROTOCOL_TYPE};
-use crate::group::modern::{ConsumerMemberDescription, ConsumerProtocolGroup};
+use crate::group::modern::ConsumerProtocolGroup;
 use crate::group::protocol::Assignment;
 use crate::group::record::TopicIdPartition;
 use crate::sync::{Arc, Ordering};
@@ -225,7 +225,7 @@ fn describe_consumer_protocol_group(
     names: &LazyTopicNames<'_>,
 ) -> GenerationAssignorAndMembers {
     let group = group.describe();
-    let describe = |member: ConsumerMemberDescription| {
+    let members = group.members.into_iter().map(|member| {
         let name = |partition: &TopicIdPartition| {
             Some(TopicPartition::new(Arc::clone(names.get(&partition.topic_id)?), partition.partition))
         };
@@ -236,6 +236,6 @@ fn describe_consumer_protocol_group(
             client_id: member.metadata.client_id.clone(),
             client_host: member.metadata.client_host.clone(),
         }
-    };
-    (group.epoch, Some(group.assignor), group.members.into_iter().map(describe).collect())
+    });
+    (group.epoch, Some(group.assignor), members.collect())
 }

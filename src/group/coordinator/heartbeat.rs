@@ -27,10 +27,9 @@ impl GroupCoordinator {
         if request.member_epoch == 0 {
             self.delete_empty_group_of_other_protocol(group, true)?;
         }
-        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
+        let (response, pending_write) = self.update_consumer_protocol_group(group, true, |machine, topics, now| {
             machine.consumer_heartbeat(group, request, topics, now)
-        };
-        let (response, pending_write) = self.update_consumer_protocol_group(group, true, event)?;
+        })?;
         pending_write.map_or(Ok(()), |write| write.wait_then(|durable| durable))?;
         Ok(response)
     }
@@ -40,12 +39,12 @@ impl GroupCoordinator {
     ///
     /// Timeouts are judged at `instant`, up to which the caller must have sent the heartbeats of in-process members.
     pub(super) fn apply_timeouts_and_topic_changes(&self, group: &str, instant: Instant) {
-        let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
+        let outcome = self.update_consumer_protocol_group(group, false, |machine, topics, now| {
             let now = EventTime { instant, ..now };
             let records = |group: &mut ConsumerProtocolGroup| group.records_for_timeouts_and_topic_changes(topics, now);
             Ok((machine.update_consumer_protocol_group(group, records), ()))
-        };
-        if let Err(GroupError::Unwritten(error)) = self.update_consumer_protocol_group(group, false, due) {
+        });
+        if let Err(GroupError::Unwritten(error)) = outcome {
             tracing::warn!(group, "cannot write a change of the group to __consumer_offsets, will retry: {error}");
         }
     }
@@ -96,11 +95,11 @@ impl GroupCoordinator {
         if !self.state().machine.uses_consumer_protocol(group) {
             return Err(GroupError::GroupIdNotFound);
         }
-        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
+        let outcome = self.update_consumer_protocol_group(group, false, |machine, topics, now| {
             let leave = |group: &mut ConsumerProtocolGroup| Some(group.leave(leaving, will_return, topics, now));
             Ok((machine.update_consumer_protocol_group(group, leave).transpose()?.unwrap_or_default(), ()))
-        };
-        self.update_consumer_protocol_group(group, false, event).map(drop)
+        });
+        outcome.map(drop)
     }
 
     /// Removes members from a group of either protocol. Returns one result for each member, in order.
@@ -108,16 +107,16 @@ impl GroupCoordinator {
         if !self.state().machine.uses_consumer_protocol(group) {
             return self.handle_group_event(group, |machine, now| machine.leave(group, leaving, now));
         }
-        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
+        let outcome = self.update_consumer_protocol_group(group, false, |machine, topics, now| {
             Ok(machine.update_consumer_protocol_group(group, |group| {
                 let found: Vec<_> = leaving.iter().map(|leaving| group.find_member(leaving)).collect();
                 let member_ids: Vec<_> = found.iter().flatten().cloned().collect();
                 (group.member_removal_records(&member_ids, topics, now), found)
             }))
-        };
-        match self.update_consumer_protocol_group(group, false, event) {
+        });
+        match outcome {
             Ok((found, _)) => found.into_iter().map(|found| found.map(drop)).collect(),
-            Err(error) => leaving.iter().map(|_| Err(error.clone())).collect(),
+            Err(error) => vec![Err(error); leaving.len()],
         }
     }
 

@@ -107,13 +107,8 @@ impl GroupCoordinator {
         recovered_ends: &RecoveredEnds,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = OffsetsLog::new(Arc::clone(topics), Arc::clone(clock), settings);
-        let instant = clock.instant();
         let mut pending_commits = CommitsAwaitingDurability::default();
-        let (machine, transactional) = log.replay(
-            resumed_producer_ids,
-            || GroupStateMachine::new(settings.clone()),
-            |machine, record, timestamp| machine.apply(record, EventTime { instant, timestamp }),
-        )?;
+        let (machine, transactional) = log.replay(resumed_producer_ids, settings)?;
         pending_commits.transactional = transactional;
         let coordinator = Arc::new_cyclic(|this| GroupCoordinator {
             topics: Arc::clone(topics),
@@ -286,12 +281,13 @@ impl GroupCoordinator {
             let follow_up = state.machine.on_record_written(group, &metadata, outcome, now);
             effects.notified.extend(follow_up.notified);
             effects.record = follow_up.record;
+            let waiting = state.take_waiting_requests(follow_up.responses);
             match written {
                 Ok(written) => {
-                    deferred.extend(state.take_waiting_requests(follow_up.responses));
+                    deferred.extend(waiting);
                     pending_write = Some(written);
                 }
-                Err(_) => responses.extend(state.take_waiting_requests(follow_up.responses)),
+                Err(_) => responses.extend(waiting),
             }
         }
         self.unlock_and_schedule_timer(state);
@@ -336,11 +332,10 @@ impl GroupCoordinator {
     }
 
     fn respond(&self, pending: &PendingResponse, response: GroupResponse) {
-        if let (GroupResponse::Join(Ok(joined)), Some(link)) = (&response, &pending.in_process_member) {
-            let first_heartbeat = link.on_joined(joined, self.clock.instant());
-            if let Some(first) = first_heartbeat {
-                self.schedule_member_liveness_check(link, first);
-            }
+        if let (GroupResponse::Join(Ok(joined)), Some(link)) = (&response, &pending.in_process_member)
+            && let Some(first_heartbeat) = link.on_joined(joined, self.clock.instant())
+        {
+            self.schedule_member_liveness_check(link, first_heartbeat);
         }
         pending.complete(response);
     }

@@ -116,7 +116,8 @@ impl CoordinatorState {
     /// Returns tombstones for a group's offsets that have expired at `now`, and for the group itself if nothing is
     /// left.
     fn expiry_tombstones(&self, group: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
-        let records = self.machine.expiry_tombstones(group, now, retention);
+        let mut records =
+            self.machine.group(group).map_or_else(Vec::new, |known| known.expiry_tombstones(group, now, retention));
         if records.is_empty() {
             return records;
         }
@@ -125,9 +126,8 @@ impl CoordinatorState {
         let fresh: Vec<_> = self.pending_commits.groups_and_partitions().filter(|(name, _)| *name == group).collect();
         let is_fresh =
             |record: &CoordinatorRecord| record.group_and_partition_of_commit().is_some_and(|key| fresh.contains(&key));
-        let (fresh, mut records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_fresh);
-        if !fresh.is_empty() {
-            records.retain(|record| matches!(record, CoordinatorRecord::OffsetCommit { .. }));
+        if records.iter().any(is_fresh) {
+            records.retain(|record| matches!(record, CoordinatorRecord::OffsetCommit { .. }) && !is_fresh(record));
         }
         records
     }
