@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -14,7 +15,7 @@ use super::fetch_session::FetchSessionPool;
 use super::net::{ConnectionAcceptor, Listener};
 use super::resource_limits::ResourceLimits;
 use super::store_limit::StoreLimit;
-use super::threads::{ServerRuntime, WorkQueues};
+use super::threads::{WorkQueues, shut_down_runtime, start_runtime};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
@@ -51,7 +52,7 @@ pub struct Server {
     shutdown: watch::Sender<bool>,
     share_group_members: Arc<RemoteMembers>,
     /// The server's threads, or `None` after shutdown.
-    threads: Option<ServerRuntime>,
+    threads: Option<Runtime>,
     accept_tasks: Vec<JoinHandle<()>>,
 }
 
@@ -73,7 +74,7 @@ impl Server {
         let access = AccessControl::load(&config)?;
         let listeners = Listener::open_all(&config)?;
         let (cluster_id, id) = broker.cluster_and_node_id()?;
-        let (threads, work_queues) = (ServerRuntime::start(&config)?, WorkQueues::new(&config));
+        let (threads, work_queues) = (start_runtime(&config)?, WorkQueues::new(&config));
         let share_group_members = RemoteMembers::new(&broker.engine().share_groups, &config);
         let node = Arc::new(ServerContext {
             engine: Arc::clone(broker.engine()),
@@ -135,10 +136,9 @@ impl Drop for Server {
         let Some(threads) = self.threads.take() else { return };
         self.share_group_members.mark_shutting_down();
         let _ = self.shutdown.send(true);
-        let accept_tasks = std::mem::take(&mut self.accept_tasks);
-        threads.shut_down(async {
+        shut_down_runtime(threads, async {
             let ended = async {
-                for listener in accept_tasks {
+                for listener in &mut self.accept_tasks {
                     let _ = listener.await;
                 }
             };

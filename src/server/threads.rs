@@ -18,34 +18,25 @@ use crate::wait::block_on;
 /// How long shutdown waits for blocking work that has already started.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct ServerRuntime(Runtime);
+pub(super) fn start_runtime(config: &ServerConfig) -> Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    let runtime =
+        builder.worker_threads(network_thread_count(config)).thread_name("thalweg-server").enable_all().build();
+    runtime.map_err(|error| Error::illegal_state("could not spawn the server's threads").caused_by(error))
+}
 
-impl ServerRuntime {
-    pub(super) fn start(config: &ServerConfig) -> Result<Self> {
-        let mut builder = Builder::new_multi_thread();
-        let runtime =
-            builder.worker_threads(network_thread_count(config)).thread_name("thalweg-server").enable_all().build();
-        let to_error = |error| Error::illegal_state("could not spawn the server's threads").caused_by(error);
-        runtime.map(ServerRuntime).map_err(to_error)
+/// Runs `final_task` to completion, then shuts the runtime down.
+pub(super) fn shut_down_runtime(runtime: Runtime, final_task: impl Future<Output = ()> + Send) {
+    let shut_down = || {
+        runtime.block_on(final_task);
+        runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
+    };
+    if Handle::try_current().is_err() {
+        return shut_down();
     }
-
-    pub(super) fn handle(&self) -> &Handle {
-        self.0.handle()
-    }
-
-    /// Runs `final_task` to completion, then shuts the runtime down.
-    pub(super) fn shut_down(self, final_task: impl Future<Output = ()> + Send) {
-        let shut_down = || {
-            self.0.block_on(final_task);
-            self.0.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
-        };
-        if Handle::try_current().is_err() {
-            return shut_down();
-        }
-        // The caller is inside a Tokio runtime, where blocking on another runtime would panic. Use a separate thread.
-        if std::thread::scope(|scope| scope.spawn(shut_down).join()).is_err() {
-            tracing::error!("the server panicked during shutdown");
-        }
+    // The caller is inside a Tokio runtime, where blocking on another runtime would panic. Use a separate thread.
+    if std::thread::scope(|scope| scope.spawn(shut_down).join()).is_err() {
+        tracing::error!("the server panicked during shutdown");
     }
 }
 

@@ -126,7 +126,7 @@ fn commit(
 pub(super) fn offset_fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let is_small = request.body.len() <= LARGE_REQUEST_BYTES && {
         let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
-        requested_partition_count(&request.header, &request.decode()?)
+        requested_partition_count(&requested_groups(&request.header, request.decode()?))
             .is_some_and(|count| count.saturating_mul(len_max) <= MAX_METADATA_BYTES_FOR_CONCURRENT_FETCH)
     };
     request
@@ -134,33 +134,39 @@ pub(super) fn offset_fetch(request: Request<'_>) -> Result<ResponseFuture, Disco
 }
 
 /// Returns the number of partitions that a request names, or `None` if it requests all partitions of a group.
-fn requested_partition_count(header: &RequestHeader, requested: &wire::OffsetFetchRequestData) -> Option<usize> {
-    if header.version < FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION {
-        return Some(requested.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
+fn requested_partition_count(groups: &[wire::OffsetFetchRequestGroup]) -> Option<usize> {
+    groups
+        .iter()
+        .map(|group| Some(group.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>()))
+        .sum()
+}
+
+/// Returns the groups of a request in the form of the versions that can name several.
+fn requested_groups(
+    header: &RequestHeader,
+    request: wire::OffsetFetchRequestData,
+) -> Vec<wire::OffsetFetchRequestGroup> {
+    if FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION <= header.version {
+        return request.groups;
     }
-    let of_group = |group: &wire::OffsetFetchRequestGroup| {
-        Some(group.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>())
+    let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| {
+        message!(wire::OffsetFetchRequestTopics { name, partition_indexes })
     };
-    requested.groups.iter().map(of_group).sum()
+    let topics = request.topics.map(|topics| topics.into_iter().map(topic).collect());
+    vec![message!(wire::OffsetFetchRequestGroup { group_id: request.group_id, topics })]
 }
 
 fn fetch_offsets(
     client: &Client,
     header: &RequestHeader,
-    mut request: wire::OffsetFetchRequestData,
+    request: wire::OffsetFetchRequestData,
 ) -> Result<wire::OffsetFetchResponseData, Disconnect> {
-    if header.version < FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION {
-        let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| {
-            message!(wire::OffsetFetchRequestTopics { name, partition_indexes })
-        };
-        let topics = request.topics.map(|topics| topics.into_iter().map(topic).collect());
-        request.groups = vec![message!(wire::OffsetFetchRequestGroup { group_id: request.group_id, topics })];
-    }
-    let requested = check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?;
+    let requires_stable = request.require_stable;
+    let requested = check_count_and_deduplicate(requested_groups(header, request), |group| group.group_id.clone())?;
     check_partition_count(
         requested.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
     )?;
-    let mut groups = requested.iter().map(|group| fetch_group_offsets(client, group, request.require_stable));
+    let mut groups = requested.iter().map(|group| fetch_group_offsets(client, group, requires_stable));
     if FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION <= header.version {
         return Ok(message!(wire::OffsetFetchResponseData { groups: groups.collect() }));
     }
@@ -188,12 +194,12 @@ fn fetch_group_offsets(
         if requires_stable { coordinator.partitions_with_pending_txn_offsets(group) } else { HashSet::default() };
     let committed =
         allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(ApiError::from_coordinator));
-    let outcome = committed.as_ref().map(drop).map_err(ApiError::clone);
-    let mut offsets = committed.unwrap_or_default().into_iter();
+    let (offsets, ApiError { error_code: group_error_code, .. }) = ApiError::split(committed);
+    let mut offsets = offsets.into_iter();
     let topics = partitions.chunk_by(|a, b| a.topic() == b.topic()).map(|partitions| {
         let name = partitions[0].topic();
-        let error_code =
-            ApiError::code_of(outcome.clone().and(client.authorize(Operation::Describe, Resource::Topic(name))));
+        let allowed = client.authorize(Operation::Describe, Resource::Topic(name));
+        let error_code = if group_error_code == 0 { ApiError::code_of(allowed) } else { group_error_code };
         let partitions = partitions.iter().map(|partition| {
             let is_unstable = error_code == 0 && unstable.contains(partition);
             let error_code = if is_unstable { ErrorCode::UnstableOffsetCommit.code() } else { error_code };
@@ -210,7 +216,7 @@ fn fetch_group_offsets(
         message!(wire::OffsetFetchResponseTopics { name: text(name), partitions: partitions.collect() })
     });
     let (group_id, topics) = (requested.group_id.clone(), topics.collect());
-    message!(wire::OffsetFetchResponseGroup { group_id, topics, error_code: ApiError::code_of(outcome) })
+    message!(wire::OffsetFetchResponseGroup { group_id, topics, error_code: group_error_code })
 }
 
 /// Returns the requested partitions without duplicates. If none are named, returns all partitions with a commit that

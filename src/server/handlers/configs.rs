@@ -250,27 +250,23 @@ fn apply_config_changes(
         if !seen.insert(name) {
             return Err(ApiError::invalid_request(format!("the request changes the setting {name} more than once")));
         }
-        let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
-            (DELETE, _) => {
-                config = config.inheriting(name, client.server_context.config.get_topic_defaults());
-                None
-            }
+        match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
+            (DELETE, _) => config = config.inheriting(name, client.server_context.config.get_topic_defaults()),
             (_, None) => return Err(missing_value_error(&change.name)),
-            (SET, Some(value)) => Some(value.to_owned()),
+            (SET, Some(value)) => _ = settings.insert(name, value.to_owned()),
             (operation @ (APPEND | SUBTRACT), Some(value)) if TOPIC_LIST_KEYS.contains(&name) => {
                 let former = former_settings.get(name).map_or("", String::as_str);
                 let given: Vec<_> = value.split(',').map(str::trim).collect();
                 let mut list: Vec<_> = former.split_terminator(',').filter(|item| !given.contains(item)).collect();
                 list.extend(given.into_iter().filter(|_| operation == APPEND));
-                Some(list.join(","))
+                settings.insert(name, list.join(","));
             }
             _ => {
                 return Err(ApiError::invalid_config(format!(
                     "unsupported operation for the setting {name}: it can only be set or deleted"
                 )));
             }
-        };
-        settings.extend(value.map(|value| (name, value)));
+        }
     }
     with_settings(client, config, &settings)
 }

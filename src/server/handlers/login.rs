@@ -93,27 +93,23 @@ impl Authenticator {
         header: &RequestHeader,
         body: Bytes,
     ) -> Result<SaslReply, Disconnect> {
-        if header.api == Api::SaslHandshake {
+        let (response, error_message) = if header.api == Api::SaslHandshake {
             let request: wire::SaslHandshakeRequestData = header.decode(body)?;
             self.handshake_version = Some(header.version);
             let ApiError { error_code, error_message } =
                 ApiError::from_result(self.handshake(client, request.mechanism.as_str()));
             let mechanisms = SaslExchange::mechanisms(self.with_plain).map(text).collect();
             let response = message!(wire::SaslHandshakeResponseData { error_code, mechanisms });
-            return Ok((
-                Response::encode(header, &response)?,
-                error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason))),
-            ));
-        }
-        let message = header.decode::<wire::SaslAuthenticateRequestData>(body)?.auth_bytes;
-        let response =
-            self.authenticate(client, message).await.unwrap_or_else(|ApiError { error_code, error_message }| {
-                message!(wire::SaslAuthenticateResponseData { error_code, error_message })
-            });
-        Ok((
-            Response::encode(header, &response)?,
-            response.error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason))),
-        ))
+            (Response::encode(header, &response)?, error_message)
+        } else {
+            let message = header.decode::<wire::SaslAuthenticateRequestData>(body)?.auth_bytes;
+            let response =
+                self.authenticate(client, message).await.unwrap_or_else(|ApiError { error_code, error_message }| {
+                    message!(wire::SaslAuthenticateResponseData { error_code, error_message })
+                });
+            (Response::encode(header, &response)?, response.error_message)
+        };
+        Ok((response, error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason)))))
     }
 
     /// Returns whether the next frame is a SASL token without a request header. Version 0 of `SaslHandshake` is followed

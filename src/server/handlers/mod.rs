@@ -68,7 +68,7 @@ pub(super) async fn dispatch(
 async fn call_handler(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     match request.header.api {
         Api::Produce => produce::produce(request).await,
-        Api::Fetch => fetch::fetch(request).await,
+        Api::Fetch => request.decode_without_stalling_runtime(fetch::fetch).await,
         Api::ListOffsets => offsets::list_offsets(request).await,
         Api::OffsetForLeaderEpoch => request.handle(Queries, offsets::offset_for_leader_epoch),
         Api::DeleteRecords => request.handle(AdminChanges, offsets::delete_records),

@@ -62,8 +62,8 @@ pub struct Fetcher {
 struct FetchPosition {
     partition: Arc<Partition>,
     offset: Offset,
-    /// A size limit for this partition that overrides `max_partition_bytes`.
-    bytes_max: Option<usize>,
+    /// The size limit for this partition.
+    bytes_max: usize,
     read_ahead: ReadAhead,
 }
 
@@ -83,21 +83,15 @@ impl Fetcher {
             let reason = "the partition was already added to this fetcher";
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
-        self.partitions.push(FetchPosition { partition, offset, bytes_max: None, read_ahead: ReadAhead::default() });
+        self.add_with_limit(partition, offset, self.options.max_partition_bytes);
         Ok(())
     }
 
     /// Like [`add`](Fetcher::add), but `bytes_max` overrides
     /// [`max_partition_bytes`](FetchOptions::max_partition_bytes). The caller must ensure that the partition was not
     /// already added.
-    #[cfg(feature = "server")]
     pub(crate) fn add_with_limit(&mut self, partition: Arc<Partition>, offset: Offset, bytes_max: usize) {
-        self.partitions.push(FetchPosition {
-            partition,
-            offset,
-            bytes_max: Some(bytes_max),
-            read_ahead: ReadAhead::default(),
-        });
+        self.partitions.push(FetchPosition { partition, offset, bytes_max, read_ahead: ReadAhead::default() });
     }
 
     /// Removes a partition. Returns whether the fetcher had it.
@@ -111,11 +105,8 @@ impl Fetcher {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) for a partition that was not added.
     pub fn seek(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()> {
-        let index = self.partition_index(partition);
-        let Some(entry) = index.and_then(|index| self.partitions.get_mut(index)) else {
-            return Err(Error::unknown_partition(partition));
-        };
-        entry.offset = offset;
+        let entry = self.partitions.iter_mut().find(|entry| entry.partition.name() == partition);
+        entry.ok_or_else(|| Error::unknown_partition(partition))?.offset = offset;
         Ok(())
     }
 
@@ -174,8 +165,8 @@ impl Fetcher {
         let Some(first) = self.partitions.first() else { return (Vec::new(), None) };
         let mut pass = FetchAttempt::new(&self.options, first.partition.fetch_limits());
         let read = |entry: &FetchPosition| {
-            let bytes_max = entry.bytes_max.unwrap_or(self.options.max_partition_bytes);
-            pass.read_with_partition_limit(bytes_max, &entry.partition, entry.offset, self.options.isolation_level)
+            let level = self.options.isolation_level;
+            pass.read_with_partition_limit(entry.bytes_max, &entry.partition, entry.offset, level)
         };
         let mut results: Vec<_> = self.partitions.iter().map(read).collect();
         let mut missing = pass.bytes_short_of_min();
@@ -207,8 +198,7 @@ impl Fetcher {
                 entry.read_ahead.on_fetch(&entry.partition, fetched);
             }
         }
-        let has_output: Vec<_> = results.iter().map(|result| !result.as_ref().is_ok_and(Fetched::is_empty)).collect();
-        let mut has_output = has_output.into_iter();
+        let mut has_output = results.iter().map(|result| !result.as_ref().is_ok_and(Fetched::is_empty));
         let rotated: Vec<_> = self.partitions.extract_if(.., |_| has_output.next().unwrap_or(false)).collect();
         self.partitions.extend(rotated);
         results

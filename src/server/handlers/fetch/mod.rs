@@ -29,11 +29,7 @@ const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 /// Maximum bytes of batches in a response if the log is not memory-mapped, so that they must be copied into memory.
 const MAX_RESPONSE_BYTES_WITHOUT_MMAP: usize = 1 << 20;
 
-pub(super) async fn fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
-    request.decode_without_stalling_runtime(start_fetch).await
-}
-
-fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
+pub(super) fn fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let requested: FetchRequestData = request.decode()?;
     let (client, header) = (Arc::clone(&request.client), request.header.clone());
     check_partition_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
@@ -49,7 +45,7 @@ fn fetch_without_session(
     client: Arc<Client>,
     header: RequestHeader,
     requested: &FetchRequestData,
-    parameters: FetchParameters,
+    mut parameters: FetchParameters,
 ) -> ResponseFuture {
     let mut seen: HashMap<_, HashSet<i32>> = HashMap::new();
     let plans = requested.topics.iter().map(|topic| {
@@ -62,7 +58,9 @@ fn fetch_without_session(
     // A waiting fetch holds memory for each partition, so one with very many waits only if the pool has that memory.
     let excess = plans.iter().map(TopicFetchPlan::len).sum::<usize>().saturating_sub(MAX_REQUEST_ITEMS);
     let memory = client.server_context.fetch_session_pool.try_reserve_partitions(excess);
-    let parameters = if memory.is_some() { parameters } else { parameters.with_max_wait(Duration::ZERO) };
+    if memory.is_none() {
+        parameters.max_wait = Duration::ZERO;
+    }
     Box::pin(async move {
         let _memory = memory;
         let topics = read(&client, &header, plans, parameters).await?;
@@ -90,10 +88,6 @@ impl FetchParameters {
             max_wait: duration_from_millis(requested.max_wait_ms).min(max_wait),
             isolation_level: isolation_level(requested.isolation_level),
         }
-    }
-
-    fn with_max_wait(self, max_wait: Duration) -> Self {
-        FetchParameters { max_wait, ..self }
     }
 }
 

@@ -111,7 +111,8 @@ impl TopicFetchPlan {
             PartitionFetchPlan::Read(partition, _) => {
                 let found = found.next().ok_or(ErrorCode::UnknownServerError)?;
                 allowed.clone()?;
-                let (fetched, len) = limit_to_batches_client_can_decode(header, found)?;
+                let fetched = found?;
+                let len = bytes_client_can_decode(header, &fetched)?;
                 Ok(PartitionOutcome::Read { partition, fetched, len })
             }
         };
@@ -175,33 +176,22 @@ async fn load_into_page_cache(client: &Arc<Client>, found: &[Result<Fetched, Err
     client.run_blocking(WorkQueue::DiskReads, read).await
 }
 
-/// Returns the fetched batches and the number of their bytes to send. A client without zstd support gets only the
-/// batches before the first zstd batch.
-fn limit_to_batches_client_can_decode(
-    header: &RequestHeader,
-    found: Result<Fetched, Error>,
-) -> Result<(Fetched, usize), ApiError> {
-    let fetched = found?;
+/// Returns the number of fetched bytes to send. A client without zstd support gets only the batches before the first
+/// zstd batch.
+fn bytes_client_can_decode(header: &RequestHeader, fetched: &Fetched) -> Result<usize, ApiError> {
     let len = fetched.bytes_before_undecided_transaction()?;
     if FIRST_VERSION_WITH_ZSTD <= header.version {
-        return Ok((fetched, len));
+        return Ok(len);
     }
-    match bytes_before_first_zstd_batch(&fetched) {
-        Some(0) => Err(ErrorCode::UnsupportedCompressionType.into()),
-        before => Ok((fetched, before.map_or(len, |before| before.min(len)))),
-    }
-}
-
-/// Returns the number of bytes before the first zstd batch, or `None` if there is none.
-fn bytes_before_first_zstd_batch(fetched: &Fetched) -> Option<usize> {
     let mut before = 0;
     for slice in fetched.slices() {
         for (_, batch) in Batches::new(&slice).map_while(Result::ok) {
-            if matches!(batch.compression(), Ok(Compression::Zstd)) {
-                return Some(before);
+            match batch.compression() {
+                Ok(Compression::Zstd) if before == 0 => return Err(ErrorCode::UnsupportedCompressionType.into()),
+                Ok(Compression::Zstd) => return Ok(len.min(before)),
+                _ => before += batch.size(),
             }
-            before += batch.size();
         }
     }
-    None
+    Ok(len)
 }

@@ -129,7 +129,7 @@ async fn read_active(
             if plans.is_empty() && !time_left.is_zero() {
                 sleep_until(deadline).await;
             }
-            read(client, header, plans, parameters.with_max_wait(time_left)).await
+            read(client, header, plans, FetchParameters { max_wait: time_left, ..parameters }).await
         };
         tokio::select! {
             biased;
