@@ -283,8 +283,8 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// The errors of [`status`](Queue::status). After a disk error or a crash, some jobs may be left, and you can repeat the call.
-    /// If such a job succeeds instead, its status can become `Unknown`. [`IllegalState`](crate::ErrorKind::IllegalState) if a dead job waits
+    /// The errors of [`status`](Queue::status). After an error or a crash, only some jobs may be gone, and you can repeat the call.
+    /// If a remaining job succeeds instead, its status can become `Unknown`. [`IllegalState`](crate::ErrorKind::IllegalState) if a dead job waits
     /// for its letter in a group without stored settings, until a worker starts.
     pub fn purge(&self) -> Result<u64> {
         self.producer().write_open_batches();

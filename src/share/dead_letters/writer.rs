@@ -132,8 +132,6 @@ impl SharePartition {
             if is_archiving && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
                 state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
-            } else if let Some(error) = failure.filter(|_| is_pending) {
-                return if error.is_transient_io() { Err(error) } else { Ok((state, Some(error))) };
             } else if !is_pending {
                 return Ok((state, None));
             } else if state.is_closing {
@@ -147,6 +145,9 @@ impl SharePartition {
                 return Err(Error::illegal_state(
                     "cannot purge a queue from a task that the writer of its dead letters has woken; use another thread",
                 ));
+            } else if let Some(error) = failure {
+                let is_temporary = error.is_transient_io() || *error.kind() == ErrorKind::Closed;
+                return if is_temporary { Err(error) } else { Ok((state, Some(error))) };
             }
         }
     }

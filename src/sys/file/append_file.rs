@@ -626,6 +626,9 @@ impl AppendFile {
 
 /// Returns whether `file` has exactly `bytes` at `pos`. It does not allocate, because memory may have run out.
 fn contains_at(file: &dyn DiskFile, bytes: &[u8], mut pos: u64) -> io::Result<bool> {
+    if file.len().is_ok_and(|len| len < pos + bytes.len() as u64) {
+        return Ok(false); // a read could fail for the same reason as the write
+    }
     let mut buffer = [0; PAGE_BYTES as usize];
     for expected in bytes.chunks(buffer.len()) {
         let len = file.read_at(&mut buffer, pos)?;
