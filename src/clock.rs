@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "_scheduler")]
 use crate::scheduler;
-use crate::types::{Timestamp, whole_millis};
+use crate::types::{Timestamp, duration_from_millis, whole_millis};
 
 /// The engine's source of time, which tests can replace. Layers below the broker receive the time as an argument.
 pub(crate) trait Clock: fmt::Debug + Send + Sync {
@@ -14,7 +14,7 @@ pub(crate) trait Clock: fmt::Debug + Send + Sync {
 
     /// Returns the wall-clock time as a duration since the Unix epoch.
     fn since_epoch(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.now()).unwrap_or(0))
+        duration_from_millis(self.now())
     }
 
     /// Returns whether this is the real system clock. Only then is a recently cached reading a good estimate of the

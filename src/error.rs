@@ -95,6 +95,24 @@ impl Error {
         Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
     }
 
+    pub(crate) fn invalid_topic(topic: &str, reason: &'static str) -> Self {
+        Error::new(ErrorKind::InvalidTopic { topic: topic.to_owned(), reason })
+    }
+
+    pub(crate) fn unknown_group(group: &str) -> Self {
+        Error::new(ErrorKind::GroupIdNotFound { group: group.to_owned() })
+    }
+
+    #[cold]
+    pub(crate) fn record_too_large(size: usize, limit: usize) -> Self {
+        Error::new(ErrorKind::RecordTooLarge { size, limit })
+    }
+
+    #[cold]
+    pub(crate) fn closed() -> Self {
+        Error::new(ErrorKind::Closed)
+    }
+
     pub(crate) fn illegal_state(reason: impl Into<String>) -> Self {
         Error::new(ErrorKind::IllegalState { reason: reason.into() })
     }

@@ -18,7 +18,6 @@
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -293,11 +292,6 @@ impl<'a> Reader<'a> {
 /// Returns the 16 bytes of a tagged field of type uuid.
 pub(crate) fn uuid_field(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
     bytes.try_into().map_err(|_| Malformed::BadLength { len: bytes.len() as i64 })
-}
-
-/// Converts a decoded timeout in milliseconds. A negative value becomes zero.
-pub(crate) fn duration_from_millis(count: i32) -> Duration {
-    Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 
 /// Converts a decoded length: -1 becomes `None`, and any other negative length is an error.

@@ -53,6 +53,11 @@ pub(crate) fn int_millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
+/// Converts a timeout or a difference of timestamps. A negative value becomes zero.
+pub(crate) fn duration_from_millis(count: impl Into<i64>) -> Duration {
+    Duration::from_millis(u64::try_from(count.into()).unwrap_or(0))
+}
+
 /// The timestamp of a record that has none.
 pub const NO_TIMESTAMP: Timestamp = -1;
 

@@ -15,7 +15,7 @@ use super::engine::Engine;
 use super::monitoring::publisher::Publisher;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::group::GroupCoordinator;
 use crate::jobs::Jobs;
 use crate::log::{DiskUsage, JournalContext, JournalDirectory, OnMissingFiles};
@@ -224,7 +224,7 @@ impl Broker {
     /// Runs `work`, and makes a shutdown wait for it.
     fn while_open<T>(&self, work: impl FnOnce(&DataDirectory) -> Result<T>) -> Result<T> {
         self.engine.check_open()?;
-        work(&self.open.read().as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory)
+        work(&self.open.read().as_ref().ok_or_else(|| Error::closed())?.directory)
     }
 
     /// Returns the unique `directory.id`, or `None` after shutdown or if `meta.properties` has none.
@@ -237,7 +237,7 @@ impl Broker {
     #[cfg(feature = "server")]
     pub(crate) fn cluster_and_node_id(&self) -> Result<(String, i32)> {
         let open = self.open.read();
-        Ok(open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory.cluster_and_node_id())
+        Ok(open.as_ref().ok_or_else(|| Error::closed())?.directory.cluster_and_node_id())
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {
@@ -287,7 +287,7 @@ impl Broker {
     /// # Errors
     ///
     /// The first error that occurred while making the data durable. The call unlocks the directory anyway, and the next open
-    /// recovers it. With a [replica](crate::manual::replica), [`ErrorKind::Replica`] if the last
+    /// recovers it. With a [replica](crate::manual::replica), [`Replica`](crate::ErrorKind::Replica) if the last
     /// changes were not uploaded within `replica.close.timeout.ms`. The directory itself is then durable and cleanly closed.
     pub fn close(self) -> Result<()> {
         self.shutdown()
@@ -299,7 +299,7 @@ impl Broker {
     /// broker. Concurrent and later calls return `Ok` without waiting for it, so only the first call's result shows
     /// that the data is durable.
     ///
-    /// Afterwards, the fallible calls of the broker, its producers and its consumers fail with [`Closed`](ErrorKind::Closed). The
+    /// Afterwards, the fallible calls of the broker, its producers and its consumers fail with [`Closed`](crate::ErrorKind::Closed). The
     /// following still work:
     ///
     /// - Calls that cannot fail return the final state. Examples are [`topics`](Broker::topics), [`groups`](Broker::groups),

@@ -8,7 +8,7 @@ use super::schemas::SchemaCache;
 use crate::clock::Clock;
 use crate::collections::SortedMap;
 use crate::config::BrokerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::group::GroupCoordinator;
 use crate::jobs::Jobs;
 use crate::schedule::Schedule;
@@ -91,6 +91,6 @@ impl Engine {
     /// Fails once shutdown has started, and in a forked child process.
     pub(crate) fn check_open(&self) -> Result<()> {
         self.check_not_forked()?;
-        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 }

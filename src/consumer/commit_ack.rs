@@ -296,12 +296,11 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::error::ErrorKind;
 
     /// This matters because an unreported failure is logged.
     #[test]
     fn awaiting_failed_commit_marks_its_error_as_reported() {
-        let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), None, &Arc::default());
+        let commit = AsyncCommit::new(Vec::new(), Err(Error::closed()), None, &Arc::default());
         let is_reported = |commit: &AsyncCommit| matches!(*commit.callback_state.lock(), CommitCallbackState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));
         assert!(!is_reported(&commit));

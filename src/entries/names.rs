@@ -1,7 +1,7 @@
 //! The patterns of the table, and the names that contain a topic, a partition or an offset.
 
 use super::{CLEAN_SHUTDOWN, META_PROPERTIES};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::types::Offset;
 
 /// Returns whether `name` matches a pattern of the table, in which `<…>` is a placeholder and `[…]` is optional.
@@ -71,7 +71,7 @@ pub(crate) fn check_topic_name(name: &str) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
+    Err(Error::invalid_topic(name, reason))
 }
 
 /// Parses the topic and the partition number from a directory name. The number follows the last `-`, as in Kafka's

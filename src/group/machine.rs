@@ -544,7 +544,7 @@ impl GroupStateMachine {
             .chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten())
             .collect();
         if records.is_empty() {
-            return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
+            return Err(Error::unknown_group(name));
         }
         Ok(records)
     }

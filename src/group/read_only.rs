@@ -1,7 +1,7 @@
 //! Read-only access to the groups of a directory that another process has open, by replaying `__consumer_offsets`.
 
 use super::coordinator::administration::{
-    LazyTopicNames, SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, group_not_found, listing,
+    LazyTopicNames, SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, listing,
 };
 use super::description::{GroupDescription, GroupListing, GroupState};
 use super::event::EventTime;
@@ -10,7 +10,7 @@ use super::offsets_log::replay;
 use super::record::TopicWithShareState;
 use crate::collections::HashMap;
 use crate::config::BrokerConfig;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, OFFSETS_TOPIC, Partition, none_if_unknown, partition_for_group};
 use crate::types::TopicPartition;
@@ -59,7 +59,7 @@ impl<'p> GroupsSnapshot<'p> {
 
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
-        let group = self.machine.group(name).ok_or_else(|| group_not_found(name))?;
+        let group = self.machine.group(name).ok_or_else(|| Error::unknown_group(name))?;
         let names = LazyTopicNames::new(Box::new(|| self.layout.topic_names_by_id().unwrap_or_default()));
         let mut description = describe(name, group, &names);
         description.listing = mark_share_group_state_unknown(description.listing);
@@ -100,7 +100,7 @@ impl<'p> GroupsSnapshot<'p> {
     ///
     /// `GroupIdNotFound` if `name` is not a share group.
     pub(crate) fn topics_with_share_state(&self, name: &str) -> Result<&[TopicWithShareState]> {
-        Ok(self.machine.share_group(name).ok_or_else(|| group_not_found(name))?.topics_with_share_state())
+        Ok(self.machine.share_group(name).ok_or_else(|| Error::unknown_group(name))?.topics_with_share_state())
     }
 }
 

@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn error_of_a_newer_release_keeps_its_message() {
-        let context = Error::new(ErrorKind::Closed).context();
+        let context = Error::closed().context();
         let bytes = encode(&((vec![120_u8, 1, 2], "something new".to_owned()), context));
         assert_eq!(Decoder::for_response(&bytes).read::<Error>().unwrap().to_string(), "something new");
     }

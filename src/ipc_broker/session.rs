@@ -240,7 +240,7 @@ impl<'env> Session<'env> {
         while self.can_handle_requests() {
             let limit = self.context.terms.request_bytes_max;
             if let Some(size) = self.input.announced_len().filter(|size| limit < *size) {
-                return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }));
+                return Err(Error::record_too_large(size, limit));
             }
             let Some(frame) = self.input.next_frame() else { break };
             let DecodedFrame { header, request, size } = Request::decode(frame)?;

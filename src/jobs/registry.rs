@@ -11,7 +11,7 @@ use super::view::boot_of;
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::collections::{SharedSort, SortedMap};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::SpaceReclaimUrgency;
 use crate::record::BatchStamp;
 use crate::record::Record;
@@ -76,7 +76,7 @@ impl JobsContext {
     }
 
     pub(super) fn check_open(&self) -> Result<()> {
-        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 }
 

@@ -57,7 +57,7 @@ impl Interceptors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::{Error, ErrorKind};
+    use crate::error::Error;
     use crate::sync::Mutex;
 
     type CallLog = Arc<Mutex<Vec<String>>>;
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!((sent.get_topic(), sent.get_partition()), ("tab", Some(7)));
         assert_eq!((sent.get_key(), sent.get_value()), (Some(&b"k"[..]), Some(&b"v"[..])));
         assert!(sent.get_headers().eq([("h", Some(&b"1"[..])), ("a", None), ("b", None)]));
-        interceptors.on_acknowledgement(&Err(Error::new(ErrorKind::Closed)), &record.headers);
+        interceptors.on_acknowledgement(&Err(Error::closed()), &record.headers);
         assert_eq!(*seen.lock(), ["a: closed h,a,b", "b: closed h,a,b"]);
     }
 
@@ -139,6 +139,6 @@ mod tests {
         let record = ProducerRecord::new("t", "v");
         assert!(!interceptors.is_empty());
         assert_eq!(interceptors.on_send(&record), OwnedRecord::from(&record));
-        interceptors.on_acknowledgement(&Err(Error::new(ErrorKind::Closed)), &[]);
+        interceptors.on_acknowledgement(&Err(Error::closed()), &[]);
     }
 }

@@ -234,7 +234,7 @@ impl PartitionWriter {
              limit, and which has at most 1 MiB",
             self.builder.count()
         );
-        let error = Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(&self.name);
+        let error = Error::record_too_large(size, limit).in_partition(&self.name);
         Err(error.caused_by(Error::illegal_argument(reason)))
     }
 

@@ -285,7 +285,7 @@ impl TransportProducer {
 
     fn check_open(&self) -> Result<()> {
         self.transport.check_open()?;
-        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 
     /// Returns the time at which `max.block.ms` expires for a call that starts now, or `None` if it never does.

@@ -21,7 +21,7 @@ use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
 use crate::share::{Priority, ShareGroupDescription, ShareMember};
 use crate::sync::{Arc, AtomicUsize, Ordering, thread};
 use crate::topic::check_topic_name;
-use crate::types::{Durability, Timestamp, whole_millis};
+use crate::types::{Durability, Timestamp, duration_from_millis, whole_millis};
 
 /// A durable job queue. [`Broker::queue`] opens a queue, and clones refer to the same queue.
 ///
@@ -319,7 +319,7 @@ impl Engine {
         if !was_queue && Priority::split_topic(name).1 != Priority::Normal {
             let reason =
                 "the prefixes __priority-high. and __priority-low. are reserved for the priorities of other queues";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+            return Err(Error::invalid_topic(name, reason));
         }
         let member = self.share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
         let topic = topic.retention_share_hold(true);
@@ -746,7 +746,7 @@ impl Queue {
     pub fn oldest(&self) -> Result<Option<Duration>> {
         let now = self.now();
         let sent = self.describe()?.partitions.iter().filter_map(|partition| partition.oldest).min();
-        let age = |sent: Timestamp| Duration::from_millis(u64::try_from(now.saturating_sub(sent)).unwrap_or(0));
+        let age = |sent: Timestamp| duration_from_millis(now.saturating_sub(sent));
         Ok(sent.map(age))
     }
 

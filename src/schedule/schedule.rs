@@ -34,7 +34,7 @@ use crate::topic::{
     Availability, FetchOptions, InternalTopic, OFFSETS_TOPIC, Partition, PendingWrite, SCHEDULE_PARTITIONS,
     SCHEDULE_TOPIC, Topic, Topics, partition_for_group,
 };
-use crate::types::{Durability, Offset, Timestamp, TopicPartition};
+use crate::types::{Durability, Offset, Timestamp, TopicPartition, duration_from_millis};
 use crate::wait::{Timer, TimerTask, WakeDeferringMutex};
 
 /// Stores scheduled records, and appends each to its topic when it is due.
@@ -362,7 +362,7 @@ impl Schedule {
     ) -> Result<Option<(ScheduledId, PendingWrite)>> {
         let position = self.position.read();
         if self.closed.load(Ordering::Acquire) {
-            return Err(Error::new(ErrorKind::Closed));
+            return Err(Error::closed());
         }
         let topic_deletions = self.topic_deletions.read();
         match &entry.kind {
@@ -378,7 +378,7 @@ impl Schedule {
         }
         let appended = slot.partition.append(&mut entry.batch, Durability::Os, false)?;
         drop((topic_deletions, position));
-        let due = Duration::from_millis(u64::try_from(entry.due_at.saturating_sub(self.clock.now())).unwrap_or(0));
+        let due = duration_from_millis(entry.due_at.saturating_sub(self.clock.now()));
         self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
         let id = ScheduledId::new(entry.due_at, slot.partition.name().partition(), appended.base_offset)
             .in_generation(self.topics.restores.generation());

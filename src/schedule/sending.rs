@@ -409,7 +409,7 @@ pub(crate) fn check_record_fits_topic(config: &TopicConfig, record: &ProducerRec
         return Ok(());
     }
     let size = encode_for_topic(&mut BatchBuilder::new(), config, record, at)?.len();
-    if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
+    if size <= limit { Ok(()) } else { Err(Error::record_too_large(size, limit)) }
 }
 
 /// Encodes one record as a batch, compressed as a topic with these settings stores it.

@@ -13,7 +13,7 @@
 
 use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::sync::{AtomicU64, Ordering};
 use crate::topic::TopicTotals;
 
@@ -154,7 +154,7 @@ impl StoreLimit {
         let capacity = self.limit_bytes.saturating_sub(permanent);
         if capacity < len {
             let [size, limit] = [len, capacity].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-            return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }));
+            return Err(Error::record_too_large(size, limit));
         }
         engine.topics.evict_oldest_segments_with(len, &|| self.overhead(engine))
     }

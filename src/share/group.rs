@@ -326,7 +326,7 @@ impl ShareGroup {
 
     /// Fails for the remaining members of a deleted queue, which must not consume a new queue with its name.
     pub(super) fn check_not_deleted(&self) -> Result<()> {
-        let deleted = || Error::new(ErrorKind::GroupIdNotFound { group: self.name.to_string() });
+        let deleted = || Error::unknown_group(&self.name);
         if self.members.lock().is_join_blocked { Err(deleted()) } else { Ok(()) }
     }
 

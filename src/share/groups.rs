@@ -281,7 +281,7 @@ impl ShareGroups {
     pub(crate) fn existing_group(&self, name: &str) -> Result<Arc<ShareGroup>> {
         if !self.context.coordinator.is_share_group(name) {
             self.context.coordinator.check_group_loaded(name)?;
-            return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
+            return Err(Error::unknown_group(name));
         }
         Ok(self.get_or_create(name))
     }
@@ -442,9 +442,7 @@ impl ShareGroups {
         }
         for share in &removed {
             let unknown = share.partition.check_exists().err();
-            share.terminate(
-                unknown.unwrap_or_else(|| Error::new(ErrorKind::GroupIdNotFound { group: group.name.to_string() })),
-            );
+            share.terminate(unknown.unwrap_or_else(|| Error::unknown_group(&group.name)));
         }
         self.delete_stored_state(group, &removed).inspect_err(|_| group.keep_for_next_deletion(removed))
     }

@@ -105,7 +105,7 @@ impl Topics {
         }
         if topics.has_metric_name_collision(name) {
             let reason = "it collides with an existing topic whose name differs only in \".\" and \"_\"";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+            return Err(Error::invalid_topic(name, reason));
         }
         Ok(())
     }
@@ -341,7 +341,7 @@ impl Topics {
     /// Takes the lock that serializes topic changes and cuts. Fails with `Closed` after shutdown.
     pub(super) fn lock_admin(&self) -> Result<impl std::ops::DerefMut<Target = TopicAdminState> + '_> {
         let admin = self.pacer().lock_hurrying(|| self.admin.try_lock(), || self.admin.lock());
-        if admin.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(admin) }
+        if admin.closed { Err(Error::closed()) } else { Ok(admin) }
     }
 }
 

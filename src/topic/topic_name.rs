@@ -85,7 +85,7 @@ pub(super) fn check_portable_name<'a>(name: &str, mut existing: impl Iterator<It
     } else {
         return Ok(());
     };
-    Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
+    Err(Error::invalid_topic(name, reason))
 }
 
 /// Returns the name to which a partition directory is renamed when its topic is deleted. `unique` prevents collisions,

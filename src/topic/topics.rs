@@ -15,7 +15,7 @@ use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::collections::{HashMap, HashSet, SharedSort, SortedSet};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
 use crate::sys::{IoPacer, SyncMethod, SyncStats};
@@ -91,7 +91,7 @@ impl OnDemandCreationState {
     }
 
     pub(super) fn check_open(&self) -> Result<()> {
-        if self.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed { Err(Error::closed()) } else { Ok(()) }
     }
 }
 

@@ -148,8 +148,7 @@ impl TransactionEntry {
     /// Syncs the id's state records. The caller must not hold a lock.
     pub(super) fn sync(&self) -> Result<()> {
         let last_state_record_end_offset = self.lock().last_state_record_end_offset;
-        self.state_log_partition
-            .sync_to_with_callback(last_state_record_end_offset, &Partition::handle_sync_result_under_lock)
+        self.state_log_partition.sync_to_under_lock(last_state_record_end_offset)
     }
 
     pub(super) fn concurrent_transactions_error(&self) -> Error {

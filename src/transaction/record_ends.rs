@@ -178,7 +178,7 @@ impl RecordEnd {
         let is_open = self.lacks_marker(log, producer_id);
         if is_open {
             // After a process kill, the records may be only in the page cache.
-            partition.sync_to_with_callback(self.offset, &Partition::handle_sync_result_under_lock)?;
+            partition.sync_to_under_lock(self.offset)?;
         }
         // The offsets of lost records may have been reused, so check who wrote the last one. Compaction removes it only
         // after its marker is durable.

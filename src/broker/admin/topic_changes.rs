@@ -113,7 +113,7 @@ impl Engine {
         self.check_open()?;
         if is_internal(name) {
             let reason = "it is an internal topic, which only the broker can create, change or write to";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+            return Err(Error::invalid_topic(name, reason));
         }
         Ok(())
     }

@@ -72,7 +72,7 @@ impl ProducerIds {
     pub(crate) fn next(&self) -> Result<i64> {
         let mut state = self.state.lock();
         if state.closed {
-            return Err(Error::new(ErrorKind::Closed));
+            return Err(Error::closed());
         }
         if let Some(id) = state.block.next() {
             return Ok(id);

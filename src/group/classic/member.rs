@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
-use crate::primitive::duration_from_millis;
-use crate::types::int_millis;
+use crate::types::{duration_from_millis, int_millis};
 
 /// How long a new member may wait for the response to its first `JoinGroup` request before it is removed (Kafka's
 /// `classicGroupNewMemberJoinTimeoutMs`). The member may not know its id yet, so it cannot send heartbeats.

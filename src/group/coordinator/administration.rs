@@ -32,7 +32,7 @@ impl GroupCoordinator {
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
         self.report_records_deleted_before_consumed();
-        self.describe_with_log_offsets(name, &self.topic_names()).ok_or_else(|| group_not_found(name))
+        self.describe_with_log_offsets(name, &self.topic_names()).ok_or_else(|| Error::unknown_group(name))
     }
 
     fn describe_with_log_offsets(&self, name: &str, names: &LazyTopicNames<'_>) -> Option<GroupDescription> {
@@ -78,10 +78,10 @@ impl GroupCoordinator {
 
     /// Deletes a group's committed offsets for `partitions`. Durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
-        self.log.existing_partition(name)?.ok_or_else(|| group_not_found(name))?; // do not create the partition just for this
+        self.log.existing_partition(name)?.ok_or_else(|| Error::unknown_group(name))?; // do not create the partition just for this
         self.remove_unreachable_members(name)?;
         let pending_write = self.build_and_append_records(name, true, |machine, _| {
-            let group = machine.group(name).ok_or_else(|| group_not_found(name))?;
+            let group = machine.group(name).ok_or_else(|| Error::unknown_group(name))?;
             let in_use = group.topics_in_use();
             let is_used = |topic: &str| in_use.as_ref().is_none_or(|topics| topics.contains(topic));
             if let Some(partition) = partitions.iter().find(|partition| is_used(partition.topic())) {
@@ -146,10 +146,6 @@ pub(crate) const SHARE_PROTOCOL_TYPE: &str = "share";
 
 fn to_leaving_member(member: MemberDescription) -> LeavingMember {
     LeavingMember { member_id: Some(member.member_id), instance_id: member.instance_id }
-}
-
-pub(in crate::group) fn group_not_found(group: &str) -> Error {
-    Error::new(ErrorKind::GroupIdNotFound { group: group.to_owned() })
 }
 
 pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {

@@ -31,7 +31,6 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use self::administration::group_not_found;
 use self::start_offsets::is_placeholder_for_new_partition;
 use super::classic::GroupEffects;
 use super::event::{EventTime, GroupError, GroupResponse, JoinGroup, MemberIdentity, RequestId, SyncGroup};
@@ -302,7 +301,7 @@ impl GroupCoordinator {
 
     /// Appends the metadata record of a classic group.
     fn append_group_metadata(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
-        let partition = self.log.existing_partition(group)?.ok_or_else(|| group_not_found(group))?; // the partition was created before its members joined
+        let partition = self.log.existing_partition(group)?.ok_or_else(|| Error::unknown_group(group))?; // the partition was created before its members joined
         let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
         let (offsets, outcome) = self.log.append(None, &partition, &[record], false);
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::administration::group_not_found;
 use super::{CoordinatorState, GroupCoordinator};
 use crate::collections::SortedMap;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::group::record::{CommittedOffset, CoordinatorRecord};
 use crate::types::Timestamp;
 
@@ -34,7 +33,7 @@ impl GroupCoordinator {
     /// Deletes a group's offsets and membership records. Durable on return. After an error, some of the offsets may
     /// remain.
     pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
-        let Some(partition) = self.log.existing_partition(group)? else { return Err(group_not_found(group)) };
+        let Some(partition) = self.log.existing_partition(group)? else { return Err(Error::unknown_group(group)) };
         self.remove_unreachable_members(group)?;
         let pending_write = {
             let mut state = self.state();

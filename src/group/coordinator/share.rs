@@ -2,7 +2,6 @@
 //! state. Everything else is in `crate::share`.
 
 use super::GroupCoordinator;
-use super::administration::group_not_found;
 use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::group::{Group, GroupKind};
@@ -141,7 +140,7 @@ impl GroupCoordinator {
     /// Deletes a share group's records, after its share state has been deleted. Durable on return.
     pub(crate) fn delete_share_group(&self, name: &str) -> Result<()> {
         let pending_write = self.build_and_append_records(name, true, |machine, _| {
-            Ok(machine.share_group(name).ok_or_else(|| group_not_found(name))?.tombstones(name))
+            Ok(machine.share_group(name).ok_or_else(|| Error::unknown_group(name))?.tombstones(name))
         })?;
         pending_write.wait()
     }

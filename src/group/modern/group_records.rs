@@ -10,8 +10,8 @@ use crate::group::record::{
     ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
     TopicIdPartition,
 };
-use crate::primitive::duration_from_millis;
 use crate::sync::Arc;
+use crate::types::duration_from_millis;
 
 /// The state of a KIP-848 group, as built from its records in `__consumer_offsets`. For each record key, only the last
 /// record matters. The order of different keys does not, because compaction can change it.

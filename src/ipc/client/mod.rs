@@ -298,7 +298,7 @@ impl Client {
             self.start(&Goodbye {}).wait_timeout(GOODBYE_TIMEOUT); // otherwise each released job uses an attempt
         }
         let mut requests = self.shared.requests.lock();
-        requests.close(Error::new(ErrorKind::Closed));
+        requests.close(Error::closed());
         self.shared.poller.notify();
         let unanswered = || Error::new(ErrorKind::ConnectionLost { directory: self.shared.directory.clone() });
         requests.take_connection_failure().or_else(|| (!is_drained).then(unanswered)).map_or(Ok(()), Err)

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::CallId;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::{SharedSort, SortedMap};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::ipc::call::{Call, CallKind, Cancel, Welcome};
 use crate::ipc::frame::{Fields, FrameWriter, encode_frame, encode_request, mark_as_repeated};
 use crate::ipc::wire::Decoder;
@@ -74,7 +74,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn check_open(&self) -> Result<()> {
         let is_abandoned = self.closes_when_drained && self.is_drained();
-        self.closed.clone().or_else(|| is_abandoned.then(|| Error::new(ErrorKind::Closed))).map_or(Ok(()), Err)
+        self.closed.clone().or_else(|| is_abandoned.then(|| Error::closed())).map_or(Ok(()), Err)
     }
 
     pub(super) fn close_when_drained(&mut self) {
@@ -222,5 +222,5 @@ fn check_size(frame: &[u8], limit: usize) -> Result<()> {
 
 pub(super) fn request_too_large_error(size: usize, limit: usize) -> Error {
     let reason = "the request exceeds local.socket.request.max.bytes of the process that has the directory open";
-    Error::new(ErrorKind::RecordTooLarge { size, limit }).caused_by(Error::illegal_argument(reason))
+    Error::record_too_large(size, limit).caused_by(Error::illegal_argument(reason))
 }

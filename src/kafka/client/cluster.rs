@@ -361,7 +361,7 @@ fn retry_topic_exists(topic: &str, lookup: std::result::Result<(), NativeError>)
 
 impl ClusterConnection {
     pub(super) fn check_open(&self) -> Result<()> {
-        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 
     /// Builds the librdkafka configuration of a producer or consumer.

@@ -67,7 +67,7 @@ pub(super) fn move_queues_from_cluster(
                 .drain(..)
                 .map(|(source, offset, log)| log.sync_to(log.log_end()?).map(|()| (key(source), offset + 1)));
             write_checkpoints(engine, id, &synced.collect::<Result<_>>()?)?;
-            if on_moved(count) { Ok(()) } else { Err(Error::new(ErrorKind::Closed)) }
+            if on_moved(count) { Ok(()) } else { Err(Error::closed()) }
         };
         let (mut pushes, resume_at) = (Vec::new(), |source| stored.get(&key(source)).copied().unwrap_or(0));
         let read = Backlog::new(cluster.queue_named(source), Some(IsolationLevel::ReadCommitted)).for_each(

@@ -339,7 +339,7 @@ impl JobMover<'_> {
             let [jobs, letters] = std::mem::take(&mut self.counts);
             self.bytes = 0;
             if !on_moved(jobs, letters) {
-                return Err(Error::new(ErrorKind::Closed));
+                return Err(Error::closed());
             }
         }
         Ok(())

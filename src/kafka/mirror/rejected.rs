@@ -135,7 +135,7 @@ pub(super) fn write_dead_letter(
     let letters = engine.topics.partition(&TopicPartition::new(topic.as_str(), 0))?;
     let (size, limit) = (batch.len(), letters.log()?.config().get_max_message_bytes());
     if limit < size {
-        return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(letters.name()));
+        return Err(Error::record_too_large(size, limit).in_partition(letters.name()));
     }
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();

@@ -467,7 +467,7 @@ impl Log {
     #[cold]
     pub(in crate::log) fn read_error(&self, segment: &Segment, requested: Offset, failure: SegmentReadError) -> Error {
         let error = match failure {
-            SegmentReadError::Io(_) if self.context.open_files.is_closed() => Error::new(ErrorKind::Closed),
+            SegmentReadError::Io(_) if self.context.open_files.is_closed() => Error::closed(),
             SegmentReadError::Io(error) => Error::io("read the segment", &segment.path(), error),
             SegmentReadError::Corrupt(offset, file_pos, reason) => {
                 Error::new(ErrorKind::CorruptRecord { offset: offset.max(requested), reason })

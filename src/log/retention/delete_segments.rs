@@ -226,7 +226,7 @@ impl Retention {
     /// Takes the lock that serializes deletions. Fails with `Closed` once the log is closed.
     pub(in crate::log) fn lock_for_deletion(&self, log: &Log) -> Result<RankedGuard<'_, bool>> {
         let guard = Some(self.removing.lock()).filter(|closed| !**closed);
-        guard.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
+        guard.ok_or_else(|| Error::closed().in_partition(log.partition()))
     }
 
     /// Returns the offset below which retention and compaction may delete records. That is the high watermark. With

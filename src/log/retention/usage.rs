@@ -8,7 +8,7 @@ use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
-use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition, duration_from_millis};
 
 /// The total size of all logs in a data directory, shared by those logs.
 ///
@@ -281,7 +281,7 @@ impl DiskUsage {
         let mut pins = self.deleted_segments_in_use.lock();
         pins.retain(|pin| pin.readers.strong_count() > 0);
         let since = pins.iter().map(|pin| pin.deleted_at).min();
-        let age = |since| Duration::from_millis(u64::try_from(now.saturating_sub(since)).unwrap_or(0));
+        let age = |since| duration_from_millis(now.saturating_sub(since));
         DeletedSpaceInUse { bytes: pins.iter().map(|pin| pin.bytes).sum(), oldest_segment_age: since.map(age) }
     }
 }

@@ -152,7 +152,7 @@ impl Log {
         let config = self.config(); // under the lock, so that the settings cannot change
         self.check_not_failed()?;
         if writer.rejects_appends {
-            return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
+            return Err(Error::closed().in_partition(self.partition()));
         }
         if let Some(Err(error)) = writer.segment_writer.as_ref().map(|file| file.check_eviction_sync()) {
             return Err(self.mark_failed(crate::log::log::sync_failure_error(&writer.active.path(), error)));
@@ -309,7 +309,7 @@ impl Log {
         if size <= limit || is_transaction_marker(batch) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
+        Err(Error::record_too_large(size, limit).in_partition(self.partition()))
     }
 
     /// Returns whether the next append of another batch than the one that has failed would have to call

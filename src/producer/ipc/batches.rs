@@ -381,7 +381,7 @@ impl ProducerTransport for IpcTransport {
     fn fail_undelivered_records(&self) {
         let (mut state, mut finished) = (self.0.state.lock(), Finished::new());
         let what = "the producer was closed before the record was acknowledged; it may be stored";
-        let (timeout, closed) = (Error::timeout(what), Error::new(ErrorKind::Closed));
+        let (timeout, closed) = (Error::timeout(what), Error::closed());
         finished.extend(std::mem::take(&mut state.in_flight).into_values().map(|sent| (sent, Err(timeout.clone()))));
         for queue in state.queues.values_mut() {
             finished.extend(queue.waiting.drain(..).map(|batch| (batch.unreported, Err(closed.clone()))));

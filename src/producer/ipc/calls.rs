@@ -189,7 +189,7 @@ fn retry_on_full_disk<T>(engine: &Engine, mut append: impl FnMut() -> Result<T>)
 fn check_is_not_internal(topic: &str) -> Result<()> {
     if is_internal(topic) {
         let reason = "the topic is an internal topic, which only the broker can write to";
-        return Err(Error::new(ErrorKind::InvalidTopic { topic: topic.to_owned(), reason }));
+        return Err(Error::invalid_topic(topic, reason));
     }
     Ok(())
 }

@@ -87,7 +87,7 @@ impl ProducerCore {
 
     pub(in crate::producer) fn check_open(&self) -> Result<()> {
         self.engine.check_open()?;
-        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 
     /// Returns whether the producer accepts records, and needs no transaction for them.

@@ -507,7 +507,7 @@ impl ProducerCore {
 
     /// Retires all partition queues, and fails their unwritten batches with `Closed`.
     pub(super) fn close_all_partition_queues(&self) {
-        let error = Error::new(ErrorKind::Closed);
+        let error = Error::closed();
         for queue in self.queues.take_all() {
             queue.close_and_fail_unwritten_batches(self, &error);
         }

@@ -8,7 +8,7 @@ use super::lazy_queues::LazyQueues;
 use super::producer_core::ProducerCore;
 use crate::collections::HashMap;
 use crate::config::TopicConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::producer::partitioner::StickyPartitioner;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
 use crate::sync::{Arc, RwLock, Weak};
@@ -121,7 +121,7 @@ impl QueuesByTopic {
         self.drop_queues_of_deleted_topics(core);
         if is_internal(name) {
             let reason = "it is an internal topic, which only the broker writes to";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+            return Err(Error::invalid_topic(name, reason));
         }
         // Look up the topic while holding the write lock, so that an entry built from older topic metadata never
         // replaces a newer entry.

@@ -1,11 +1,11 @@
 //! The calls of a [`JobBrowser`](super::JobBrowser) on a running broker.
 
+use super::paging;
 use super::paging::{ChosenTopics, LazyChosenTopics};
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
-use super::{paging, unknown_queue_error};
 use crate::broker::Engine;
 use crate::collections::SortedSet;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
 use crate::share::Priority;
@@ -47,11 +47,11 @@ fn possible_queues(engine: &Engine) -> SortedSet<String> {
 fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
     engine.check_open()?;
     if !engine.share_groups.has_share_group(queue)? {
-        return Err(unknown_queue_error(queue));
+        return Err(Error::unknown_group(queue));
     }
     match none_if_unknown(engine.topics.get(queue))? {
         Some(topic) if topic.config().get_retention_share_hold() => engine.jobs.tracker(queue),
-        _ => Err(unknown_queue_error(queue)),
+        _ => Err(Error::unknown_group(queue)),
     }
 }
 

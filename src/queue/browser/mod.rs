@@ -81,10 +81,6 @@ impl ReadOnlyBroker {
 /// Answers a call from the files of a queue, when no broker runs.
 type Offline<'a, T> = dyn Fn(&dyn QueueView) -> Result<T> + 'a;
 
-fn unknown_queue_error(queue: &str) -> Error {
-    Error::new(ErrorKind::GroupIdNotFound { group: queue.to_owned() })
-}
-
 impl JobBrowser {
     pub(crate) fn for_client(client: &Arc<Client>) -> Self {
         JobBrowser(Origin::Ipc(Arc::clone(client)))
@@ -96,7 +92,7 @@ impl JobBrowser {
             Origin::Local(engine) => call.run(engine),
             Origin::Ipc(client) => client.call(&call),
             Origin::Stored(queues) => {
-                read(queues.get(queue).ok_or_else(|| unknown_queue_error(queue))?.as_ref().map_err(Error::clone)?)
+                read(queues.get(queue).ok_or_else(|| Error::unknown_group(queue))?.as_ref().map_err(Error::clone)?)
             }
         }
     }

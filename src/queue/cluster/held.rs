@@ -80,7 +80,7 @@ impl EndedJob {
 impl Drop for EndedJob {
     fn drop(&mut self) {
         if self.reply.is_some() {
-            self.reply(Err(Error::new(ErrorKind::Closed)));
+            self.reply(Err(Error::closed()));
         }
     }
 }

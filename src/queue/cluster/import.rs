@@ -18,7 +18,7 @@ use super::writer::{RECORD_BYTES_MAX, Writer};
 use crate::client_types::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{IsolationLevel, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::JobId;
 use crate::producer::{Ack, Producer};
 use crate::queue::DeadLetter;
@@ -189,7 +189,7 @@ impl Import {
             while ack.try_wait().transpose()?.is_none() {
                 let now = SystemClock.instant();
                 if !should_continue() && *stop_at.get_or_insert(now + STOP_TIMEOUT) <= now {
-                    return Err(Error::new(ErrorKind::Closed));
+                    return Err(Error::closed());
                 }
                 if deadline <= now {
                     return Err(cluster_error(

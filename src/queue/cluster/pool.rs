@@ -11,7 +11,7 @@ use super::retry_topic::RetryTopic;
 use super::settings::ClusterQueueSettings;
 use super::topics::ClusterQueue;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
@@ -379,7 +379,7 @@ impl PoolCore {
         let old = std::mem::replace(&mut *state, PoolState { error, last_number, is_released, ..PoolState::default() });
         drop(state);
         for reply in old.endings.into_iter().filter_map(|ending| ending.reply) {
-            reply.complete(Err(Error::new(ErrorKind::Closed)));
+            reply.complete(Err(Error::closed()));
         }
         for (reply, count) in old.closers {
             reply.complete(result.clone().map(|()| count));

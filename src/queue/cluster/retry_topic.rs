@@ -13,7 +13,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::share::attempts::DeliveryCount;
 use crate::sync::{Arc, Mutex};
-use crate::types::Timestamp;
+use crate::types::{Timestamp, duration_from_millis};
 
 /// The most lanes that a queue creates by itself.
 const LANES_MAX: i32 = 32;
@@ -92,7 +92,7 @@ impl RetryTopic {
 
     /// Fails if the retention could delete a job before `due_at`. Workers renew waiting jobs, but none may be running by then.
     pub(super) fn check_delay(self: &Arc<Self>, due_at: Timestamp) -> Result<()> {
-        let delay = Duration::from_millis(due_at.saturating_sub(SystemClock.now()).try_into().unwrap_or(0));
+        let delay = duration_from_millis(due_at.saturating_sub(SystemClock.now()));
         match self.layout().and_then(|layout| layout.retention).filter(|retention| *retention <= delay) {
             None => Ok(()),
             Some(retention) => Err(Error::illegal_argument(format!(

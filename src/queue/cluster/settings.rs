@@ -58,7 +58,7 @@ impl ClusterQueueSettings {
         if is_internal(queue) {
             // Kafka lets a client create an internal topic that it has not used yet, and then keeps the client's settings.
             let reason = "it is an internal topic, which only the broker can create, change or write to";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: queue.to_owned(), reason }));
+            return Err(Error::invalid_topic(queue, reason));
         }
         let group = config.group_settings().clone().group_id(queue);
         group.check()?;
@@ -77,7 +77,7 @@ impl ClusterQueueSettings {
             [queue].into_iter().chain(dead_letter_topic.as_deref()).find(|name| QueueTopics::is_reserved(name))
         {
             let reason = "the suffixes .thalweg-retry and .thalweg-state are reserved for the topics of other queues";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: topic.to_owned(), reason }));
+            return Err(Error::invalid_topic(topic, reason));
         }
         Ok(ClusterQueueSettings {
             isolation: group.get_share_isolation_level(),

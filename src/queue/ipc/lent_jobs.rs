@@ -86,7 +86,7 @@ impl LentJobs {
 
     fn pool(&self, spec: &PoolSpec) -> Result<Arc<WorkerPool>> {
         if self.is_closed.get() {
-            return Err(Error::new(ErrorKind::Closed));
+            return Err(Error::closed());
         }
         if let Some(pool) = self.pools.borrow().get(&spec.number) {
             return Ok(Arc::clone(pool));

@@ -23,7 +23,7 @@ use self::worker::Worker;
 use super::store::Objects;
 use super::{ReplicaFailure, failure_of, replica_error};
 use crate::broker::{BackgroundMode, Broker, Engine, ReplicaHook, ReplicaStats};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, OneShot};
@@ -128,7 +128,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) without [`replica_url`](crate::BrokerConfig::replica_url), and in a tool.
+    /// [`IllegalState`](crate::ErrorKind::IllegalState) without [`replica_url`](crate::BrokerConfig::replica_url), and in a tool.
     pub fn replica(&self) -> Result<ReplicaWriter> {
         let hook = self.engine().replica.get().map(|hook| Arc::clone(hook) as Arc<dyn Any + Send + Sync>);
         let reason = match self.engine().config.is_for_tool() {
@@ -147,9 +147,9 @@ impl ReplicaWriter {
     ///
     /// # Errors
     ///
-    /// [`Replica`](ErrorKind::Replica), with [`Unavailable`](ReplicaFailure::Unavailable) and the last cause if `timeout` passes. The
+    /// [`Replica`](crate::ErrorKind::Replica), with [`Unavailable`](ReplicaFailure::Unavailable) and the last cause if `timeout` passes. The
     /// other failures are reported at once. In every case, the writes stay in the data directory, and the writer goes on unless it
-    /// is fenced. [`Closed`](ErrorKind::Closed) after the broker was closed.
+    /// is fenced. [`Closed`](crate::ErrorKind::Closed) after the broker was closed.
     pub fn flush(&self, timeout: Duration) -> Result<()> {
         self.engine.check_open()?;
         self.writer.flush(false, timeout)
@@ -191,10 +191,10 @@ impl ReplicaWriter {
 
     /// Waits until the writer is fenced, and returns why. Another machine may then run the same jobs, so most applications should stop.
     ///
-    /// If the broker closes first, the error is [`Closed`](ErrorKind::Closed).
+    /// If the broker closes first, the error is [`Closed`](crate::ErrorKind::Closed).
     pub async fn fenced(&self) -> Error {
         let fenced = self.writer.shared.fence();
-        fenced.wait_async(&self.engine.deadlines, None).await.unwrap_or_else(|| Error::new(ErrorKind::Closed))
+        fenced.wait_async(&self.engine.deadlines, None).await.unwrap_or_else(|| Error::closed())
     }
 
     /// Like [`fenced`](ReplicaWriter::fenced), but blocks. Returns `None` if `timeout` passes first.

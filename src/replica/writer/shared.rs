@@ -9,7 +9,7 @@ use crate::broker::{ReplicaState, ReplicaStats};
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::entries::REPLICA_WRITER_FILE;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::replica::claims::Identity;
 use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
@@ -150,7 +150,7 @@ impl Shared {
     pub(super) fn add_request(&self, takes_over: bool) -> Arc<OneShot<Result<()>>> {
         let (result, mut status) = (Arc::<OneShot<_>>::default(), self.status.lock());
         if status.is_stopped {
-            result.complete(Err(Error::new(ErrorKind::Closed)));
+            result.complete(Err(Error::closed()));
             return result;
         }
         if status.requests.len() == status.requests.capacity() {
@@ -265,7 +265,7 @@ impl Shared {
         self.objects.stop();
         drop(self.directory.lock());
         self.wake.wake();
-        self.complete(Requests { last_id: u64::MAX, takes_over: false }, &Err(Error::new(ErrorKind::Closed)));
-        self.fence().complete(Error::new(ErrorKind::Closed));
+        self.complete(Requests { last_id: u64::MAX, takes_over: false }, &Err(Error::closed()));
+        self.fence().complete(Error::closed());
     }
 }

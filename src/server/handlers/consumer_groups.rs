@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::members::{check_member_metadata_size, leaving_member};
 use super::metadata::find_topic_by_id;
-use super::{duration_from_millis, to_optional_string};
+use super::to_optional_string;
 use crate::collections::{SortedMap, SortedSet};
 use crate::group::TopicIdPartition;
 use crate::group::wire::{ConsumerHeartbeat, ConsumerMemberDescription, GroupMembership};
@@ -19,7 +19,7 @@ use crate::server::protocol::{
     check_item_count, check_partition_count, message, text, wire,
 };
 use crate::topic::encode_topic_id;
-use crate::types::int_millis;
+use crate::types::{duration_from_millis, int_millis};
 
 /// The member epoch that a member sends in a heartbeat to leave its group.
 const LEAVE_EPOCH: i32 = -1;

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{Request, ResponseFuture, duration_from_millis, ready_response, to_optional_string};
+use super::{Request, ResponseFuture, ready_response, to_optional_string};
 use crate::group::wire::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, GroupCoordinator, GroupError, JoinGroupResponse, Protocol};
 use crate::server::access::{Operation, Resource};
@@ -12,6 +12,7 @@ use crate::server::protocol::{
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
+use crate::types::duration_from_millis;
 use crate::wait::Waiter;
 
 /// Maximum size in bytes of a member's ids, subscription and other metadata together.

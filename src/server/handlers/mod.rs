@@ -38,7 +38,6 @@ use self::rejection::reject_too_many_items;
 use super::client::Client;
 use super::protocol::{Api, Disconnect, KafkaString, RequestBody, RequestHeader, Response, ResponseBody};
 use super::threads::WorkQueue::{self, AdminChanges, Coordination, LargeResponses, Queries};
-use crate::primitive::duration_from_millis;
 use crate::sync::Arc;
 
 /// A response that is being computed. The future is dropped if the client disconnects.

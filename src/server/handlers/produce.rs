@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::metadata::{TopicLookup, find_topic};
-use super::{Request, ResponseFuture, duration_from_millis, ready_response, transactions};
+use super::{Request, ResponseFuture, ready_response, transactions};
 use crate::config::{ServerConfig, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::record::{BatchHeader, Compression, ProducerIdAndEpoch};
@@ -17,7 +17,7 @@ use crate::server::protocol::{
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition, PendingWrite, is_internal};
-use crate::types::{Durability, NO_TIMESTAMP};
+use crate::types::{Durability, NO_TIMESTAMP, duration_from_millis};
 use crate::wait::CompletionFuture;
 
 const ACKS_ALL: i16 = -1;

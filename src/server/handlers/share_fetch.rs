@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::metadata::find_topic_by_id;
 use super::share_groups::member_key;
-use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis, non_negative_size};
+use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, non_negative_size};
 use crate::collections::SortedMap;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -29,7 +29,7 @@ use crate::share::wire::{
 };
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::int_millis;
+use crate::types::{duration_from_millis, int_millis};
 use crate::wait::Waiter;
 
 /// The share session epoch in the request that opens a session.

@@ -7,7 +7,6 @@
 //! error instead.
 
 use super::commits::commit_topics;
-use super::duration_from_millis;
 use super::members::member_identity;
 use super::metadata::find_topic;
 use super::offsets::find_partition;
@@ -25,7 +24,7 @@ use crate::server::protocol::{
 };
 use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
-use crate::types::{Durability, TopicPartition};
+use crate::types::{Durability, TopicPartition, duration_from_millis};
 
 /// The size of a batch with a commit or abort marker.
 const MARKER_BYTES: u64 = 78;

@@ -202,7 +202,7 @@ impl SharePartition {
             self.dead_letter_writer_idle.wait(&mut state.guard);
         }
         if state.is_closing {
-            return Err(Error::new(ErrorKind::Closed));
+            return Err(Error::closed());
         }
         if state.dead_letter_thread.replace(this_thread).is_some() {
             return Err(Error::illegal_state(

@@ -91,7 +91,7 @@ pub(crate) fn finish_dead_letter_or_redriven_record<'b>(
         .map_err(|malformed| invalid("the record does not fit into a batch").caused_by(malformed))?;
     let (size, limit) = (batch.len(), config.get_max_message_bytes());
     if !is_exempt_from_size_limit && limit < size {
-        return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(target.name()));
+        return Err(Error::record_too_large(size, limit).in_partition(target.name()));
     }
     if is_exempt_from_size_limit && config.get_segment_bytes() < size as u64 {
         let name = target.name().topic();

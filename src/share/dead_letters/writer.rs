@@ -135,7 +135,7 @@ impl SharePartition {
             } else if !is_pending {
                 return Ok((state, None));
             } else if state.is_closing {
-                return Err(Error::new(ErrorKind::Closed));
+                return Err(Error::closed());
             } else if !can_write {
                 return Err(Error::illegal_state(format!(
                     "cannot purge {}, because its settings are unknown and dead jobs wait for their letters; start a worker first",

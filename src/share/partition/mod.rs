@@ -489,7 +489,7 @@ impl SharePartition {
         if let Err(error) = self.complete_snapshot() {
             tracing::warn!("cannot complete a share group's snapshot, so Kafka would repeat finished records: {error}");
         }
-        self.terminate(Error::new(ErrorKind::Closed));
+        self.terminate(Error::closed());
         released
     }
 
@@ -499,7 +499,7 @@ impl SharePartition {
         while writer.progress.has_incomplete_snapshot && self.lock_state_if_open().is_ok() {
             self.advance_snapshot(&mut writer)?;
         }
-        self.state.lock().terminal_error.get_or_insert(Error::new(ErrorKind::Closed)); // before another one can start
+        self.state.lock().terminal_error.get_or_insert(Error::closed()); // before another one can start
         Ok(())
     }
 

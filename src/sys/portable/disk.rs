@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
@@ -13,7 +13,7 @@ use crate::sync::Arc;
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::types::{ReadMode, Timestamp};
+use crate::types::{ReadMode, Timestamp, duration_from_millis};
 
 /// The real file system.
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ struct RealFile(File);
 
 impl DiskFile for RealFile {
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
-        self.0.set_modified(UNIX_EPOCH + Duration::from_millis(u64::try_from(at).unwrap_or(0)))
+        self.0.set_modified(UNIX_EPOCH + duration_from_millis(at))
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
@@ -34,7 +34,7 @@ use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::sys::sync::sync_pool::SyncFileFn;
 use crate::sys::{WriteMap, WriteMapKind, if_exists};
-use crate::types::{FilePos, ReadMode, Timestamp};
+use crate::types::{FilePos, ReadMode, Timestamp, duration_from_millis};
 
 /// The real file system.
 #[derive(Debug, Default)]
@@ -336,7 +336,7 @@ impl RealFile {
 impl DiskFile for RealFile {
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
-        self.file.set_modified(UNIX_EPOCH + Duration::from_millis(u64::try_from(at).unwrap_or(0)))
+        self.file.set_modified(UNIX_EPOCH + duration_from_millis(at))
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {

@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
 use crate::sys::Disk;
-use crate::types::{ClockReading, Timestamp, whole_millis};
+use crate::types::{ClockReading, Timestamp, duration_from_millis, whole_millis};
 
 /// Detects jumps of the wall clock by comparing it with the uptime, which cannot be set.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl ClockHistory {
     /// uptime, so it is recomputed from the wall time that has passed since the jump.
     pub(super) fn rebase_uptimes_after_reboot(self, now: ClockReading) -> Self {
         let remaining = |jump: ClockJump| {
-            let elapsed = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
+            let elapsed = duration_from_millis(now.wall.saturating_sub(jump.at));
             let at = jump.at.min(now.wall); // a probation that starts in the future would never end
             Some(ClockJump {
                 at,
@@ -190,7 +190,7 @@ impl ClockJumpDetector {
     /// Returns the time from the last maintenance to the last reading of the clock.
     pub(in crate::topic) fn time_since_maintenance(&self) -> Duration {
         let history = self.history.lock();
-        Duration::from_millis(u64::try_from(history.last.wall.saturating_sub(history.maintained_at)).unwrap_or(0))
+        duration_from_millis(history.last.wall.saturating_sub(history.maintained_at))
     }
 
     /// Stores that the last maintenance was `time` ago. After a failure, the next process repeats it.

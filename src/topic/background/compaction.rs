@@ -6,7 +6,7 @@ use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::collections::{SharedSort, SortedMap};
 use crate::config::BrokerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
 use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering};
 use crate::topic::partition::Partition;
@@ -366,7 +366,7 @@ impl Topics {
         };
         loop {
             if !should_continue() {
-                return Err(Error::new(ErrorKind::Closed));
+                return Err(Error::closed());
             }
             let running = self.compaction.compaction_lock.lock();
             *total += self.compact(partition, Extent::Everything, None, &|_| should_continue())?;

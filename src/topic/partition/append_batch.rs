@@ -137,9 +137,8 @@ impl Partition {
     /// Returns the log if it can accept an external batch of `size` bytes.
     fn log_if_batch_is_acceptable(&self, size: usize) -> Result<&Log> {
         if is_internal(self.name().topic()) {
-            let (topic, reason) =
-                (self.name().topic().to_owned(), "the topic is an internal topic, which only the broker can write to");
-            return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
+            let reason = "the topic is an internal topic, which only the broker can write to";
+            return Err(Error::invalid_topic(self.name().topic(), reason));
         }
         let log = self.log()?;
         self.check_can_receive_records()?;
@@ -161,7 +160,7 @@ impl Partition {
             BatchRejection::NotAllowed(reason) => Error::new(ErrorKind::InvalidRecord { reason }),
             BatchRejection::Unsupported(feature) => Error::new(ErrorKind::UnsupportedVersion { feature }),
             BatchRejection::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec }),
-            BatchRejection::TooLarge { size, limit } => Error::new(ErrorKind::RecordTooLarge { size, limit }),
+            BatchRejection::TooLarge { size, limit } => Error::record_too_large(size, limit),
             BatchRejection::Records(bad) => {
                 let by_time = bad.iter().find(|record| record.fault.is_timestamp_fault());
                 let kind = match by_time {

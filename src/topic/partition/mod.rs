@@ -183,7 +183,7 @@ impl Partition {
     pub(crate) fn check_can_receive_records(&self) -> Result<()> {
         let log = self.log()?;
         if self.closed.load(Ordering::Acquire) {
-            return Err(Error::new(ErrorKind::Closed).in_partition(&self.name));
+            return Err(Error::closed().in_partition(&self.name));
         }
         if log.is_written_by_other_process() { Ok(()) } else { log.check_not_failed() }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::read::{TopicFetchPlan, read};
 use self::response::{error_response, write_response};
 use super::offsets::isolation_level;
-use super::{Request, ResponseFuture, duration_from_millis, non_negative_size, ready_response};
+use super::{Request, ResponseFuture, non_negative_size, ready_response};
 use crate::config::IsolationLevel;
 use crate::server::client::Client;
 use crate::server::fetch_session::{PartitionRequest, TopicKey};
@@ -19,6 +19,7 @@ use crate::server::protocol::{
     Disconnect, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader, check_partition_count,
 };
 use crate::sync::Arc;
+use crate::types::duration_from_millis;
 
 /// The first `Fetch` version that has sessions, and an error code for the whole response.
 const FIRST_VERSION_WITH_SESSIONS: i16 = 7;
