@@ -224,7 +224,7 @@ impl Broker {
     /// Runs `work`, and makes a shutdown wait for it.
     fn while_open<T>(&self, work: impl FnOnce(&DataDirectory) -> Result<T>) -> Result<T> {
         self.engine.check_open()?;
-        work(&self.open.read().as_ref().ok_or_else(|| Error::closed())?.directory)
+        work(&self.open.read().as_ref().ok_or_else(Error::closed)?.directory)
     }
 
     /// Returns the unique `directory.id`, or `None` after shutdown or if `meta.properties` has none.
@@ -237,7 +237,7 @@ impl Broker {
     #[cfg(feature = "server")]
     pub(crate) fn cluster_and_node_id(&self) -> Result<(String, i32)> {
         let open = self.open.read();
-        Ok(open.as_ref().ok_or_else(|| Error::closed())?.directory.cluster_and_node_id())
+        Ok(open.as_ref().ok_or_else(Error::closed)?.directory.cluster_and_node_id())
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {

@@ -14,7 +14,7 @@ use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
 use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, ShareConsumerConfig, invalid_config_error};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, LeafMutex, Ranked};
 use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name, none_if_unknown};

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::entries::{DELETED_PARTITION, name_matches, parse_partition_dir};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::types::TopicPartition;
 
 /// Maximum length of a directory name in bytes.
@@ -107,6 +107,7 @@ pub(super) fn parse_deleted_partition_dir(name: &str) -> Option<(&str, i32)> {
 mod tests {
     use super::*;
     use crate::entries::{DATA_DIRECTORY, EntryKind, Use, check_topic_name};
+    use crate::error::ErrorKind;
 
     fn is_kafka_future_or_stray_dir(name: &str) -> bool {
         EntryKind::find(DATA_DIRECTORY, name)

@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::entries::{ChecksummedText, PRODUCER_IDS, PRODUCER_IDS_TEMP};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::DamagedFile;
 use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
@@ -146,6 +146,7 @@ mod tests {
     use std::io;
 
     use super::*;
+    use crate::error::ErrorKind;
     use crate::sys::{FaultyDisk, RealDisk};
 
     fn ids(dir: &Path) -> ProducerIds {

@@ -74,7 +74,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn check_open(&self) -> Result<()> {
         let is_abandoned = self.closes_when_drained && self.is_drained();
-        self.closed.clone().or_else(|| is_abandoned.then(|| Error::closed())).map_or(Ok(()), Err)
+        self.closed.clone().or_else(|| is_abandoned.then(Error::closed)).map_or(Ok(()), Err)
     }
 
     pub(super) fn close_when_drained(&mut self) {

@@ -259,7 +259,7 @@ impl ProducerTransport for KafkaWriter {
             }
             // librdkafka rejects a partition that is not in the producer's own metadata, which it refreshes only every
             // five minutes. This request updates that metadata, so the count from its response is safe to use.
-            let client = client.upgrade().ok_or_else(|| Error::closed())?;
+            let client = client.upgrade().ok_or_else(Error::closed)?;
             let metadata = client.client().fetch_metadata(Some(&topic), REQUEST_TIMEOUT);
             let metadata = metadata.map_err(|error| general_error("fetch the metadata of a topic", &error))?;
             partition_count_in(&metadata, &topic)

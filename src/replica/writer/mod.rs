@@ -194,7 +194,7 @@ impl ReplicaWriter {
     /// If the broker closes first, the error is [`Closed`](crate::ErrorKind::Closed).
     pub async fn fenced(&self) -> Error {
         let fenced = self.writer.shared.fence();
-        fenced.wait_async(&self.engine.deadlines, None).await.unwrap_or_else(|| Error::closed())
+        fenced.wait_async(&self.engine.deadlines, None).await.unwrap_or_else(Error::closed)
     }
 
     /// Like [`fenced`](ReplicaWriter::fenced), but blocks. Returns `None` if `timeout` passes first.

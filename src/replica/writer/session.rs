@@ -164,11 +164,10 @@ impl Session {
             return false;
         }
         self.collect(shared, state);
-        if self.mark.is_some() && state.knowledge().lost().is_empty() {
-            if self.housekeeping.pack(shared, state, &self.uploads, &mut self.pack_names, self.is_link_full) {
-                self.needs_manifest = true;
-                self.has_moved_bytes = true;
-            }
+        let may_pack = self.mark.is_some() && state.knowledge().lost().is_empty();
+        if may_pack && self.housekeeping.pack(shared, state, &self.uploads, &mut self.pack_names, self.is_link_full) {
+            self.needs_manifest = true;
+            self.has_moved_bytes = true;
         }
         self.housekeeping.running_pack().is_some()
     }

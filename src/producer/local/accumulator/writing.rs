@@ -383,7 +383,7 @@ impl QueueState {
             if self.partition.is_none() {
                 // The queue was retired during the write, and has already failed the batches after these.
                 let deleted = batch.pending.batch.partition.check_exists().err();
-                batch.pending.write_error.get_or_insert(deleted.unwrap_or_else(|| Error::closed()));
+                batch.pending.write_error.get_or_insert(deleted.unwrap_or_else(Error::closed));
             }
             self.in_flight.pop();
             self.closed_batches.push_front(batch.pending);
