@@ -169,8 +169,8 @@ impl fmt::Debug for Batch<'_> {
 
 /// An iterator over the batches in a byte slice, with their positions.
 ///
-/// It stops at the end of the slice, at a [torn](Batches::ends_in_partial_batch) batch, or after an error, which carries the position of
-/// the invalid batch. [`position`](Batches::position) is then the length of the valid prefix.
+/// It stops at the end of the slice, at a torn batch, or after an error, which carries the position of
+/// the invalid batch.
 #[derive(Clone)]
 pub(crate) struct Batches<'a> {
     bytes: &'a [u8],
@@ -185,11 +185,13 @@ impl<'a> Batches<'a> {
     }
 
     /// Returns the position after the last complete batch that was yielded.
+    #[cfg(test)]
     pub(crate) fn position(&self) -> usize {
         self.position
     }
 
     /// Returns whether the remaining bytes are an incomplete batch.
+    #[cfg(test)]
     pub(crate) fn ends_in_partial_batch(&self) -> bool {
         self.position < self.bytes.len() && matches!(Batch::parse_first(self.rest()), Ok(None))
     }

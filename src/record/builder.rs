@@ -211,11 +211,6 @@ impl BatchBuilder {
         self.last_offset_delta
     }
 
-    /// Returns the largest timestamp pushed, or -1 if there is none.
-    pub(crate) fn max_timestamp(&self) -> Timestamp {
-        self.max_timestamp
-    }
-
     /// Sets the idempotent producer's id, epoch and base sequence. All are non-negative, except that control batches
     /// have sequence -1.
     #[inline]
@@ -699,7 +694,7 @@ mod tests {
         builder.push(1000, None, None, no_headers());
         builder.push(900, None, None, no_headers());
         builder.push(NO_TIMESTAMP, None, None, no_headers());
-        assert_eq!(builder.max_timestamp(), 1000);
+        assert_eq!(builder.max_timestamp, 1000);
         let batch = Batch::parse_first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!((batch.base_timestamp(), batch.max_timestamp()), (1000, 1000));
         let timestamps: Vec<_> =

@@ -68,6 +68,7 @@ pub(crate) enum Malformed {
     /// The compressed bytes are invalid for their codec.
     BadCompression(Compression),
     /// The codec is not part of this build.
+    #[cfg_attr(feature = "zstd", allow(dead_code, reason = "a build with all codecs never returns it"))]
     UnsupportedCompression(u8),
     /// A size limit was exceeded, such as the reader's limit on the decompressed records of a batch.
     TooLarge {

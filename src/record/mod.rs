@@ -56,13 +56,6 @@
 //! Formats older than version 2 are rejected.
 
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used))]
-#![cfg_attr(
-    not(test),
-    expect(
-        dead_code,
-        reason = "the layer covers the whole format, control batches and gaps included; its tests use it"
-    )
-)]
 
 mod batch;
 mod builder;

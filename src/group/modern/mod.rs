@@ -49,6 +49,7 @@ mod topics_image;
 pub(crate) use config::ConsumerProtocolConfig;
 #[cfg(feature = "server")]
 pub(crate) use description::ConsumerGroupDescription;
+#[cfg(feature = "server")]
 pub(crate) use description::ConsumerMemberDescription;
 pub(crate) use group::ConsumerProtocolGroup;
 #[cfg(test)]
