@@ -143,6 +143,15 @@ impl Error {
         self.modify_inner(|inner| inner.source = Some(source.into()))
     }
 
+    /// Returns whether a topic, or a partition of it, does not exist or has been deleted.
+    pub(crate) fn is_unknown_topic(&self) -> bool {
+        matches!(self.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+    }
+
+    pub(crate) fn is_corrupt_record(&self) -> bool {
+        matches!(self.kind(), ErrorKind::CorruptRecord { .. })
+    }
+
     /// Returns whether the source is an I/O error of kind `NotFound`.
     pub(crate) fn is_not_found(&self) -> bool {
         self.io_source().is_some_and(|source| source.kind() == io::ErrorKind::NotFound)

@@ -228,7 +228,7 @@ impl Log {
     #[cold]
     pub(super) fn unless_partition_deleted(&self, error: Error) -> Error {
         let changed = self.check_partition_not_recreated().err();
-        changed.filter(|changed| matches!(changed.kind(), ErrorKind::UnknownTopicOrPartition { .. })).unwrap_or(error)
+        changed.filter(|changed| changed.is_unknown_topic()).unwrap_or(error)
     }
 }
 

@@ -4,7 +4,7 @@ use super::job_record::to_consumed_record;
 use super::peek::read_unfinished_records;
 use super::redrive::DeadLetterRedrive;
 use crate::broker::Broker;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::JobId;
 use crate::record::Record;
 use crate::share::{DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER};
@@ -149,7 +149,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](ErrorKind::CorruptRecord) if a dead letter is corrupt, or the state that tracks handled dead
+    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if a dead letter is corrupt, or the state that tracks handled dead
     /// letters is. Also other errors from reading the topic.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
         self.dead_letters_page(group, None, usize::MAX)
@@ -211,9 +211,9 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// - The error of the first record that could not be sent, such as [`RecordTooLarge`](ErrorKind::RecordTooLarge). That record
+    /// - The error of the first record that could not be sent, such as [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge). That record
     ///   is kept, and the others are sent.
-    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
     /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let mut redrive = DeadLetterRedrive::new(self.engine(), to);
@@ -227,7 +227,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) if the state that tracks handled dead letters is corrupt, or if a
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the state that tracks handled dead letters is corrupt, or if a
     ///   dead letter is. The dead letters around a corrupt one are still handled.
     /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
@@ -269,7 +269,7 @@ impl Broker {
         let names = [self.engine().share_groups.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
         // Skip only topics that do not exist. If a topic exists but cannot be opened, return its name, so that the
         // caller reports the error.
-        let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+        let is_unknown = |error: Error| error.is_unknown_topic();
         Ok(names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown)))
     }
 }

@@ -427,9 +427,9 @@ pub(crate) fn encode_for_topic<'b>(
 /// Converts the failure to encode a batch into the error that the caller sees.
 pub(crate) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
     match malformed {
-        Malformed::TooLarge { limit } => Error::new(ErrorKind::RecordTooLarge { size: *limit + 1, limit: *limit }),
+        Malformed::TooLarge { limit } => Error::record_too_large(*limit + 1, *limit),
         Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec: *codec }),
-        _ => Error::new(ErrorKind::RecordTooLarge { size: limit + 1, limit }),
+        _ => Error::record_too_large(limit + 1, limit),
     }
 }
 

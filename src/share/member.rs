@@ -8,7 +8,7 @@ use super::queue::{JobLocation, Priority};
 use super::wakeups::DeferredWakeups;
 use crate::collections::SortedSet;
 use crate::config::ShareTopicOrder;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, Ordering, Ranked};
 use crate::topic::{check_topic_name, none_if_unknown};
@@ -301,7 +301,7 @@ impl ShareMember {
                         }
                         return Ok(Some(acquired));
                     }
-                    Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
+                    Err(error) if error.is_unknown_topic() => {}
                     Err(error) => _ = failed.get_or_insert(error),
                 }
             }

@@ -6,7 +6,7 @@
 
 use super::{Partition, Topic, Topics};
 use crate::collections::SharedSort;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
@@ -48,7 +48,7 @@ impl Partition {
         };
         match log.check_not_damaged().and_then(|()| log.check_log_end_intact()) {
             Ok(()) => Availability::Loaded(log),
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => Availability::Lost(error),
+            Err(error) if error.is_corrupt_record() => Availability::Lost(error),
             Err(error) => Availability::Unavailable(error),
         }
     }
@@ -120,7 +120,7 @@ impl Topics {
 pub(crate) fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
+        Err(error) if error.is_unknown_topic() => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -167,7 +167,7 @@ impl TransactionCoordinator {
                 Err(error) => failed.push((name, error)),
             }
         }
-        failed.retain(|(_, error)| !is_deleted(error));
+        failed.retain(|(_, error)| !error.is_unknown_topic());
         failed.extend(self.sync_targets(operation, &targets));
         let outcome = failed.first().map_or(Ok(()), |(_, error)| Err(error.clone()));
         (failed.into_iter().map(|(name, _)| name).collect(), outcome)
@@ -184,8 +184,9 @@ impl TransactionCoordinator {
         let mut failed = Vec::new();
         for ((partition, _), synced) in targets.iter().zip(synced) {
             operation.wake_partition_waiters_on_drop(partition);
-            failed
-                .extend(synced.err().filter(|error| !is_deleted(error)).map(|error| (partition.name().clone(), error)));
+            failed.extend(
+                synced.err().filter(|error| !error.is_unknown_topic()).map(|error| (partition.name().clone(), error)),
+            );
         }
         failed
     }
@@ -235,10 +236,6 @@ impl TimerTask for TransactionCoordinator {
 
 pub(super) fn has_offsets(partitions: &SortedSet<TopicPartition>) -> bool {
     partitions.iter().any(|name| name.topic() == OFFSETS_TOPIC)
-}
-
-fn is_deleted(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
 }
 
 /// Appends the commit or abort marker of the producer's transaction to a partition, and returns the offset after it.

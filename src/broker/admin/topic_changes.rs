@@ -3,7 +3,7 @@
 
 use crate::broker::Engine;
 use crate::config::TopicConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::share::Priority;
 use crate::sync::Arc;
 use crate::topic::{Topic, is_internal, none_if_unknown};
@@ -62,12 +62,12 @@ impl Engine {
         self.check_topic_is_mutable(name)?;
         self.jobs.before_topic_deletion(name)?;
         let outcome = self.topics.delete(name, id, &|topic| self.delete_topic_state(topic));
-        let updated = self.jobs.on_topic_deleted(name, !outcome.as_ref().is_err_and(is_missing));
+        let updated = self.jobs.on_topic_deleted(name, !outcome.as_ref().is_err_and(Error::is_unknown_topic));
         let outcome = outcome.and(updated);
         self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
         match outcome {
             // A call that failed or was killed may have deleted only the queue's own topic. This one finishes its work.
-            Err(error) if is_missing(&error) && id.is_none() && self.share_groups.has_ever_had_queue(name) => {
+            Err(error) if error.is_unknown_topic() && id.is_none() && self.share_groups.has_ever_had_queue(name) => {
                 self.delete_priority_topics_of_deleted_queue(name)?.then_some(()).ok_or(error)
             }
             outcome => outcome.and_then(|()| self.delete_priority_topics_of_deleted_queue(name)).map(drop),
@@ -99,7 +99,7 @@ impl Engine {
             has_deleted |= self.topics.resume_deletion(&level, |topic| self.delete_topic_state(topic))?;
             // Look up the topic first, and delete it by its id. It then cannot belong to a queue that is created meanwhile.
             let Some(topic) = self.topics.find(&level).transpose() else { continue };
-            if self.topics.get(name).is_err_and(|error| is_missing(&error)) {
+            if self.topics.get(name).is_err_and(|error| error.is_unknown_topic()) {
                 let topic = topic?;
                 none_if_unknown(self.delete_topic_with_id(topic.name(), Some(topic.id())))?;
                 has_deleted = true;
@@ -117,8 +117,4 @@ impl Engine {
         }
         Ok(())
     }
-}
-
-fn is_missing(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
 }

@@ -48,9 +48,7 @@ mod topics_image;
 
 pub(crate) use config::ConsumerProtocolConfig;
 #[cfg(feature = "server")]
-pub(crate) use description::ConsumerGroupDescription;
-#[cfg(feature = "server")]
-pub(crate) use description::ConsumerMemberDescription;
+pub(crate) use description::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use group::ConsumerProtocolGroup;
 #[cfg(test)]
 pub(crate) use tests::TestTopics;

@@ -22,7 +22,7 @@ pub(super) use self::wait::DeclarationWaits;
 use super::headers::{RECURRING_HEADER, check_application_headers, number};
 use super::id::JobId;
 use super::store::record::{StoredKey, StoredValue};
-use super::tracker::{Tracker, Wakeups, ignore_permanent_error, is_missing};
+use super::tracker::{Tracker, Wakeups, ignore_permanent_error};
 use crate::collections::SharedSort;
 use crate::error::{Error, Result};
 use crate::log::OffsetSpec;
@@ -330,7 +330,7 @@ impl Tracker {
         while let Some(write) = entry.unsynced_jobs.last() {
             wakeups.wake_partition(write.partition());
             match write.wait_under_lock() {
-                Err(error) if !is_missing(&error) => return Err(error),
+                Err(error) if !error.is_unknown_topic() => return Err(error),
                 _ => entry.unsynced_jobs.pop(),
             };
         }

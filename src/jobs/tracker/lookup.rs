@@ -1,7 +1,7 @@
 //! Finding out what the logs and the delivery state have of a job.
 
 use super::relocation::location_in;
-use super::{JobsContext, Locked, Tracker, is_missing};
+use super::{JobsContext, Locked, Tracker};
 use crate::client_types::RecordMetadata;
 use crate::error::{Error, Result};
 use crate::jobs::headers::{Job, JobKey};
@@ -159,7 +159,7 @@ impl Tracker {
                 match log {
                     Availability::Loaded(_) => {}
                     Availability::Lost(error) => _ = unread.get_or_insert(error),
-                    Availability::Unavailable(error) if is_missing(&error) => continue, // deleted meanwhile
+                    Availability::Unavailable(error) if error.is_unknown_topic() => continue, // deleted meanwhile
                     Availability::Unavailable(error) => {
                         unread.get_or_insert(error);
                         continue;

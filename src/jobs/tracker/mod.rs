@@ -35,7 +35,7 @@ use super::registry::JobsContext;
 use super::state::QueueState;
 use super::store::StoredQueue;
 use crate::collections::SortedMap;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::share::{JobLimits, QueueControls};
 use crate::sync::{Arc, AtomicI64, AtomicUsize, LockRank, Mutex, Ranked, Weak};
 use crate::topic::Topic;
@@ -110,7 +110,7 @@ impl Tracker {
     }
 
     pub(super) fn is_deleted(&self) -> bool {
-        self.topic().is_err_and(|error| is_missing(&error))
+        self.topic().is_err_and(|error| error.is_unknown_topic())
     }
 
     /// Makes the timer run this tracker's maintenance after `delay` at the latest.
@@ -151,10 +151,6 @@ fn load_recurring(topic: &Topic, stored: SortedMap<String, Vec<u8>>) -> SortedMa
         tracing::warn!(queue = &**topic.name(), "recurring jobs do not run, because thalweg lacks the feature `cron`");
     }
     stored.into_keys().map(|name| (name, ())).collect()
-}
-
-pub(super) fn is_missing(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
 }
 
 /// Keeps an error only if a retry can succeed.

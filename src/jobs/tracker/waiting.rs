@@ -1,6 +1,6 @@
 //! The reason why a job, or the next job of a queue, is not running.
 
-use super::{Tracker, is_missing};
+use super::Tracker;
 use crate::error::{ErrorKind, Result};
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
@@ -26,7 +26,7 @@ impl Tracker {
             {
                 Ok(Some(Wait::new(WaitReason::Paused, wait.runnable_since)))
             }
-            Err(error) if is_missing(&error) => Err(error),
+            Err(error) if error.is_unknown_topic() => Err(error),
             Err(error) => match error.kind() {
                 ErrorKind::Closed | ErrorKind::IllegalArgument { .. } | ErrorKind::GroupIdNotFound { .. } => Err(error),
                 _ => Ok(Some(Wait::for_error(&error))),

@@ -15,7 +15,7 @@ use super::source::{checkpoint_key, fingerprint_at, format_checkpoint, parse_che
 use crate::broker::Engine;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::{QueueView, Tracker, application_headers};
 use crate::kafka::failure::{ClusterFailure, cluster_error};
 use crate::kafka::{Cluster, ClusterConfig};
@@ -356,9 +356,7 @@ fn job_of_letter(engine: &Engine, target: &Target, dead: &DeadLetter) -> Result<
             Some(to_consumed_record(name, record))
         });
         // The letter of a corrupt job stays without one.
-        let found = found.or_else(|error| {
-            if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) { Ok(Vec::new()) } else { Err(error) }
-        });
+        let found = found.or_else(|error| if error.is_corrupt_record() { Ok(Vec::new()) } else { Err(error) });
         content = found?
             .pop()
             .filter(|record| record.offset == dead.offset && dead.may_match_original_timestamp(record.timestamp));

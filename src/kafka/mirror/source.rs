@@ -310,7 +310,7 @@ impl MirrorSource {
 
     /// Returns the error of the first blocked partition.
     pub(super) fn blocking_error(&self) -> Option<Error> {
-        let is_deleted = |error: &&Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+        let is_deleted = |error: &&Error| error.is_unknown_topic();
         let blocked = self.partitions.values().filter_map(|part| part.blocking_error.as_ref());
         // Deleted partitions are not an error: the next topic refresh drops them.
         blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition()).cloned()

@@ -12,7 +12,7 @@ use super::settings::ClusterQueueSettings;
 use super::status::StatusIndex;
 use super::topics::ClusterQueue;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::{JobId, JobStatus};
 use crate::sync::{Arc, Mutex};
 use crate::wait::{OneShot, Reply, Waiter};
@@ -58,7 +58,7 @@ impl Request {
 
 /// A deleted queue does not come back with its jobs, although Kafka calls that error retriable.
 fn is_outage(error: &Error) -> bool {
-    error.is_retriable() && !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+    error.is_retriable() && !error.is_unknown_topic()
 }
 
 impl JobWatcher {

@@ -11,7 +11,7 @@ use crate::replica::claims::{check_claim, check_not_fenced};
 use crate::replica::knowledge::Knowledge;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::Arc;
-use crate::types::{Timestamp, whole_millis};
+use crate::types::{Timestamp, duration_from_millis, whole_millis};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -201,8 +201,7 @@ fn lag_at_open(known: &Knowledge, ends: &LogEnds, now: Timestamp) -> Duration {
         logs.map(|(partition, log)| ((log.topic_id, partition.partition()), log.metadata.checkpoint.log_end));
     let with_records = |ends: &LogEnds| Vec::from_iter(ends.clone().into_iter().filter(|(_, end)| 0 < *end));
     let is_behind = known.marks().is_behind || with_records(&published.collect()) != with_records(ends);
-    let millis = known.marks().complete_at.filter(|_| is_behind).map_or(0, |at| now.saturating_sub(at));
-    Duration::from_millis(millis.try_into().unwrap_or(0))
+    duration_from_millis(known.marks().complete_at.filter(|_| is_behind).map_or(0, |at| now.saturating_sub(at)))
 }
 
 fn is_fenced(error: &Error) -> bool {

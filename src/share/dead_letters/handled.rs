@@ -98,7 +98,7 @@ impl ShareGroups {
         }
         let default = format!("dlq.{queue}");
         let configured = match self.dead_letter_topic(queue) {
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => None, // it was logged
+            Err(error) if error.is_corrupt_record() => None, // it was logged
             configured => configured?,
         };
         for name in configured.filter(|name| *name != default).into_iter().chain([default]) {
@@ -116,7 +116,7 @@ impl ShareGroups {
             let mut select =
                 |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
             match self.handle_dead_letters(&name, &mut select, &mut |letters| vec![true; letters.len()]) {
-                Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
+                Err(error) if error.is_corrupt_record() => {
                     tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
                 }
                 outcome => outcome?,

@@ -212,10 +212,7 @@ impl SharePartition {
                 // The record was deleted. If it were only archived, its job would count as done.
                 self.advance_to_log_start(&mut self.state.lock()).map(|()| None)
             }
-            Err(error)
-                if matches!(error.kind(), ErrorKind::CorruptRecord { .. })
-                    && self.partition.is_corrupt_in_place(failed.offset) =>
-            {
+            Err(error) if error.is_corrupt_record() && self.partition.is_corrupt_in_place(failed.offset) => {
                 Ok(Some(Records::empty(self.name().clone(), failed.offset + 1)))
             }
             records => Ok(Some(records?).filter(|records| !records.is_empty())),

@@ -6,7 +6,7 @@
 
 use super::stored::{SettingsCache, SettingsMap};
 use crate::config::ShareConsumerConfig;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::share::group::MemberKind;
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
@@ -74,9 +74,7 @@ impl ShareGroups {
     ) -> Result<()> {
         let is_readable = stored.is_ok();
         let mut settings = match stored {
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                self.context.read_settings()?.last_readable(name)
-            }
+            Err(error) if error.is_corrupt_record() => self.context.read_settings()?.last_readable(name),
             stored => stored?,
         };
         let new = encode(config);

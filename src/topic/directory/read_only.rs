@@ -13,7 +13,7 @@ use super::load::MISSING_DIRECTORY_MESSAGE;
 use super::topic_file::{TopicFile, TopicState};
 use crate::collections::HashMap;
 use crate::entries::topic_name_from_file_name;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::sync::Arc;
 use crate::sys::IoContext;
@@ -64,8 +64,8 @@ impl DirectoryLayout {
         }
         let log = Log::open_read_only(self.log_context(name, &file.config)).map_err(|error| {
             // A deletion changes the topic file before it removes any directory.
-            let is_missing = matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
-                && self.find_topic(name.topic()).is_ok_and(|topic| topic.file.id == file.id);
+            let is_missing =
+                error.is_unknown_topic() && self.find_topic(name.topic()).is_ok_and(|topic| topic.file.id == file.id);
             let missing =
                 || Error::storage(MISSING_DIRECTORY_MESSAGE).at_file(&self.partition_dir(name)).in_partition(name);
             if is_missing { missing() } else { error }
