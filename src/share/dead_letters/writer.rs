@@ -116,9 +116,8 @@ impl SharePartition {
         }
     }
 
-    /// Locks the state once no record below `end` waits for its dead letter, or once that letter cannot be written. In that case it
-    /// also returns the cause, so that a purge can free a full disk. It fails instead if the cause is a transient I/O error, or if the
-    /// write cannot be attempted now.
+    /// Locks the state once no record below `end` waits for its dead letter, or once a full disk or a failed topic prevents that letter.
+    /// In that case it also returns the cause, so that a purge can free a full disk. It fails if anything else prevents the letter.
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
         end: Offset,
@@ -127,7 +126,6 @@ impl SharePartition {
             let (written, can_write) = (self.write_dead_letters(), self.group.rules().is_some());
             let mut state = self.lock_state_if_open()?;
             let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
-            let failure = written.err().or(state.dead_letter_failure.clone().map(|(error, _)| error));
             let is_archiving = 0 < state.in_flight.archiving_count(); // also between a letter and the state change
             if is_archiving && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
@@ -145,9 +143,14 @@ impl SharePartition {
                 return Err(Error::illegal_state(
                     "cannot purge a queue from a task that the writer of its dead letters has woken; use another thread",
                 ));
-            } else if let Some(error) = failure {
-                let is_temporary = error.is_transient_io() || *error.kind() == ErrorKind::Closed;
-                return if is_temporary { Err(error) } else { Ok((state, Some(error))) };
+            } else if let Err(error) = written {
+                return if *error.kind() == ErrorKind::StorageFull { Ok((state, Some(error))) } else { Err(error) };
+            } else if let Some((error, _)) = state.dead_letter_failure.clone() {
+                return if error.is_storage() && !error.is_transient_io() {
+                    Ok((state, Some(error)))
+                } else {
+                    Err(error)
+                };
             }
         }
     }

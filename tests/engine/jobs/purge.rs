@@ -316,6 +316,18 @@ fn purge_waits_for_a_running_retry_of_a_dead_letter() {
 }
 
 #[test]
+fn purge_keeps_a_dead_job_whose_letter_the_settings_of_its_topic_refuse() {
+    let w = World::new();
+    w.broker.create_topic("dlq.q", 1, TopicConfig::from_properties([("cleanup.policy", "compact")]).unwrap()).unwrap();
+    let dead = w.push("dead");
+    w.take().reject("no").wait().unwrap();
+    assert!(w.q.purge().unwrap_err().to_string().contains("needs a key"));
+    w.broker.alter_topic("dlq.q", TopicConfig::new()).unwrap();
+    assert_eq!(w.q.purge().unwrap(), 0);
+    assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
 fn purge_during_a_close_keeps_a_dead_job() {
     crate::support::with_schedules(crate::search_size::search_size(60, 600), || {
         let w = World::new();
