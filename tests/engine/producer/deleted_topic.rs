@@ -25,15 +25,15 @@ fn joined_batches_fail_with_unknown_topic_and_not_with_closed() {
             scope.spawn(|| broker.delete_topic("t").unwrap());
             thread::sleep(SECOND);
             disk.set_sync_time(Duration::ZERO);
-            // These faults make the deletion skip the copy of the topic file, so that it needs no further write.
-            disk.fail(Fault::of(OperationKind::Read).for_ever());
-            disk.fail(Fault::of(OperationKind::List).for_ever());
 
             // Two batches queue up during the retry of another, whose callback then blocks their write.
             disk.fail(disk_full());
             let [retried, _first, second] = [(); 3].map(|()| producer.send(record()).unwrap());
             let ((sender, held), same_disk) = (std::sync::mpsc::channel(), disk.clone());
             retried.on_complete(move |_| sender.send(same_disk.hold_writes()).unwrap());
+            // These faults make the deletion skip the copy of the topic file, so that it needs no further write.
+            disk.fail(Fault::of(OperationKind::Read).for_ever());
+            disk.fail(Fault::of(OperationKind::List).for_ever());
             thread::sleep(10 * SECOND);
             broker.topic("t").unwrap_err();
             disk.heal();
