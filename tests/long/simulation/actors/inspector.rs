@@ -186,6 +186,13 @@ impl Actors<'_> {
         self.has_successor && self.process.plan.store_bytes_max.is_some()
     }
 
+    /// Returns whether a call that brings the store to `bytes` may find it full, and tells the model that it may then evict.
+    pub(super) fn note_store_usage(&self, bytes: u64) -> bool {
+        let is_nearly_full = self.process.plan.store_bytes_max.is_some_and(|limit| limit < bytes + limit / 2);
+        is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
+        is_nearly_full
+    }
+
     /// Makes a call that sends at most `bytes` bytes to `topic`, and checks that `store.max.bytes` refuses it if and only if it must.
     pub(super) fn with_store_limit(
         &self,
@@ -195,8 +202,7 @@ impl Actors<'_> {
     ) -> thalweg::Result<()> {
         let Some(limit) = self.process.plan.store_bytes_max.filter(|_| self.has_successor) else { return send() };
         let (start, before) = (self.process.now(), self.broker.stats());
-        let is_nearly_full = limit < before.bytes + bytes as u64 + limit / 2;
-        is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
+        let is_nearly_full = self.note_store_usage(before.bytes + bytes as u64);
         let given_up_before = if is_nearly_full { self.bytes_given_up() } else { 0 };
         let (result, after) = (send(), self.broker.stats());
         match result.as_ref().map_err(thalweg::Error::kind) {

@@ -45,6 +45,9 @@ impl Actors<'_> {
                     let number = process.models().schedule.add(due, process.now());
                     let value = number.to_string();
                     let schedule = || producer.schedule(ProducerRecord::new(TOPICS[TARGET.0], &value), due)?.wait();
+                    if self.has_store_limit() {
+                        self.note_store_usage(self.broker.stats().bytes);
+                    }
                     let is_full =
                         |error: &Error| matches!(error.kind(), ErrorKind::StoreFull { .. }) && self.has_store_limit();
                     let id = process
