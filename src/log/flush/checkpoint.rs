@@ -137,6 +137,17 @@ impl Checkpoint {
         }
     }
 
+    /// Syncs the primary file, which holds `self`, if a killed process may have raised its log start offset without that sync. The
+    /// redundant copy shows this, because it is updated only afterwards.
+    pub(in crate::log) fn sync_unconfirmed_log_start(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let copy = || parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)).ok().flatten().flatten();
+        if self.log_start == 0 || copy().is_some_and(|copy| copy.checkpoint.log_start == self.log_start) {
+            return Ok(());
+        }
+        disk.open(&path(dir), OpenMode::Write)?.sync(SyncPoint::CheckpointInPlace)?;
+        disk.sync_dir(dir, SyncPoint::RecoveredNames)
+    }
+
     /// Updates the redundant copy of the checkpoint from a valid primary file. Returns a report if the copy was
     /// damaged.
     pub(in crate::log) fn update_redundant_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {

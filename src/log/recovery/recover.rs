@@ -178,8 +178,8 @@ impl Log {
         let named = named.map(|base| context.segment_path(base));
         let named_stray = strays.extract_if(.., |stray| Some(&*stray) == named.as_ref()).last();
         if !is_damaged {
-            if own.is_some() {
-                log_recovery.repair_checkpoint_copy();
+            if let Some(own) = own {
+                log_recovery.repair_checkpoint_copy(own)?;
             }
             log_recovery.update_indexes(&names, &active);
             if !has_epochs {
@@ -364,9 +364,13 @@ impl LogRecovery<'_> {
 
     /// Repairs the redundant copy of the checkpoint, which is not always synced and may have been torn by a crash. The primary
     /// checkpoint must be known to match the segments.
-    fn repair_checkpoint_copy(&mut self) {
-        let damaged_copy = Checkpoint::update_redundant_copy(&*self.context.disk, &self.context.dir);
-        self.recovery.damaged_files.extend(damaged_copy.filter(|_| self.last_shutdown == LastShutdown::Close));
+    fn repair_checkpoint_copy(&mut self, primary: Checkpoint) -> Result<()> {
+        let (LogContext { disk, dir, .. }, was_closed) = (self.context, self.last_shutdown == LastShutdown::Close);
+        if !was_closed {
+            primary.sync_unconfirmed_log_start(&**disk, dir).context("sync the checkpoint", dir)?;
+        }
+        self.recovery.damaged_files.extend(Checkpoint::update_redundant_copy(&**disk, dir).filter(|_| was_closed));
+        Ok(())
     }
 
     /// Makes the index files match the recovered segments. The log must have no unrepaired damage.

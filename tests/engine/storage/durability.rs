@@ -3,11 +3,12 @@
 use std::future::Future;
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::simulation::{Attempt, Background, Cut, Fault, Observer, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Broker, BrokerConfig, Durability, ErrorKind, FetchOptions, Offset, Producer, ProducerConfig, ProducerRecord,
     RecordMetadata, TopicConfig, TopicPartition,
@@ -181,6 +182,45 @@ fn successful_close_makes_all_records_durable() {
             assert_eq!((left.recovery().clean, log_end(&left)), (is_safe, Offset::from(is_safe)));
         }
     }
+}
+
+/// Defends D9.
+#[test]
+fn log_start_that_a_killed_process_has_moved_is_durable_once_it_is_visible() {
+    for operations in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let open = || disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        let partition = |broker: &Broker| broker.partition(&TopicPartition::new("t", 0)).unwrap();
+        let broker = open();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        send_each(&broker, ["a", "b"]);
+        broker.close().unwrap();
+        let broker = open();
+        disk.set_observer(Some(Arc::new(KillAt(disk.clone(), disk.operations() + operations))));
+        let is_complete = partition(&broker).delete_records(1).is_ok();
+        disk.set_observer(None);
+        disk.kill_broker(broker);
+        let broker = open();
+        let starts = [&broker, &after_a_power_cut(&disk, &data)].map(|broker| partition(broker).log_start().unwrap());
+        assert_eq!(starts[0], starts[1], "after {operations} operations");
+        if is_complete {
+            break;
+        }
+    }
+}
+
+/// Kills the process once the disk has performed this many operations.
+struct KillAt(SimulatedDisk, usize);
+
+impl Observer for KillAt {
+    fn before(&self, _: Attempt<'_>) {
+        if self.1 <= self.0.operations() {
+            self.0.kill();
+        }
+    }
+
+    fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
 }
 
 /// After a failed sync and a kill, the page cache holds pages that never reached the device. The control case is a disk
