@@ -189,7 +189,8 @@ impl ReadOnlyBroker {
     /// `Display`.
     ///
     /// The members may be out of date, as [`groups`](ReadOnlyBroker::groups) explains. `deleted_unread` is 0, because only the
-    /// owner counts it.
+    /// owner counts it. The offsets of a transaction count from its marker on, which after a crash the next broker may have to write.
+    /// While a marker is missing, the call fails if `__transaction_state` cannot be opened.
     ///
     /// The call reads one partition of `__consumer_offsets`. It also scans the last segment of each of the group's partitions to
     /// find its end.

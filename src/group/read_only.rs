@@ -12,7 +12,9 @@ use crate::collections::HashMap;
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, OFFSETS_TOPIC, Partition, none_if_unknown, partition_for_group};
+use crate::topic::{
+    DirectoryLayout, OFFSETS_TOPIC, Partition, TRANSACTION_STATE_TOPIC, none_if_unknown, partition_for_group,
+};
 use crate::types::TopicPartition;
 
 /// A snapshot of the groups in `__consumer_offsets`. A member is listed until a record shows that it has left.
@@ -40,9 +42,17 @@ impl<'p> GroupsSnapshot<'p> {
         };
         let instant = layout.clock.instant();
         let only_partition = only_group.map(|group| partition_for_group(group, topic.partitions()));
+        let mut has_open_transaction = false;
         for number in only_partition.map_or(0..topic.partitions(), |number| number..number + 1) {
             let partition = layout.open_read_only(&TopicPartition::new(OFFSETS_TOPIC, number))?;
             replay(&partition, &mut |record, timestamp| machine.apply(record, EventTime { instant, timestamp }))?;
+            has_open_transaction |= partition.high_watermark()? > partition.last_stable_offset()?;
+        }
+        // Such a transaction may have been committed. No broker can write its marker while its state is unreadable.
+        if has_open_transaction && let Some(topic) = none_if_unknown(layout.describe(TRANSACTION_STATE_TOPIC))? {
+            for number in 0..topic.partitions() {
+                layout.open_read_only(&TopicPartition::new(TRANSACTION_STATE_TOPIC, number))?;
+            }
         }
         machine.finish_replay(EventTime { instant, timestamp: layout.clock.now() });
         Ok(GroupsSnapshot { layout, machine })
