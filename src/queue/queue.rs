@@ -314,7 +314,7 @@ impl Engine {
         topic: TopicConfig,
     ) -> Result<(Arc<ShareMember>, TopicConfig)> {
         check_topic_name(name)?;
-        self.check_open()?;
+        self.check_topic_is_mutable(name)?;
         let was_queue = self.share_groups.has_ever_had_queue(name);
         if !was_queue && Priority::split_topic(name).1 != Priority::Normal {
             let reason =

@@ -242,6 +242,13 @@ fn topic_of_a_priority_cannot_be_opened_as_a_queue() {
 }
 
 #[test]
+fn refused_queue_with_the_name_of_an_internal_topic_leaves_no_group() {
+    let w = World::new();
+    assert!(matches!(w.broker.queue("__consumer_offsets").unwrap_err().kind(), ErrorKind::InvalidTopic { .. }));
+    assert!(matches!(w.broker.group("__consumer_offsets").unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
+}
+
+#[test]
 fn impossible_number_of_threads_is_rejected() {
     let error = World::new().q.work_until_empty(usize::MAX, |_| ()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
