@@ -196,7 +196,9 @@ impl PinnedDirectory {
                     self.publish_locked_file_ids(lock);
                     return Ok(());
                 }
-                Err(LockFailure::Io(_)) => "the files of the data directory were removed or replaced".to_owned(),
+                Err(LockFailure::Io(_)) => {
+                    format!("{} of the data directory was removed or replaced", self.files.marker)
+                }
                 Err(LockFailure::Held(pid)) => {
                     let pid = pid.map_or(String::new(), |pid| format!(" {pid}"));
                     format!("the lock file was removed, and process{pid} has opened the data directory")
