@@ -239,13 +239,13 @@ fn read_only_broker_reports_no_offset_that_an_unreadable_transaction_may_have_re
     broker.alter_group_offsets("g", &[(tp(0), 0.into())]).unwrap();
     let producer = begin(&broker, "id");
     send_offset(&broker, &producer, 0);
-    thalweg::simulation::Background::of(&broker).flush();
+    Background::of(&broker).flush();
     disk.kill_broker(broker);
     let describe = || open_read_only(store.dir.path()).unwrap().group("g");
     describe().unwrap();
-    let paths = std::fs::read_dir(store.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(store.dir.path()).unwrap().map(|entry| entry.unwrap().path());
     for path in paths.filter(|path| path.to_string_lossy().contains("__transaction_state-")) {
-        std::fs::remove_dir_all(path).unwrap();
+        fs::remove_dir_all(path).unwrap();
     }
     assert!(describe().unwrap_err().to_string().contains("__transaction_state"));
 }
