@@ -202,7 +202,7 @@ impl ReadOnlyBroker {
     ///   with them are corrupt.
     /// - An error of the operating system.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
-        GroupsSnapshot::read_one(&self.layout, group)?.describe(group)
+        GroupsSnapshot::read_one(&self.layout, group)?.with_known_offsets()?.describe(group)
     }
 
     /// Describes all groups except share groups, like [`group`](ReadOnlyBroker::group). The stored state is read only once.
@@ -212,7 +212,7 @@ impl ReadOnlyBroker {
     /// The same as [`groups`](ReadOnlyBroker::groups).
     #[doc(hidden)]
     pub fn describe_groups(&self) -> Result<Vec<GroupDescription>> {
-        Ok(GroupsSnapshot::read_all(&self.layout)?.describe_all())
+        Ok(GroupsSnapshot::read_all(&self.layout)?.with_known_offsets()?.describe_all())
     }
 
     /// Describes all share groups, like [`share_group`](ReadOnlyBroker::share_group). The stored state is read only once.

@@ -22,6 +22,7 @@ use crate::types::TopicPartition;
 pub(crate) struct GroupsSnapshot<'p> {
     layout: &'p DirectoryLayout,
     machine: GroupStateMachine,
+    has_open_transaction: bool,
 }
 
 impl<'p> GroupsSnapshot<'p> {
@@ -38,7 +39,7 @@ impl<'p> GroupsSnapshot<'p> {
     fn read(layout: &'p DirectoryLayout, only_group: Option<&str>) -> Result<Self> {
         let mut machine = GroupStateMachine::new(BrokerConfig::new());
         let Some(topic) = none_if_unknown(layout.describe(OFFSETS_TOPIC))? else {
-            return Ok(GroupsSnapshot { layout, machine });
+            return Ok(GroupsSnapshot { layout, machine, has_open_transaction: false });
         };
         let instant = layout.clock.instant();
         let only_partition = only_group.map(|group| partition_for_group(group, topic.partitions()));
@@ -48,14 +49,20 @@ impl<'p> GroupsSnapshot<'p> {
             replay(&partition, &mut |record, timestamp| machine.apply(record, EventTime { instant, timestamp }))?;
             has_open_transaction |= partition.high_watermark()? > partition.last_stable_offset()?;
         }
-        // Such a transaction may have been committed. No broker can write its marker while its state is unreadable.
-        if has_open_transaction && let Some(topic) = none_if_unknown(layout.describe(TRANSACTION_STATE_TOPIC))? {
+        machine.finish_replay(EventTime { instant, timestamp: layout.clock.now() });
+        Ok(GroupsSnapshot { layout, machine, has_open_transaction })
+    }
+
+    /// Fails if an open transaction may have been committed, and no broker can write its marker because its state does not open.
+    pub(crate) fn with_known_offsets(self) -> Result<Self> {
+        if self.has_open_transaction
+            && let Some(topic) = none_if_unknown(self.layout.describe(TRANSACTION_STATE_TOPIC))?
+        {
             for number in 0..topic.partitions() {
-                layout.open_read_only(&TopicPartition::new(TRANSACTION_STATE_TOPIC, number))?;
+                self.layout.open_read_only(&TopicPartition::new(TRANSACTION_STATE_TOPIC, number))?;
             }
         }
-        machine.finish_replay(EventTime { instant, timestamp: layout.clock.now() });
-        Ok(GroupsSnapshot { layout, machine })
+        Ok(self)
     }
 
     /// Returns the groups, sorted by name.

@@ -248,6 +248,7 @@ fn read_only_broker_reports_no_offset_that_an_unreadable_transaction_may_have_re
         fs::remove_dir_all(path).unwrap();
     }
     assert!(describe().unwrap_err().to_string().contains("__transaction_state"));
+    assert_eq!(open_read_only(store.dir.path()).unwrap().groups().unwrap().len(), 1);
 }
 
 #[test]
