@@ -258,7 +258,7 @@ impl Log {
     }
 
     /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
-    fn fetch_with_retry(&self, fetch: impl Fn(&SegmentList) -> Result<Option<Fetched>>) -> Result<Fetched> {
+    fn fetch_with_retry<T>(&self, fetch: impl Fn(&SegmentList) -> Result<Option<T>>) -> Result<T> {
         self.refresh_from_disk()?;
         loop {
             let view = self.view.load();
@@ -542,6 +542,15 @@ impl Log {
         self.fetch_with_retry(|view| {
             self.apply_read_committed(self.fetch_from_segment_list(view, offset, budget)?, view)
         })
+    }
+
+    /// Like [`last_stable_offset`](Log::last_stable_offset), but follows another process, which may replace segments during the scan.
+    pub(crate) fn refreshed_last_stable_offset(&self) -> Result<Offset> {
+        if self.is_written_by_other_process() {
+            self.fetch_with_retry(|_| self.last_stable_offset().map(Some))
+        } else {
+            self.last_stable_offset()
+        }
     }
 
     /// Returns the last stable offset. If another process writes the log, this scans it for open transactions.

@@ -35,7 +35,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn last_stable_offset(&self) -> Result<Offset> {
-        self.log_refreshed_from_disk()?.last_stable_offset()
+        self.log()?.refreshed_last_stable_offset()
     }
 
     /// Returns the end (exclusive) of the records that are readable at `level`.
