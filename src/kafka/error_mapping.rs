@@ -15,18 +15,18 @@ pub(super) fn group_error(operation: &str, group: &str, error: &KafkaError) -> E
         InconsistentGroupProtocol, InvalidGroupId, InvalidSessionTimeout, OffsetMetadataTooLarge, PollExceeded,
         RebalanceInProgress, StaleMemberEpoch, UnknownMemberId, UnreleasedInstanceId, UnsupportedAssignor,
     };
-    let group = || group.to_owned();
+    let group = group.to_owned();
     let kind = match error.rdkafka_error_code() {
         Some(
             UnknownMemberId | IllegalGeneration | AssignmentLost | PollExceeded | FencedMemberEpoch | StaleMemberEpoch,
-        ) => ErrorKind::CommitFailed { group: group() },
-        Some(GroupMaxSizeReached) => ErrorKind::GroupMaxSizeReached { group: group(), limit: 0 },
-        Some(InconsistentGroupProtocol) => ErrorKind::InconsistentGroupProtocol { group: group() },
-        Some(InvalidSessionTimeout) => ErrorKind::InvalidSessionTimeout { group: group() },
-        Some(UnreleasedInstanceId) => ErrorKind::UnreleasedInstanceId { group: group() },
-        Some(UnsupportedAssignor) => ErrorKind::UnsupportedAssignor { group: group() },
-        Some(RebalanceInProgress) => ErrorKind::RebalanceInProgress { group: group() },
-        Some(FencedInstanceId | Fenced) => ErrorKind::FencedInstanceId { group: group() },
+        ) => ErrorKind::CommitFailed { group },
+        Some(GroupMaxSizeReached) => ErrorKind::GroupMaxSizeReached { group, limit: 0 },
+        Some(InconsistentGroupProtocol) => ErrorKind::InconsistentGroupProtocol { group },
+        Some(InvalidSessionTimeout) => ErrorKind::InvalidSessionTimeout { group },
+        Some(UnreleasedInstanceId) => ErrorKind::UnreleasedInstanceId { group },
+        Some(UnsupportedAssignor) => ErrorKind::UnsupportedAssignor { group },
+        Some(RebalanceInProgress) => ErrorKind::RebalanceInProgress { group },
+        Some(FencedInstanceId | Fenced) => ErrorKind::FencedInstanceId { group },
         Some(InvalidGroupId) => ErrorKind::InvalidGroupId,
         Some(OffsetMetadataTooLarge) => ErrorKind::OffsetMetadataTooLarge { len: 0, limit: 0 },
         _ => return general_error(operation, error),

@@ -517,14 +517,6 @@ impl PartitionCheck<'_> {
         end: Option<ScannedLogEnd>,
     ) {
         let path = self.path(CHECKPOINT_FILE);
-        let (Some(first_base), Some(end)) = (first_base, end) else {
-            if first_base.is_none() {
-                let what =
-                    format!("all segments are missing, and the log had reached at least offset {}", checkpoint.log_end);
-                self.report(Finding::new(Severity::Error, path, what));
-            }
-            return;
-        };
         let Checkpoint {
             recovery_point,
             log_start,
@@ -533,6 +525,11 @@ impl PartitionCheck<'_> {
             active_segment_size: active_size,
             ..
         } = checkpoint;
+        let Some(first_base) = first_base else {
+            let what = format!("all segments are missing, and the log had reached at least offset {log_end}");
+            return self.report(Finding::new(Severity::Error, path, what));
+        };
+        let Some(end) = end else { return };
         if log_start < first_base {
             let what = format!("the segments from the log start {log_start} to offset {first_base} are missing");
             self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(log_start)));

@@ -146,7 +146,7 @@ fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
 /// Returns whether the partition's topic is compacted. Compaction keeps different records on each side, so offsets
 /// cannot be translated by counting records.
 fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
-    engine.topics.get(partition.topic()).is_ok_and(|topic| topic.describe().config().get_cleanup_policy().compacts())
+    engine.topics.get(partition.topic()).is_ok_and(|topic| topic.config().get_cleanup_policy().compacts())
 }
 
 /// Commits local offsets that correspond to the committed offsets of the cluster's groups.

@@ -13,8 +13,7 @@ use crate::types::{Offset, TopicPartition};
 /// Disables time- and size-based retention on the mirrored topics. This needs no connection to the cluster.
 pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Result<()> {
     for topic in config.local_topics(engine)? {
-        let described = topic.describe();
-        let settings = described.config();
+        let settings = topic.config();
         if settings.get_retention().is_some() || settings.get_retention_bytes().is_some() {
             engine.topics.alter(topic.name(), settings.clone().retention(None).retention_bytes(None))?;
         }
@@ -32,7 +31,7 @@ pub(super) fn delete_replicated_records(
 ) -> Result<Vec<String>> {
     let (readers, mut blocking_groups) = (group_positions_by_topic(engine, mirror_group)?, BTreeSet::new());
     for (name, part) in &source.partitions {
-        let policy = engine.topics.get(name.topic())?.describe().config().get_cleanup_policy();
+        let policy = engine.topics.get(name.topic())?.config().get_cleanup_policy();
         let (start, mut before) = (part.partition.log_start()?, part.replicated_end_offset);
         if !policy.deletes() || before <= start {
             continue;

@@ -158,9 +158,8 @@ impl MirrorSource {
             if topic.partitions().iter().all(|partition| self.partitions.contains_key(partition.name())) {
                 continue;
             }
-            let (target, described, count) =
-                (config.target_topic(topic.name()), topic.describe(), topic.partition_count());
-            let there = cluster.ensure_topic(&target, count, described.config())?;
+            let (target, count) = (config.target_topic(topic.name()), topic.partition_count());
+            let there = cluster.ensure_topic(&target, count, topic.config())?;
             let constraints = TargetTopicConstraints::of(&cluster.describe_topic_config_with_retry(&target)?);
             self.max_batch_bytes = self.max_batch_bytes.min(constraints.max_batch_bytes).max(1);
             if there < count {
@@ -310,10 +309,9 @@ impl MirrorSource {
 
     /// Returns the error of the first blocked partition.
     pub(super) fn blocking_error(&self) -> Option<Error> {
-        let is_deleted = |error: &&Error| error.is_unknown_topic();
         let blocked = self.partitions.values().filter_map(|part| part.blocking_error.as_ref());
         // Deleted partitions are not an error: the next topic refresh drops them.
-        blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition()).cloned()
+        blocked.filter(|error| !error.is_unknown_topic()).min_by_key(|error| error.partition()).cloned()
     }
 
     /// Records that everything below `offset` has been sent, and the fingerprint of the last sent record.

@@ -8,7 +8,6 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Assignment, GroupDescription, JoinGroupResponse, Subscription};
 use crate::sync::Arc;
 use crate::topic::Topics;
-use crate::types::TopicPartition;
 
 /// Each member's id with its encoded assignment.
 type EncodedAssignments = Vec<(String, Vec<u8>)>;
@@ -52,12 +51,16 @@ impl AssignmentMetadata {
                 format!("the partition assignor returned {} assignments for {} members", assigned.len(), members.len());
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
-        if let Some((member, partition)) =
-            members.iter().zip(&assigned).find_map(|(member, own)| find_unsubscribed_partition(member, own))
-        {
-            let reason =
-                format!("the partition assignor gave {partition} to {member}, which does not subscribe to the topic");
-            return Err(failed().caused_by(Error::illegal_state(reason)));
+        // A member would reject a partition of a topic that it does not subscribe to, and rejoin forever.
+        for (MemberSubscription { member_id, topics: own_topics, .. }, partitions) in members.iter().zip(&assigned) {
+            for partition in partitions {
+                if !own_topics.iter().any(|topic| **topic == *partition.topic()) {
+                    let reason = format!(
+                        "the partition assignor gave {partition} to {member_id}, which does not subscribe to the topic"
+                    );
+                    return Err(failed().caused_by(Error::illegal_state(reason)));
+                }
+            }
         }
         let encode = |(member, partitions): (&MemberSubscription, Vec<_>)| {
             let assignment = Assignment { partitions, user_data: None }
@@ -90,16 +93,6 @@ impl AssignmentMetadata {
         self.checked_topic_list_version = version;
         count_partitions(&self.topics, topics) != self.partition_counts
     }
-}
-
-/// Finds a partition that was assigned to a member that does not subscribe to its topic. That member would reject the
-/// assignment and rejoin forever.
-fn find_unsubscribed_partition<'a>(
-    member: &'a MemberSubscription,
-    partitions: &'a [TopicPartition],
-) -> Option<(&'a str, &'a TopicPartition)> {
-    let is_subscribed = |partition: &&TopicPartition| member.topics.iter().any(|topic| **topic == *partition.topic());
-    Some((&member.member_id, partitions.iter().find(|partition| !is_subscribed(partition))?))
 }
 
 fn count_partitions(names: &BTreeSet<Arc<str>>, topics: &Topics) -> BTreeMap<Arc<str>, i32> {

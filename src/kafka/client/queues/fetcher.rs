@@ -52,8 +52,7 @@ impl KafkaFetcher {
         waiter: &Arc<Waiter>,
     ) -> Result<Self> {
         let mut config = consumer_config(connection, group, &DEFAULTS);
-        let isolation = if isolation == IsolationLevel::ReadCommitted { "read_committed" } else { "read_uncommitted" };
-        config.set("isolation.level", isolation).set("fetch.wait.max.ms", max_wait.as_millis().to_string());
+        config.set("isolation.level", isolation.name()).set("fetch.wait.max.ms", max_wait.as_millis().to_string());
         // A follower can lag, so its end of the log would prove nothing.
         config.remove("client.rack").remove("topic.auto.offset.reset").remove("session.timeout.ms");
         config.set("auto.offset.reset", "error").set("enable.partition.eof", "true");
