@@ -489,7 +489,9 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
     if let Some(topic) = config.get_dead_letter_topic()
         && check_topic_name(&topic).is_err()
     {
-        return Err(invalid_config_error(DEAD_LETTER_TOPIC_KEY, &topic, "a valid topic name, or an empty string"));
+        let expected = "a valid topic name, or an empty string; with the default, the name of the queue or share group \
+                        can have at most 245 characters";
+        return Err(invalid_config_error(DEAD_LETTER_TOPIC_KEY, &topic, expected));
     }
     Ok(())
 }

@@ -259,7 +259,11 @@ fn sum_of_parts(text: &str) -> Result<i64, String> {
         sum += number.parse::<f64>().map_err(|_| invalid())? * millis_per_unit;
         rest = after.trim_start();
         if rest.is_empty() {
-            return if sum < i64::MAX as f64 { Ok(sum.round() as i64) } else { Err(invalid()) };
+            return if sum < i64::MAX as f64 {
+                Ok(sum.round() as i64)
+            } else {
+                Err("the duration is too long".to_owned())
+            };
         }
     }
 }
@@ -369,5 +373,6 @@ mod tests {
         for text in ["", "soon", "1M", "1,000s", "0.5ms", "1 month", "1.5", "d", "1e30d", "99999999999999999999d"] {
             assert!(parse_duration_millis(text).is_err(), "{text}");
         }
+        assert_eq!(parse_duration_millis("199999999999d").unwrap_err(), "the duration is too long");
     }
 }

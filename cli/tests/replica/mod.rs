@@ -92,6 +92,8 @@ fn damage_exits_with_3_and_names_the_newest_intact_point() {
     let time = message.rsplit_once("point is at ").unwrap().1.split(' ').next().unwrap();
     copy.text(&["replica", "restore", "--url", url, "--at", time], b"");
     assert_eq!(copy.text(&["consume", "t"], b""), "first\n");
+    let (code, message) = Directory::new().run_failing(&["replica", "restore", "--url", pack.to_str().unwrap()]);
+    assert!(code == 1 && message.contains("it is not a directory"), "{message}");
     fs::remove_file(pack).unwrap();
     for action in ["verify", "points", "status"] {
         assert_eq!(dir.run_failing(&["replica", action]).0, 3);

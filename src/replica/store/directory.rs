@@ -30,17 +30,18 @@ impl DirectoryStore {
 
     /// Fails unless the root is there, so that an unmounted volume is neither taken for an empty replica nor filled.
     fn check_root(&self) -> io::Result<()> {
-        let is_dir =
-            |path: &Path| Ok::<_, io::Error>(if_found(self.disk.entry(path))?.is_some_and(|entry| entry.is_dir));
-        let problem = if is_dir(&self.root.join(Kind::Claim.directory(0)))? {
+        let claims = if_found(self.disk.entry(&self.root.join(Kind::Claim.directory(0))))?;
+        let problem = if claims.is_some_and(|entry| entry.is_dir) {
             self.has_had_claims.store(true, Ordering::Relaxed);
             return Ok(());
         } else if self.has_had_claims.load(Ordering::Relaxed) {
             "its content has disappeared: mount its volume again, or restart the broker to begin a new replica"
-        } else if is_dir(&self.root)? {
-            return Ok(());
         } else {
-            "there is no such directory: create it, or mount its volume"
+            match if_found(self.disk.entry(&self.root))? {
+                Some(entry) if entry.is_dir => return Ok(()),
+                Some(_) => "it is not a directory",
+                None => "there is no such directory: create it, or mount its volume",
+            }
         };
         Err(io::Error::new(io::ErrorKind::NotADirectory, problem))
     }

@@ -239,6 +239,9 @@ fn topic_of_a_priority_cannot_be_opened_as_a_queue() {
     let error = w.broker.queue("__priority-high.q").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
     assert!(w.broker.topic("__priority-high.q").is_err());
+    let error = w.broker.queue(&"q".repeat(246)).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::InvalidConfig { .. }), "{error}");
+    assert!(error.to_string().contains("at most 245 characters"), "{error}");
 }
 
 #[test]
