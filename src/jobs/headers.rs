@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::id::{JobId, QueueTag};
 use crate::error::{Error, Result};
 use crate::record::{Headers, Record};
-use crate::share::{JOB_HEADER_PREFIX, JobLocation, job_header};
+use crate::share::{DEAD_LETTER_JOB_ID_HEADER, JOB_HEADER_PREFIX, JobLocation, job_header};
 use crate::types::{NO_TIMESTAMP, Timestamp};
 
 pub(crate) const ID_HEADER: &str = "__job.id";
@@ -125,6 +125,12 @@ impl JobId {
         let queue = QueueTag::of(queue_topic_id);
         let carried = job_header(record.headers(), ID_HEADER).and_then(JobId::parse).filter(|id| id.queue() == queue);
         carried.unwrap_or_else(|| JobId::at(queue, location, record.timestamp()))
+    }
+
+    /// Returns the id of the job for which `letter` was written.
+    pub(crate) fn of_dead_letter(letter: &Record<'_>) -> Option<JobId> {
+        let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
+        JobId::parse(ids.last()?.value()?)
     }
 
     /// Like [`of_record`](JobId::of_record), for a caller that cannot prove that it has a record.

@@ -7,12 +7,13 @@ use crate::client_types::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{ID_HEADER, RedriveDecision};
 use crate::record::BatchBuilder;
+use crate::schedule::read_batch;
 use crate::share::{
     DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, Priority, append_dead_letter_or_redriven_record,
     finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, check_topic_name, none_if_unknown};
+use crate::topic::{check_topic_name, none_if_unknown};
 use crate::types::ConsumedRecord;
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
@@ -103,8 +104,7 @@ impl<'a> DeadLetterRedrive<'a> {
     fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         let Some(partition) = self.engine.topics.find_partition(&dead.origin)? else { return Ok(None) };
         none_if_unknown(partition.availability().loaded())?;
-        let fetched = partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1));
-        let records = match fetched.and_then(|fetched| fetched.decode(true)) {
+        let records = match read_batch(&partition, dead.offset) {
             Ok(records) => records,
             Err(error) if is_original_gone(&error) => return Ok(None),
             Err(error) => return Err(error),

@@ -13,7 +13,7 @@ use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, scan_records};
 use crate::record::Record;
-use crate::share::{DEAD_LETTER_JOB_ID_HEADER, JobLocation, redrive_tracking_group_id};
+use crate::share::{JobLocation, redrive_tracking_group_id};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::Offset;
@@ -196,8 +196,7 @@ impl Tracker {
         for (letters, _) in self.dead_letters()? {
             let next_unhandled = shares.next_unhandled_offset_finder(&letters)?;
             count = count.saturating_add(scan_records(&letters, &next_unhandled, &mut |letter| {
-                let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
-                if let Some(id) = ids.last().and_then(|header| JobId::parse(header.value()?)) {
+                if let Some(id) = JobId::of_dead_letter(letter) {
                     visit(id, letter);
                 }
             })?);

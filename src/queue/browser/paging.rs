@@ -7,9 +7,9 @@ use crate::jobs::{JobId, JobStatus, QueueTag, QueueView, application_headers, sc
 use crate::log::{OffsetSpec, Records};
 use crate::queue::job_record::owned_headers;
 use crate::record::{Headers, Record};
-use crate::schedule::read_skipping_corruption;
-use crate::share::{DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, DeliveryStage, JobLocation, Priority};
-use crate::topic::{FetchOptions, MAX_PARTITIONS, Partition};
+use crate::schedule::{read_batch, read_skipping_corruption};
+use crate::share::{DEAD_LETTER_PREFIX, DeliveryStage, JobLocation, Priority};
+use crate::topic::{MAX_PARTITIONS, Partition};
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 const PAGE_JOBS_MAX: usize = 1000;
@@ -44,8 +44,7 @@ impl<'a> RecordReader<'a> {
     /// Returns `None` if the record is deleted or corrupt, or if the offset has none.
     fn read(&mut self, offset: Offset) -> Result<Option<Record<'_>>> {
         if !self.batch.as_ref().is_some_and(|(first, batch)| (*first..batch.next_offset()).contains(&offset)) {
-            let fetched = self.partition.fetch(offset, &FetchOptions::new().max_bytes(1));
-            self.batch = match fetched.and_then(|fetched| fetched.decode(true)) {
+            self.batch = match read_batch(self.partition, offset) {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
                 {
@@ -290,13 +289,8 @@ fn parse_dead_letter(partition: &TopicPartition, letter: &Record<'_>, detail: De
     Some(BrowsedJob {
         priority: Priority::split_topic(header("topic")?).1,
         dead_letter: Some(position),
-        ..Content::of(letter).into_job(partition, job_id_of_letter(letter), status, detail)
+        ..Content::of(letter).into_job(partition, JobId::of_dead_letter(letter), status, detail)
     })
-}
-
-fn job_id_of_letter(letter: &Record<'_>) -> Option<JobId> {
-    let ids = letter.headers().filter(|header| header.key_bytes() == DEAD_LETTER_JOB_ID_HEADER.as_bytes());
-    JobId::parse(ids.last()?.value()?)
 }
 
 pub(super) fn dead_letter(view: &dyn QueueView, position: JobPosition) -> Result<Option<BrowsedJob>> {
@@ -345,7 +339,7 @@ fn find_dead_letter(view: &dyn QueueView, id: JobId) -> Result<Option<BrowsedJob
         while offset < end && bytes_read < DEAD_LETTER_SEARCH_BYTES {
             let letters = read_skipping_corruption(&partition, offset)?;
             for letter in &letters {
-                if job_id_of_letter(&letter) == Some(id) && unhandled.contains(letter.offset()) {
+                if JobId::of_dead_letter(&letter) == Some(id) && unhandled.contains(letter.offset()) {
                     return Ok(parse_dead_letter(partition.name(), &letter, Detail::Whole));
                 }
                 bytes_read += letter.size();

@@ -176,7 +176,7 @@ impl Objects {
 
     pub(super) fn check_not_stopped(&self) -> Result<()> {
         let is_stopped = self.state.is_stopped.load(Ordering::Acquire);
-        if is_stopped { Err(Error::new(crate::error::ErrorKind::Closed)) } else { Ok(()) }
+        if is_stopped { Err(Error::closed()) } else { Ok(()) }
     }
 
     /// Makes a request that sends `len` bytes. It must be harmless to make it several times at once.

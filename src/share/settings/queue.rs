@@ -45,7 +45,7 @@ impl ShareGroups {
                     return self.join_as(&config, MemberKind::Queue, &mut wakeups);
                 } else if let Some(config) = decode(name, &stored.clone()?)? {
                     config
-                } else if self.context.coordinator.is_share_group(name) {
+                } else if self.is_share_group(name) {
                     return self.join_as(&defaults, MemberKind::UnconfiguredQueue, &mut wakeups);
                 } else {
                     defaults
@@ -93,8 +93,7 @@ impl ShareGroups {
     /// letters for that name must have been copied here from another data directory.
     pub(crate) fn has_ever_had_queue(&self, name: &str) -> bool {
         let stored = || self.context.settings_of(name);
-        self.context.coordinator.is_share_group(name)
-            || stored().is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
+        self.is_share_group(name) || stored().is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
     }
 
     /// Returns the settings of a queue, or `None` if none are stored.
