@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use thalweg::scheduler::locks::{Condvar, Mutex};
 use thalweg::scheduler::{Simulation, elapsed, thread};
-use thalweg::simulation::{Background, Cut, Held, SimulatedDisk, Survival};
+use thalweg::simulation::{Attempt, Background, Cut, Held, Observer, SimulatedDisk, Survival};
 use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, Error, ErrorKind, Offset, Producer,
     ProducerConfig,
@@ -246,6 +246,19 @@ impl SimulatedBroker {
         self.disk.clock().advance(time);
         Background::of(&self.broker).run_timers();
     }
+}
+
+/// Calls `hook` before each operation of `disk`, until the disk's observer is removed.
+pub(crate) fn before_each_operation(disk: &SimulatedDisk, hook: impl Fn(Attempt<'_>) + Send + Sync + 'static) {
+    struct Hook<F>(F);
+    impl<F: Fn(Attempt<'_>) + Send + Sync> Observer for Hook<F> {
+        fn before(&self, attempt: Attempt<'_>) {
+            self.0(attempt);
+        }
+
+        fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
+    }
+    disk.set_observer(Some(Arc::new(Hook(hook))));
 }
 
 /// Appends one batch of ten records and exactly `size` bytes, without waiting for the acknowledgement.

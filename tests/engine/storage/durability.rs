@@ -3,19 +3,18 @@
 use std::future::Future;
 use std::path::Path;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Attempt, Background, Cut, Fault, Observer, OperationKind, SimulatedDisk, Survival};
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{
     Broker, BrokerConfig, Durability, ErrorKind, FetchOptions, Offset, Producer, ProducerConfig, ProducerRecord,
     RecordMetadata, TopicConfig, TopicPartition,
 };
 
 use crate::search_size::search_size;
-use crate::support::{SimulatedBroker, TestDir, in_virtual_time, send_each};
+use crate::support::{SimulatedBroker, TestDir, before_each_operation, in_virtual_time, send_each};
 
 fn send(producer: &Producer, durability: Durability) -> thalweg::Result<RecordMetadata> {
     producer.send(ProducerRecord::new("t", "v").durability(durability))?.wait()
@@ -187,6 +186,18 @@ fn successful_close_makes_all_records_durable() {
 /// Defends D9.
 #[test]
 fn log_start_that_a_killed_process_has_moved_is_durable_once_it_is_visible() {
+    kill_deletion_at_each_operation(false);
+}
+
+/// On a full disk, the checkpoint is overwritten, so a sync of its name is not enough.
+#[test]
+fn log_start_that_a_killed_process_has_written_in_place_is_durable_once_it_is_visible() {
+    kill_deletion_at_each_operation(true);
+}
+
+/// Asserts that the log start which the next process sees also survives a power cut.
+fn kill_deletion_at_each_operation(is_disk_full: bool) {
+    const ENOSPC: i32 = 28;
     for operations in 0.. {
         let dir = tempfile::tempdir().unwrap();
         let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
@@ -197,30 +208,29 @@ fn log_start_that_a_killed_process_has_moved_is_durable_once_it_is_visible() {
         send_each(&broker, ["a", "b"]);
         broker.close().unwrap();
         let broker = open();
-        disk.set_observer(Some(Arc::new(KillAt(disk.clone(), disk.operations() + operations))));
+        if is_disk_full {
+            disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).for_ever());
+        }
+        let (same_disk, kill_at) = (disk.clone(), disk.operations() + operations);
+        before_each_operation(&disk, move |_| {
+            if kill_at <= same_disk.operations() {
+                same_disk.kill();
+            }
+        });
         let is_complete = partition(&broker).delete_records(1).is_ok();
+        assert!(is_complete || kill_at <= disk.operations(), "only the kill should fail the deletion");
+        let is_in_place = 0 < disk.count(SyncPoint::CheckpointInPlace);
         disk.set_observer(None);
         disk.kill_broker(broker);
+        disk.heal();
         let broker = open();
         let starts = [&broker, &after_a_power_cut(&disk, &data)].map(|broker| partition(broker).log_start().unwrap());
         assert_eq!(starts[0], starts[1], "after {operations} operations");
         if is_complete {
+            assert_eq!((starts[0], is_in_place), (1, is_disk_full));
             break;
         }
     }
-}
-
-/// Kills the process once the disk has performed this many operations.
-struct KillAt(SimulatedDisk, usize);
-
-impl Observer for KillAt {
-    fn before(&self, _: Attempt<'_>) {
-        if self.1 <= self.0.operations() {
-            self.0.kill();
-        }
-    }
-
-    fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
 }
 
 /// After a failed sync and a kill, the page cache holds pages that never reached the device. The control case is a disk

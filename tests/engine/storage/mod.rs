@@ -5,6 +5,7 @@ mod commit_latency;
 mod compaction;
 mod disk_reserve;
 mod durability;
+mod failed_writes;
 mod io_counts;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod moved_directory;

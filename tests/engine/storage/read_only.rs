@@ -1,13 +1,15 @@
 //! Reading through a `ReadOnlyBroker` while another broker has the directory open.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use thalweg::TopicConfig;
 use thalweg::{Broker, Durability, ErrorKind, FetchOptions, Offset, OffsetSpec, Partition, ProducerRecord};
+use thalweg::{BrokerConfig, ProducerConfig, TopicConfig};
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, no_fsync, open_read_only, producer, send_each, tp};
+use crate::support::{
+    SimulatedBroker, TestDir, before_each_operation, no_fsync, open_read_only, producer, send_each, tp,
+};
 
 fn value(offset: Offset) -> Vec<u8> {
     format!("{offset:08}").repeat(1 + offset as usize % 9).into_bytes()
@@ -256,4 +258,40 @@ fn read_only_broker_reads_a_compacted_segment_that_the_checkpoint_still_names() 
     let reader = open_read_only(store.dir.path()).unwrap();
     let records = reader.partition(&tp(0)).unwrap().fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     assert_eq!(records.iter().next().unwrap().key(), Some(&b"deleted"[..]));
+}
+
+/// The compaction runs before each of the reader's disk operations in turn.
+#[test]
+fn read_only_last_stable_offset_is_correct_during_a_compaction() {
+    for compact_at in 0.. {
+        let config = no_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(256);
+        let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, config);
+        let record = || ProducerRecord::new("t", &[0; 150]).key("k"); // fills a segment
+        let transactional = broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+        transactional.init_transactions().unwrap();
+        transactional.begin_transaction().unwrap();
+        let plain = producer(&broker);
+        for sender in [&plain, &plain, &plain, &transactional, &plain] {
+            sender.send(record()).unwrap().wait().unwrap();
+        }
+        let reader = disk.open_read_only(store.dir.path(), &BrokerConfig::new().read_mode(crate::read_mode())).unwrap();
+        let partition = reader.partition(&tp(0)).unwrap();
+        let size = partition.size().unwrap();
+
+        let (operations, broker) = (Arc::new(AtomicUsize::new(0)), Arc::new(broker));
+        let (counter, owner) = (Arc::clone(&operations), Arc::clone(&broker));
+        before_each_operation(&disk, move |_| {
+            if counter.fetch_add(1, Ordering::Relaxed) == compact_at {
+                // This thread holds the reader's locks, so the owner's would violate the lock order.
+                std::thread::scope(|scope| _ = scope.spawn(|| owner.compact_now().unwrap()));
+            }
+        });
+        let stable = partition.last_stable_offset();
+        disk.set_observer(None);
+        assert!(matches!(stable, Ok(3)), "compaction before operation {compact_at}: {stable:?}");
+        if operations.load(Ordering::Relaxed) <= compact_at {
+            break;
+        }
+        assert!(partition.size().unwrap() < size, "the compaction should have removed records");
+    }
 }
