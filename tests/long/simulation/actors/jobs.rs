@@ -443,7 +443,7 @@ impl Actors<'_> {
             self.broker.enforce_retention().unwrap();
             let mut len = queue.len().unwrap();
             let partitions = queue.describe().unwrap().partitions;
-            let is_all_in_schedule = 0 < len && partitions.iter().all(|state| state.start == state.end);
+            let is_all_in_schedule = 0 < len && partitions.iter().all(|state| state.backlog == Some(0));
             if is_all_in_schedule && self.process.models().jobs.may_fill_schedule_index() {
                 KnownFault::WrongClockFillsScheduleIndex.report(format_args!("{len} removed jobs still count as due"));
                 len = 0;
