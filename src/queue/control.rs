@@ -266,7 +266,7 @@ impl Queue {
     /// that is pushed during the call may stay.
     ///
     /// Settings, a pause, recurring entries, dead letters, results and the windows of keys stay. Other groups can still read the records.
-    /// A dead job whose letter cannot be written, for lack of space or because its topic has failed, is removed with a warning.
+    /// A dead job whose letter cannot be written because the disk is full is removed with a warning.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -286,7 +286,7 @@ impl Queue {
     /// The errors of [`status`](Queue::status). After an error or a crash, only some jobs may be gone, and you can repeat the call.
     /// If a remaining job succeeds instead, its status can become `Unknown`. [`IllegalState`](crate::ErrorKind::IllegalState) if a dead job waits
     /// for its letter in a group without stored settings, until a worker starts. Any other error of such a letter, such as a refusal
-    /// by the settings of its topic.
+    /// by the settings of its topic, or a failure of that topic.
     pub fn purge(&self) -> Result<u64> {
         self.producer().write_open_batches();
         self.call("purging", PurgeQueue { queue: self.shared_name() })

@@ -116,7 +116,7 @@ impl SharePartition {
         }
     }
 
-    /// Locks the state once no record below `end` waits for its dead letter, or once a full disk or a failed topic prevents that letter.
+    /// Locks the state once no record below `end` waits for its dead letter, or once a full disk prevents that letter.
     /// In that case it also returns the cause, so that a purge can free a full disk. It fails if anything else prevents the letter.
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
@@ -143,14 +143,8 @@ impl SharePartition {
                 return Err(Error::illegal_state(
                     "cannot purge a queue from a task that the writer of its dead letters has woken; use another thread",
                 ));
-            } else if let Err(error) = written {
+            } else if let Some(error) = written.err().or_else(|| Some(state.dead_letter_failure.clone()?.0)) {
                 return if *error.kind() == ErrorKind::StorageFull { Ok((state, Some(error))) } else { Err(error) };
-            } else if let Some((error, _)) = state.dead_letter_failure.clone() {
-                return if error.is_storage() && !error.is_transient_io() {
-                    Ok((state, Some(error)))
-                } else {
-                    Err(error)
-                };
             }
         }
     }

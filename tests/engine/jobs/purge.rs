@@ -269,6 +269,20 @@ fn purge_keeps_a_dead_job_whose_letter_has_met_a_transient_error() {
 }
 
 #[test]
+fn purge_keeps_a_dead_job_whose_letter_has_met_a_device_error() {
+    const EIO: i32 = 5;
+    let w = World::new();
+    let dead = w.push("dead");
+    w.take().reject("no").wait().unwrap();
+    w.disk.fail(Fault::of(OperationKind::CreateDir).errno(EIO).for_ever());
+    w.advance(Duration::from_millis(10));
+    assert!(w.q.purge().unwrap_err().is_storage());
+    w.disk.heal();
+    assert_eq!(w.q.purge().unwrap(), 0);
+    assert_eq!((w.status(dead).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
 fn purge_keeps_every_dead_job_while_the_state_log_fails() {
     const EAGAIN: i32 = 11;
     struct FailStateWrites(SimulatedDisk);
