@@ -70,6 +70,8 @@ struct CompactionState {
 
 #[derive(Debug)]
 struct CompactionFailure {
+    /// The time of the first of the consecutive failures.
+    since: Instant,
     report: FailedCompaction,
     next_try: Instant,
 }
@@ -209,8 +211,12 @@ impl CompactionManager {
                 state.total += *stats;
             }
             Err(error) => {
-                let tries = state.failed.get(partition).map_or(1, |failure| failure.report.tries.saturating_add(1));
-                let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(MAX_RETRY_BACKOFF);
+                let known = state.failed.get(partition);
+                let (tries, since) =
+                    known.map_or((1, now), |known| (known.report.tries.saturating_add(1), known.since));
+                // Calls of `compact_now` in quick succession must not raise the wait faster than the retries would.
+                let wait_max = self.backoff.saturating_mul(2).saturating_add(now - since).min(MAX_RETRY_BACKOFF);
+                let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(wait_max);
                 tracing::error!(
                     "could not compact {partition}, which keeps growing until compaction succeeds; retrying in \
                      {} s: {error}",
@@ -222,7 +228,7 @@ impl CompactionManager {
                     uncleanable_bytes: dirty_bytes,
                     tries,
                 };
-                state.failed.insert(partition.clone(), CompactionFailure { report, next_try: now + wait });
+                state.failed.insert(partition.clone(), CompactionFailure { report, since, next_try: now + wait });
             }
         }
     }

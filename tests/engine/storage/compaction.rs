@@ -185,7 +185,7 @@ fn failed_compaction_is_reported_and_does_not_block_other_logs() {
     fs::write(&path, whole).unwrap();
     Background::of(broker).compact();
     assert_eq!(broker.stats().compaction.failed.len(), 1);
-    simulated.advance(Duration::from_secs(3600));
+    simulated.advance(Duration::from_secs(21)); // the failed `compact_now` has not doubled the backoff
     Background::of(broker).compact();
     assert!(broker.stats().compaction.failed.is_empty());
 }
