@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use super::read::SegmentReadError;
 use crate::error::Result;
 use crate::log::log::Log;
+use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, Decompressor, Malformed, Record};
 use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
@@ -46,13 +47,14 @@ impl Log {
     /// Looks up one ListOffsets target. Returns `None` if there is no such offset.
     pub(crate) fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
         let without_timestamp = |offset| Ok(Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset }));
-        match spec {
+        let look_up = |view: &SegmentList| match spec {
             OffsetSpec::Earliest | OffsetSpec::EarliestLocal => without_timestamp(self.log_start()),
             OffsetSpec::Latest => without_timestamp(self.high_watermark()),
-            OffsetSpec::MaxTimestamp => self.max_timestamp(),
+            OffsetSpec::MaxTimestamp => self.max_timestamp(view),
             OffsetSpec::LatestTiered | OffsetSpec::EarliestPendingUpload => Ok(None),
-            OffsetSpec::Timestamp(timestamp) => self.offset_for_timestamp(timestamp),
-        }
+            OffsetSpec::Timestamp(timestamp) => self.offset_for_timestamp(view, timestamp),
+        };
+        self.fetch_with_retry(|view| look_up(view).map(Some))
     }
 
     /// Returns the first record between the log start offset and the high watermark whose timestamp is at least
@@ -60,8 +62,7 @@ impl Log {
     ///
     /// Follows Kafka's `UnifiedLog.fetchOffsetByTimestamp`. If the matching records of a segment are all below the log
     /// start offset or have been removed, the search continues in the next segment.
-    fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>> {
-        let view = self.view.load();
+    fn offset_for_timestamp(&self, view: &SegmentList, timestamp: Timestamp) -> Result<Option<TimestampOffset>> {
         let (end_base, end) = view.high_watermark_segment_and_end();
         let log_start = self.log_start();
         for segment in view.segments_from(log_start).iter().take_while(|segment| segment.base() <= end_base) {
@@ -82,8 +83,7 @@ impl Log {
     /// has a timestamp, or if that record is not yet below the high watermark.
     ///
     /// If several segments have the same largest timestamp, the first one wins.
-    fn max_timestamp(&self) -> Result<Option<TimestampOffset>> {
-        let view = self.view.load();
+    fn max_timestamp(&self, view: &SegmentList) -> Result<Option<TimestampOffset>> {
         let log_start = self.log_start();
         let mut newest: Option<TimestampOffset> = None;
         for segment in view.segments_from(log_start) {

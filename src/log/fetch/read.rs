@@ -258,7 +258,7 @@ impl Log {
     }
 
     /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
-    fn fetch_with_retry<T>(&self, fetch: impl Fn(&SegmentList) -> Result<Option<T>>) -> Result<T> {
+    pub(super) fn fetch_with_retry<T>(&self, fetch: impl Fn(&SegmentList) -> Result<Option<T>>) -> Result<T> {
         self.refresh_from_disk()?;
         loop {
             let view = self.view.load();

@@ -63,7 +63,7 @@ impl Partition {
     ///
     /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the search has to read a corrupt batch.
     pub fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
-        self.log_refreshed_from_disk()?.list_offset(spec)
+        self.log()?.list_offset(spec)
     }
 
     /// Returns the leader epoch in which the record at `offset` was appended, if known.

@@ -260,9 +260,20 @@ fn read_only_broker_reads_a_compacted_segment_that_the_checkpoint_still_names() 
     assert_eq!(records.iter().next().unwrap().key(), Some(&b"deleted"[..]));
 }
 
-/// The compaction runs before each of the reader's disk operations in turn.
 #[test]
 fn read_only_last_stable_offset_is_correct_during_a_compaction() {
+    assert_lookup_during_compaction(Partition::last_stable_offset, 3);
+}
+
+#[test]
+fn read_only_lookup_by_time_is_correct_during_a_compaction() {
+    for spec in [OffsetSpec::Timestamp(4), OffsetSpec::MaxTimestamp] {
+        assert_lookup_during_compaction(|partition| Ok(partition.list_offset(spec)?.unwrap().offset), 4);
+    }
+}
+
+/// The compaction runs before each of the reader's disk operations in turn.
+fn assert_lookup_during_compaction(look_up: impl Fn(&Partition) -> thalweg::Result<Offset>, expected: Offset) {
     for compact_at in 0.. {
         let config = no_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(256);
         let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, config);
@@ -271,8 +282,8 @@ fn read_only_last_stable_offset_is_correct_during_a_compaction() {
         transactional.init_transactions().unwrap();
         transactional.begin_transaction().unwrap();
         let plain = producer(&broker);
-        for sender in [&plain, &plain, &plain, &transactional, &plain] {
-            sender.send(record()).unwrap().wait().unwrap();
+        for (offset, sender) in (0..).zip([&plain, &plain, &plain, &transactional, &plain]) {
+            sender.send(record().timestamp(offset)).unwrap().wait().unwrap();
         }
         let reader = disk.open_read_only(store.dir.path(), &BrokerConfig::new().read_mode(crate::read_mode())).unwrap();
         let partition = reader.partition(&tp(0)).unwrap();
@@ -286,9 +297,9 @@ fn read_only_last_stable_offset_is_correct_during_a_compaction() {
                 std::thread::scope(|scope| _ = scope.spawn(|| owner.compact_now().unwrap()));
             }
         });
-        let stable = partition.last_stable_offset();
+        let found = look_up(&partition);
         disk.set_observer(None);
-        assert!(matches!(stable, Ok(3)), "compaction before operation {compact_at}: {stable:?}");
+        assert_eq!(found.map_err(|error| error.to_string()), Ok(expected), "compaction before operation {compact_at}");
         if operations.load(Ordering::Relaxed) <= compact_at {
             break;
         }
