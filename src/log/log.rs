@@ -260,6 +260,13 @@ impl Log {
         self.view.damaged_ranges().first().map_or(Ok(()), |damaged| Err(damaged.error.clone()))
     }
 
+    /// Returns whether another program has removed or truncated the file to which the log still appends.
+    pub(crate) fn has_lost_active_segment(&self) -> bool {
+        let active = Arc::clone(self.view.load().active());
+        // The order matters: the log itself unlinks a file only after a roll, or after it has begun to reject appends.
+        active.is_unlinked_or_truncated() && Arc::ptr_eq(&active, self.view.load().active()) && self.is_writable()
+    }
+
     /// Returns whether the log's files may be changed: it has not failed, and has no damaged range.
     pub(super) fn is_writable(&self) -> bool {
         self.fatal_error.get().is_none() && self.view.damaged_ranges().is_empty()

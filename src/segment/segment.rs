@@ -568,6 +568,12 @@ impl Segment {
         self.files.lock().active.as_ref().map_or(0, |active| active.file.unsynced_len())
     }
 
+    /// See [`AppendFile::is_unlinked_or_truncated`].
+    pub(crate) fn is_unlinked_or_truncated(&self) -> bool {
+        let active = self.files.lock().active.clone();
+        active.is_some_and(|active| active.file.is_unlinked_or_truncated())
+    }
+
     /// See [`AppendFile::may_have_tail`]. A sealed segment has none.
     pub(crate) fn may_have_tail(&self) -> bool {
         let active = self.files.lock().active.clone();

@@ -193,6 +193,11 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
+    /// Returns whether it is certain that the file has no name left, or fewer than `len` bytes.
+    fn is_unlinked_or_shorter_than(&self, _len: u64) -> bool {
+        false
+    }
+
     /// Truncates an unlinked file, if it is certain that no other link, descriptor or mapping refers to it. Returns whether it has done
     /// so. `len` must lie between two folios of the page cache.
     fn try_shorten_deleted(&self, _len: u64) -> bool {

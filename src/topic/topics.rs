@@ -305,10 +305,17 @@ impl Topics {
         self.layout.open_files.handles.len()
     }
 
-    /// Checks whether another directory has taken the place of the data directory at its path. If so, all further
-    /// writes fail with an error that says so.
+    /// Checks whether another directory has taken the place of the data directory at its path, or a partition has lost its active
+    /// segment. If so, all further writes there fail with an error that says so.
     pub(crate) fn check_directory_not_replaced(&self) {
-        let _ = self.layout.disk.check_ownership();
+        if self.layout.disk.check_ownership().is_ok() {
+            for partition in self.partitions_whose_log(&Log::has_lost_active_segment) {
+                partition.fail(
+                    "another program has removed or truncated the active segment, so the partition accepts no more writes; \
+                     close the broker, and restore the file or repair the directory",
+                );
+            }
+        }
     }
 
     /// Runs the periodic maintenance of every partition. Failures are retried by the next call.

@@ -234,6 +234,32 @@ mod tests {
         broker.producer(ProducerConfig::new())?.send(ProducerRecord::new("t", "v"))?.wait().map(drop)
     }
 
+    #[test]
+    #[cfg(all(target_os = "linux", not(thalweg_portable)))]
+    fn periodic_check_stops_a_partition_whose_active_segment_is_lost() {
+        for damage in ["remove", "replace", "truncate"] {
+            let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return println!("skip: no tmpfs at /dev/shm") };
+            let config = crate::BrokerConfig::new().read_mode(crate::types::ReadMode::Pread); // a truncated map raises SIGBUS
+            let broker = Broker::open_with(dir.path(), config).unwrap();
+            broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            for _ in 0..2 {
+                send(&broker).unwrap();
+                broker.engine().topics.check_directory_not_replaced();
+            }
+            let [segment, copy] = ["t-0/00000000000000000000.log", "copy"].map(|name| dir.path().join(name));
+            match damage {
+                "remove" => fs::remove_file(&segment).unwrap(),
+                "replace" => fs::copy(&segment, &copy).and_then(|_| fs::rename(&copy, &segment)).unwrap(),
+                _ => fs::write(&segment, "").unwrap(),
+            }
+            broker.engine().topics.check_directory_not_replaced();
+            let error = send(&broker).expect_err(damage).to_string();
+            assert!(error.contains("removed or truncated") && error.contains("t-0"), "{error}");
+            broker.create_topic("other", 1, TopicConfig::new()).unwrap();
+            assert!(broker.close().is_err());
+        }
+    }
+
     /// Defends D18 for records that are never synced, so that only the periodic check can detect the replacement.
     #[test]
     #[cfg_attr(any(not(unix), thalweg_portable), ignore = "these platforms address directories by path")]

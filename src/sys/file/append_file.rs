@@ -506,6 +506,12 @@ impl AppendFile {
         self.has_unsynced_truncation() || !self.append_lock.try_lock().is_some_and(is_exact)
     }
 
+    /// Returns whether the file is known to have lost its name or appended bytes. It does not reopen an evicted descriptor.
+    pub(crate) fn is_unlinked_or_truncated(&self) -> bool {
+        let file = self.handle.file.lock().clone();
+        file.is_some_and(|file| file.is_unlinked_or_shorter_than(self.published_len().into()))
+    }
+
     /// Fails if the sync that precedes the eviction of the descriptor has failed.
     pub(crate) fn check_eviction_sync(&self) -> io::Result<()> {
         if self.handle.eviction_sync_failed.load(Ordering::Acquire) { Err(earlier_sync_error()) } else { Ok(()) }

@@ -333,7 +333,7 @@ pub(super) fn open_dir(start: BorrowedFd<'_>, name: &Path) -> io::Result<File> {
 }
 
 /// Returns whether the file system keeps a directory's inode number stable for the directory's lifetime.
-fn has_stable_inodes(dir: &File) -> bool {
+pub(super) fn has_stable_inodes(dir: &File) -> bool {
     matches!(file_system_type(dir), Some(BCACHEFS | BTRFS | EXT4 | F2FS | TMPFS | XFS | ZFS))
 }
 

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -23,7 +23,7 @@ use super::directory_scope::DirectoryScope;
 use super::file_system_sync::FileSystemSync;
 #[cfg(target_os = "linux")]
 use super::guarded_map::{GuardedWriteMap, SharedStaging};
-use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
+use super::held_directory::{PinnedDirectory, ResolvedPath, has_stable_inodes, open_dir};
 use super::write_map::{RealWriteMap, write_map_kind};
 #[cfg(target_os = "linux")]
 use super::{mapping::write_back, page_cache};
@@ -418,6 +418,11 @@ impl DiskFile for RealFile {
         self.file.set_len(len)
     }
 
+    fn is_unlinked_or_shorter_than(&self, len: u64) -> bool {
+        // Other file systems can report a stale length, or no links at all.
+        self.file.metadata().is_ok_and(|found| found.nlink() == 0 || found.len() < len) && has_stable_inodes(&self.file)
+    }
+
     #[cfg(target_os = "linux")]
     fn try_shorten_deleted(&self, len: u64) -> bool {
         // A truncation zeroes the rest of a folio in place, and a socket may still have to send that. A folio is at most a huge page.
@@ -430,7 +435,6 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn reserve(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
-        use std::os::unix::fs::MetadataExt;
 
         self.check_not_lost_or_forked()?;
         if len == 0 {
