@@ -69,7 +69,7 @@ impl QueueState {
         attempts: i16,
         detail: Option<&'a [u8]>,
     ) -> Change<'a> {
-        let outcome = Outcome { kind, ended_at: self.record.clock.now(), attempts, detail };
+        let outcome = Outcome { kind, ended_at: self.steady_time(), attempts, detail };
         (StoredKey::Outcome(id), Some(StoredValue::Outcome(outcome)))
     }
 

@@ -59,7 +59,7 @@ impl QueueState {
     }
 
     pub(super) fn has_expired(&self, outcome: Entry) -> bool {
-        outcome.stored.is_none_or(|stored| stored.ended_at.saturating_add(self.retention()) <= self.record.clock.now())
+        outcome.stored.is_none_or(|stored| stored.ended_at.saturating_add(self.retention()) <= self.steady_time())
     }
 
     /// Returns whether a job is unknown for good if it is finished and has no outcome.
@@ -171,17 +171,17 @@ impl QueueState {
     pub(in crate::jobs) fn next_timeout(&self) -> Option<u64> {
         let times =
             self.next_sweep().into_iter().chain([self.keys.next_window_check()]).filter(|at| *at < Timestamp::MAX);
-        let delays = times.map(|at| at.saturating_sub(self.record.clock.now()).max(0).unsigned_abs());
+        let delays = times.map(|at| at.saturating_sub(self.steady_time()).max(0).unsigned_abs());
         let index_check = (self.expiry.is_started && self.lacks_index()).then_some(INDEX_CHECK_MS);
         delays.chain((!self.undecided.is_empty()).then_some(UNDECIDED_CHECK_MS)).chain(index_check).min()
     }
 
     pub(in crate::jobs) fn is_sweep_due(&self) -> bool {
-        self.next_sweep().is_some_and(|at| at <= self.record.clock.now())
+        self.next_sweep().is_some_and(|at| at <= self.steady_time())
     }
 
     pub(in crate::jobs) fn is_mark_due(&self) -> bool {
-        self.next_mark() <= self.record.clock.now()
+        self.next_mark() <= self.steady_time()
     }
 
     /// Forgets the jobs of the last mark, and notes the positions that are `finished` now.
@@ -190,7 +190,7 @@ impl QueueState {
         // A scheduled job that has been due for longer than a period stores its success instead.
         let due_before = self.moved_after(None).next().map_or(now, |(id, _)| id.timestamp().max(period_start).min(now));
         let next = ExpiryMark {
-            noted_at: self.record.clock.now(),
+            noted_at: self.steady_time(),
             due_before,
             finished: finished.longest(MARKED_RANGES_MAX.get()),
         };
@@ -208,7 +208,7 @@ impl QueueState {
     /// Shrinks the cancellations that have expired. Returns the outcomes that can be [deleted](QueueState::may_delete) unless their
     /// jobs have copies.
     pub(in crate::jobs) fn sweep(&mut self) -> Vec<(JobId, OutcomeKind)> {
-        self.expiry.swept_at = self.record.clock.now();
+        self.expiry.swept_at = self.steady_time();
         let can_shrink =
             |outcome: Entry| outcome.kind.is_cancellation() && outcome.stored.is_some() && self.has_expired(outcome);
         for (id, outcome) in self.outcomes.iter().filter(|(_, outcome)| can_shrink(*outcome)).collect::<Vec<_>>() {

@@ -94,11 +94,11 @@ impl QueueState {
 
     #[cfg(feature = "kafka")]
     pub(in crate::jobs) fn key_window_count(&self) -> u64 {
-        self.keys.windows.values().filter(|window| self.record.clock.now() < window.end()).count() as u64
+        self.keys.windows.values().filter(|window| self.steady_time() < window.end()).count() as u64
     }
 
     pub(super) fn window_holder(&self, hash: KeyHash) -> Option<JobId> {
-        let window = self.keys.windows.get(&hash).filter(|window| self.record.clock.now() < window.end())?;
+        let window = self.keys.windows.get(&hash).filter(|window| self.steady_time() < window.end())?;
         JobId::from_parts(self.outcomes.queue(), window.0, window.2 as Source, window.1)
     }
 
@@ -160,7 +160,7 @@ impl QueueState {
     /// Returns a sequence number that no job has exceeded. The time covers those in dead letters.
     pub(in crate::jobs) fn last_key_sequence(&self) -> i64 {
         let done = self.dead_versions.values().map(|(version, _)| version.done_sequence.min(i64::MAX / 2));
-        done.fold(self.keys.last_sequence, i64::max).max(self.record.clock.now().saturating_mul(1000).min(i64::MAX / 2))
+        done.fold(self.keys.last_sequence, i64::max).max(self.steady_time().saturating_mul(1000).min(i64::MAX / 2))
     }
 
     /// Gives a key to the job that was stored with it. Returns the window to delete, if the key had one.
@@ -231,7 +231,7 @@ impl QueueState {
 
     /// Returns the window of a job that has succeeded, unless it has started or the job was replaced.
     pub(super) fn start_window(&self, Job { id, key }: Job) -> Option<Change<'static>> {
-        let (hash, end) = (key?.hash, self.record.clock.now().saturating_add(key?.window_ms()?));
+        let (hash, end) = (key?.hash, self.steady_time().saturating_add(key?.window_ms()?));
         let is_replaced = self.replacement_of(id).is_some() || self.latest_outcome(id) == Some(OutcomeKind::Replaced);
         let has_started = self.window_holder(hash) == Some(id) || self.latest_outcome(id) == Some(OutcomeKind::Done);
         (!is_replaced && !has_started)
@@ -253,7 +253,7 @@ impl QueueState {
 
     /// Frees the keys whose windows have ended, if that is due. If their deletion fails, the next open finds them again.
     pub(in crate::jobs) fn expire_windows(&mut self) -> Vec<StoredKey<'static>> {
-        let (keys, now, mut ended) = (&mut self.keys, self.record.clock.now(), Vec::new());
+        let (now, keys, mut ended) = (self.steady_time(), &mut self.keys, Vec::new());
         if keys.next_window_check() <= now {
             keys.windows.retain(|hash, window| {
                 ended.extend((window.end() <= now).then_some(StoredKey::Window(*hash)));

@@ -101,7 +101,7 @@ impl QueueState {
 
     /// Returns whether the time in an id is later than any that the queue has seen. Only the job's record can vouch for such an id.
     pub(in crate::jobs) fn is_from_future(&self, id: JobId) -> bool {
-        self.wall_time().max(self.record.clock.now()) < id.timestamp()
+        self.wall_time().max(self.steady_time()) < id.timestamp()
     }
 
     /// Returns whether a job that succeeds now would be unknown before the retention has passed.
@@ -118,6 +118,11 @@ impl QueueState {
 
     pub(in crate::jobs) fn wall_time(&self) -> Timestamp {
         self.record.clock.last.wall
+    }
+
+    /// Returns the time by which outcomes and windows expire, which ignores jumps of the wall clock.
+    pub(super) fn steady_time(&self) -> Timestamp {
+        self.record.clock.now()
     }
 
     /// Keeps or clears the progress report of a delivery, unless a later delivery of the job has made one.

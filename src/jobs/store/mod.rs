@@ -181,7 +181,8 @@ impl JobStore {
             batch.push(now, Some(&key.encode(queue)), value.as_deref(), std::iter::empty());
         }
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
-        let (partition, log) = self.partition().and_then(|partition| Ok((partition, partition.log()?)))?;
+        let partition = self.partition()?;
+        let log = partition.log()?;
         log.check_not_failed()?;
         let appended = partition.append(batch, Durability::Interval, false).map(|appended| appended.base_offset);
         appended

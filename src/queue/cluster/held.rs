@@ -38,7 +38,7 @@ pub(super) struct Attempt {
     crashes: i16,
 }
 
-type EndReply = Arc<OneShot<Result<()>>>;
+pub(super) type EndReply = Arc<OneShot<Result<()>>>;
 
 #[derive(Debug)]
 pub(super) struct Ending {

@@ -225,7 +225,7 @@ impl Member<'_> {
     }
 
     fn write_checkpoint(&mut self) -> Result<()> {
-        let changes = self.session.as_ref().map(|session| session.checkpoint(&self.assignment));
+        let changes = self.session.as_ref().map(|session| self.assignment.checkpoint(session.state()));
         let written = self.write_state(changes.unwrap_or_default());
         self.next_checkpoint = SystemClock.instant() + CHECKPOINT_INTERVAL;
         written
@@ -243,7 +243,7 @@ impl Member<'_> {
         let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
         // Processes that each live for a few seconds would otherwise never get to the jobs of a crashed one.
         if let Some(session) = self.session.as_ref().filter(|_| !self.outage.is_recent(SystemClock.instant())) {
-            session.end_grace(&mut self.assignment);
+            self.assignment.end_grace(session.state());
         }
         let mut stored = self.store_for_next_owners();
         while stored.as_ref().is_err_and(Error::is_retriable) && SystemClock.instant() < deadline {

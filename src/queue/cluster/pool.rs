@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::delivery::ClusterDelivery;
-use super::held::{Attempt, Ending};
+use super::held::{Attempt, EndReply, Ending};
 use super::member::{self, TICK};
 use super::retry_topic::RetryTopic;
 use super::settings::ClusterQueueSettings;
@@ -99,9 +99,11 @@ struct Taker<'a> {
 }
 
 enum TakeAttempt {
-    Job(Box<ClusterDelivery>),
-    Closed,
-    Waiting { has_due_jobs: bool },
+    /// A job, or `None` if the pool is closing.
+    Ready(Option<Box<ClusterDelivery>>),
+    Waiting {
+        has_due_jobs: bool,
+    },
 }
 
 impl Taker<'_> {
@@ -115,7 +117,7 @@ impl Taker<'_> {
         let mut state = core.state.lock();
         core.queue.transport.check_open()?;
         if core.gate.is_closing() {
-            return Ok(TakeAttempt::Closed);
+            return Ok(TakeAttempt::Ready(None));
         }
         state.last_wanted = Some(now);
         state.withdraw(self.key());
@@ -148,7 +150,7 @@ impl Taker<'_> {
             core.member_waiter.wake();
         }
         ClusterDelivery::new(Arc::clone(self.pool), number, attempt, deadline)
-            .map(|job| TakeAttempt::Job(Box::new(job)))
+            .map(|job| TakeAttempt::Ready(Some(Box::new(job))))
     }
 }
 
@@ -188,7 +190,7 @@ impl PoolState {
 
 impl RunningJob {
     /// Ends the job. Without an `outcome`, it is returned to the queue, which is a failure if it has timed out.
-    fn into_ending(self, outcome: Option<End>, reply: Option<Arc<OneShot<Result<()>>>>) -> Ending {
+    fn into_ending(self, outcome: Option<End>, reply: Option<EndReply>) -> Ending {
         let uses_attempt =
             || Setback::Returned { has_timed_out: self.deadline <= SystemClock.instant() }.uses_attempt();
         let outcome = outcome.or_else(|| uses_attempt().then(|| End::Fail(TIMEOUT_REASON.to_owned())));
@@ -222,8 +224,7 @@ impl ClusterPool {
         let (taker, began) = (Taker { pool: self, waiter: Arc::default(), is_for_handler }, SystemClock.instant());
         loop {
             let timeout = match taker.attempt()? {
-                TakeAttempt::Job(job) => return Ok(Some(job)),
-                TakeAttempt::Closed => return Ok(None),
+                TakeAttempt::Ready(job) => return Ok(job),
                 TakeAttempt::Waiting { has_due_jobs: true } => timeout.max(CLAIM_WAIT),
                 TakeAttempt::Waiting { has_due_jobs: false } => timeout,
             };
@@ -240,10 +241,8 @@ impl ClusterPool {
     ) -> Result<Option<Box<ClusterDelivery>>> {
         let taker = Taker { pool: self, waiter: Arc::default(), is_for_handler };
         loop {
-            match taker.attempt()? {
-                TakeAttempt::Job(job) => return Ok(Some(job)),
-                TakeAttempt::Closed => return Ok(None),
-                TakeAttempt::Waiting { .. } => {}
+            if let TakeAttempt::Ready(job) = taker.attempt()? {
+                return Ok(job);
             }
             taker.waiter.woken().await;
         }

@@ -9,7 +9,7 @@ use super::letter_log::LetterLog;
 use super::reader::QueueReader;
 use super::retry_topic::{RetryTopic, retry_partitions_for};
 use super::settings::ClusterQueueSettings;
-use super::state::{StateChange, UpgradePhase};
+use super::state::{QueueState, StateChange, UpgradePhase};
 use super::topics::ClusterQueue;
 use super::transport::{GroupEvent, GroupMember};
 use super::upgrade::{Upgrade, decide_start_offsets};
@@ -176,7 +176,7 @@ impl Session {
         let ClusterQueue { topics, transport } = self.reader.queue();
         let partitions = transport.describe(&topics.jobs)?.partitions;
         let (wanted, ideal) = (retry_partitions_for(partitions), partitions.saturating_mul(DELAY_CLASSES));
-        let added = (count < wanted && self.reader.state().may_add_lanes())
+        let added = (count < wanted && self.reader.state().may_add_lanes)
             .then(|| transport.add_partitions(&topics.retry, wanted));
         let count = if let Some(Ok(())) = added { wanted } else { count };
         if count < ideal {
@@ -196,12 +196,8 @@ impl Session {
         assignment.commit(&mut *self.group)
     }
 
-    pub(super) fn end_grace(&self, assignment: &mut Assignment) {
-        assignment.end_grace(self.reader.state());
-    }
-
-    pub(super) fn checkpoint(&self, assignment: &Assignment) -> Vec<StateChange> {
-        assignment.checkpoint(self.reader.state())
+    pub(super) fn state(&self) -> &QueueState {
+        self.reader.state()
     }
 
     pub(super) fn on_state_written(&mut self, changes: Vec<StateChange>) {

@@ -214,7 +214,9 @@ impl Shared {
             return;
         }
         let previous = std::mem::replace(&mut status.stats.state, state);
-        result.as_ref().err().into_iter().for_each(|error| status.record_error(now, error));
+        if let Err(error) = result {
+            status.record_error(now, error);
+        }
         if state == ReplicaState::Running && status.fence.is_complete() {
             status.fence = Arc::default();
         }

@@ -39,12 +39,6 @@ pub(crate) struct Annotation {
     pub(crate) kind: AnnotationKind,
 }
 
-impl From<Reason> for Annotation {
-    fn from(Reason { first, last, text }: Reason) -> Self {
-        Annotation { first, last, kind: AnnotationKind::Reason(text) }
-    }
-}
-
 impl Annotation {
     pub(super) fn text_len(&self) -> usize {
         if let AnnotationKind::Reason(text) = &self.kind { text.len() } else { 0 }
@@ -159,7 +153,8 @@ impl AnnotationMap {
 
     /// Returns the annotations of the records within `offsets`, for a snapshot.
     pub(in crate::share) fn within(&self, offsets: Range<Offset>) -> Vec<Annotation> {
-        self.reasons.within(offsets.clone()).map(Annotation::from).chain(self.exemptions_within(&offsets)).collect()
+        let annotate = |Reason { first, last, text }| Annotation { first, last, kind: AnnotationKind::Reason(text) };
+        self.reasons.within(offsets.clone()).map(annotate).chain(self.exemptions_within(&offsets)).collect()
     }
 
     /// Returns the same as [`within`](Self::within), but leaves the reasons in their compact form.
