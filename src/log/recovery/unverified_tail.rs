@@ -43,7 +43,7 @@ pub(in crate::log) struct UnverifiedLogTail {
 }
 
 /// A range of one segment that a killed process wrote, and that may be only in the page cache. Nothing is appended to
-/// the segment until the range is verified to be on disk.
+/// the segment until the range is verified to be on disk, unless the segment is empty.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct UnverifiedRange {
     pub(in crate::log) segment: Arc<Segment>,
@@ -174,10 +174,14 @@ fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
     if range.segment.is_removed() {
         return Ok(true); // the path may now name another file
     }
+    let file = file?;
+    if range.end.file_pos == 0 {
+        // This process may already have appended to the file, so no copy may replace it, and no failed sync may be retried.
+        return file.sync(SyncPoint::RecoveredSegment).map(|()| true).map_err(io::Error::other);
+    }
     // Read the range with direct I/O before calling fsync. Each direct read makes the kernel write back the dirty pages
     // that it covers, a little at a time. One large fsync would instead block other users of the device for its whole
     // duration.
-    let file = file?;
     let is_on_device = disk.open(&path, OpenMode::Direct).and_then(|device| range.is_intact_in(&*device));
     match is_on_device {
         Ok(true) if file.sync(SyncPoint::RecoveredSegment).is_ok() => return Ok(true),

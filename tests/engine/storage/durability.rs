@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -228,6 +230,40 @@ fn kill_deletion_at_each_operation(is_disk_full: bool) {
         assert_eq!(starts[0], starts[1], "after {operations} operations");
         if is_complete {
             assert_eq!((starts[0], is_in_place), (1, is_disk_full));
+            break;
+        }
+    }
+}
+
+/// The next process appends to an empty segment before it has verified what the killed one has left.
+#[test]
+fn error_in_the_verification_after_a_kill_loses_no_later_record() {
+    const EIO: i32 = 5;
+    for failing in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let open = || disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        let broker = open();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        disk.kill_broker(broker);
+        std::fs::write(data.join("t-0/00000000000000000000.log"), [0; 100]).unwrap(); // written ahead of the first append
+        let broker = open();
+        send_each(&broker, ["a"]);
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let (same_disk, counter) = (disk.clone(), Arc::clone(&attempts));
+        before_each_operation(&disk, move |attempt| {
+            if counter.fetch_add(1, Ordering::Relaxed) == failing {
+                same_disk.fail(Fault::of(attempt.kind).errno(EIO));
+            }
+        });
+        let is_durable = send(&broker.producer(ProducerConfig::new()).unwrap(), Durability::Fsync).is_ok();
+        disk.set_observer(None);
+        disk.heal();
+        disk.kill_broker(broker);
+        let end = open().partition(&TopicPartition::new("t", 0)).unwrap().log_end().unwrap();
+        assert!(end == 2 || !is_durable, "an error in operation {failing} has left {end} records");
+        if attempts.load(Ordering::Relaxed) <= failing {
+            assert!(is_durable);
             break;
         }
     }
