@@ -568,9 +568,9 @@ impl Segment {
         self.files.lock().active.as_ref().map_or(0, |active| active.file.unsynced_len())
     }
 
-    /// See [`AppendFile::is_unlinked_or_truncated`].
+    /// See [`AppendFile::is_unlinked_or_truncated`]. It returns false instead of waiting, for example for a copy of the file.
     pub(crate) fn is_unlinked_or_truncated(&self) -> bool {
-        let active = self.files.lock().active.clone();
+        let active = self.files.try_lock().and_then(|files| files.active.clone());
         active.is_some_and(|active| active.file.is_unlinked_or_truncated())
     }
 

@@ -237,10 +237,17 @@ mod tests {
     #[test]
     #[cfg(all(target_os = "linux", not(thalweg_portable)))]
     fn periodic_check_stops_a_partition_whose_active_segment_is_lost() {
+        use crate::broker::BackgroundMode;
+        use crate::sync::Arc;
+        use crate::types::ReadMode;
+
         for damage in ["remove", "replace", "truncate"] {
             let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return println!("skip: no tmpfs at /dev/shm") };
-            let config = crate::BrokerConfig::new().read_mode(crate::types::ReadMode::Pread); // a truncated map raises SIGBUS
-            let broker = Broker::open_with(dir.path(), config).unwrap();
+            let config = crate::BrokerConfig::new().read_mode(ReadMode::Pread); // a truncated map raises SIGBUS
+            let (disk, clock) =
+                (crate::sys::RealDisk::with_read_mode(ReadMode::Pread), Arc::new(crate::clock::SystemClock));
+            let broker =
+                Broker::open_configured(dir.path(), Arc::new(disk), clock, config, BackgroundMode::Manual).unwrap();
             broker.create_topic("t", 1, TopicConfig::new()).unwrap();
             for _ in 0..2 {
                 send(&broker).unwrap();

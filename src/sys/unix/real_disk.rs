@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -23,7 +23,7 @@ use super::directory_scope::DirectoryScope;
 use super::file_system_sync::FileSystemSync;
 #[cfg(target_os = "linux")]
 use super::guarded_map::{GuardedWriteMap, SharedStaging};
-use super::held_directory::{PinnedDirectory, ResolvedPath, has_stable_inodes, open_dir};
+use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{RealWriteMap, write_map_kind};
 #[cfg(target_os = "linux")]
 use super::{mapping::write_back, page_cache};
@@ -418,9 +418,16 @@ impl DiskFile for RealFile {
         self.file.set_len(len)
     }
 
+    #[cfg(target_os = "linux")]
     fn is_unlinked_or_shorter_than(&self, len: u64) -> bool {
+        use rustix::fs::{StatxFlags, statx};
+
+        // Asking for timestamps would make NFS write the file back, and the next write update them.
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let found = statx(&self.file, c"", flags, StatxFlags::NLINK | StatxFlags::SIZE);
         // Other file systems can report a stale length, or no links at all.
-        self.file.metadata().is_ok_and(|found| found.nlink() == 0 || found.len() < len) && has_stable_inodes(&self.file)
+        found.is_ok_and(|found| found.stx_nlink == 0 || found.stx_size < len)
+            && super::held_directory::has_stable_inodes(&self.file)
     }
 
     #[cfg(target_os = "linux")]
@@ -435,6 +442,7 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn reserve(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
+        use std::os::unix::fs::MetadataExt;
 
         self.check_not_lost_or_forked()?;
         if len == 0 {

@@ -111,6 +111,9 @@ fn externally_truncated_segment_is_io_error_in_pread_mode() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..50u8).map(|value| [value; 400]));
+    broker.close().unwrap(); // a broker that appends to the file would fail the partition
+    let broker = open(store.dir.path()).unwrap();
+    assert_eq!(all_values(&broker).len(), 50);
     let file = fs::OpenOptions::new().write(true).open(store.file("00000000000000000000.log")).unwrap();
     let before = fs::read(store.file("00000000000000000000.log")).unwrap();
     file.set_len(5000).unwrap();
