@@ -286,7 +286,7 @@ impl Queue {
     /// The errors of [`status`](Queue::status). After an error or a crash, only some jobs may be gone, and you can repeat the call.
     /// If a remaining job succeeds instead, its status can become `Unknown`. [`IllegalState`](crate::ErrorKind::IllegalState) if a dead job waits
     /// for its letter in a group without stored settings, until a worker starts. Any other error of such a letter, such as a refusal
-    /// by the settings of its topic, or a failure of that topic.
+    /// by the settings of its topic, or a failed sync of that topic until the broker is opened again.
     pub fn purge(&self) -> Result<u64> {
         self.producer().write_open_batches();
         self.call("purging", PurgeQueue { queue: self.shared_name() })

@@ -206,7 +206,7 @@ impl SharePartition {
     }
 
     /// Stops deliveries until the guard is dropped, and writes the dead letters of the records below `end` if that is possible. Fails
-    /// if a later call may be able to write them.
+    /// if anything but a full disk prevents them.
     pub(crate) fn begin_purge(&self, end: Offset) -> Result<PurgeGuard<'_>> {
         let mut state = self.state.lock();
         state.purges += 1;
