@@ -87,11 +87,10 @@ impl Faults {
 
     /// Uses up one inode, unless `path` already exists.
     fn consume_inode(&self, path: &Path) -> io::Result<()> {
-        match &mut *self.inodes_left.lock() {
-            Some(left) if !path.exists() => {
-                *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
-            }
-            _ => {}
+        if let Some(left) = &mut *self.inodes_left.lock()
+            && !path.exists()
+        {
+            *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
         }
         Ok(())
     }

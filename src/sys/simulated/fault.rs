@@ -97,6 +97,10 @@ impl Fault {
         self.written = Some(bytes);
         self
     }
+
+    fn failure(self) -> InjectedFailure {
+        InjectedFailure { error: crate::sys::error_from_errno(self.errno), partial_write_len: self.written }
+    }
 }
 
 /// The failure that was injected into an operation.
@@ -104,8 +108,6 @@ impl Fault {
 pub(super) struct InjectedFailure {
     pub(super) error: io::Error,
     partial_write_len: Option<usize>,
-    /// Whether the calling process counts as killed, so that the operation had no effect at all.
-    pub(super) is_process_killed: bool,
 }
 
 impl From<InjectedFailure> for io::Error {
@@ -115,12 +117,9 @@ impl From<InjectedFailure> for io::Error {
 }
 
 impl InjectedFailure {
+    /// Returns the failure of a killed process's operation, which has no effect at all.
     pub(super) fn killed() -> Self {
-        InjectedFailure {
-            error: crate::sys::error_from_errno(EIO),
-            partial_write_len: Some(0),
-            is_process_killed: true,
-        }
+        Fault::any().written(0).failure()
     }
 
     /// Returns how many of `len` bytes the failed write still wrote.
@@ -156,11 +155,6 @@ impl PendingFaults {
             fired = Some(*fault);
             fault.for_ever
         });
-        let failed = |fault: Fault| InjectedFailure {
-            error: crate::sys::error_from_errno(fault.errno),
-            partial_write_len: fault.written,
-            is_process_killed: false,
-        };
-        fired.map_or(Ok(()), |fault| Err(failed(fault)))
+        fired.map_or(Ok(()), |fault| Err(fault.failure()))
     }
 }

@@ -172,7 +172,7 @@ impl DiskFile for SimulatedFile {
         let is_enabled = state.count_sync_and_is_enabled(point);
         let inode = self.inode;
         if let Err(failed) = state.check_faults(attempt) {
-            if failed.is_process_killed {
+            if state.is_process_killed {
                 return Err(failed.error);
             }
             state.fail_write_back(inode, &self.path);
@@ -218,7 +218,9 @@ impl DiskFile for SimulatedFile {
         let attempt = self.announce(OperationKind::Reserve, 0);
         let mut state = self.disk.state.lock();
         let failed = state.check_faults(attempt).err();
-        if let Some(failed) = failed.as_ref().filter(|failed| failed.is_process_killed) {
+        if let Some(failed) = &failed
+            && state.is_process_killed
+        {
             return Err(io::Error::from(failed.error.kind()));
         }
         let target_len = if failed.is_some() { len / 2 } else { len };

@@ -264,7 +264,7 @@ impl DiskState {
     /// Splits `path` into the inode of its parent directory and its file name.
     pub(super) fn entry_name(&mut self, path: &Path) -> io::Result<EntryName> {
         let name = path_components(path).pop().ok_or(io::ErrorKind::InvalidInput)?.into_owned();
-        let dir = path.parent().and_then(|dir| self.look_up(dir)).ok_or(io::ErrorKind::NotFound)?.1;
+        let dir = self.inode(path.parent().ok_or(io::ErrorKind::NotFound)?)?;
         Ok(EntryName { dir, name })
     }
 
@@ -294,18 +294,19 @@ impl DiskState {
         if change.to.is_some() {
             assert_entry_is_described(operation.to.as_ref().unwrap_or(&operation.path));
         }
-        let is_new_link = change.from.is_none();
         if let Some(from) = &change.from {
             self.tree.entry(from.dir).or_default().remove(&from.name);
         }
         let mut replaced = None;
         if let Some(to) = &change.to {
             replaced = self.tree.entry(to.dir).or_default().insert(to.name.clone(), (change.link, change.inode));
-            if is_new_link && let Some(node) = self.inodes.get_mut(change.inode) {
+            if change.from.is_none()
+                && let Some(node) = self.inodes.get_mut(change.inode)
+            {
                 node.link_count += 1;
             }
         }
-        let unlinked = if change.to.is_none() { Some(change.inode) } else { None };
+        let unlinked = change.to.is_none().then_some(change.inode);
         for inode in unlinked.into_iter().chain(replaced.map(|(_, inode)| inode)) {
             if let Some(node) = self.inodes.get_mut(inode) {
                 node.link_count = node.link_count.saturating_sub(1);
