@@ -7,7 +7,7 @@ use std::net::Shutdown;
 use super::call::Call;
 use super::wire::{Decoder, Wire, wire_struct};
 use crate::cap::Cap;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::primitive::Malformed;
 use crate::sys::Stream;
 
@@ -59,8 +59,8 @@ pub(crate) fn encode_response(id: u64, result: &Result<Vec<u8>>) -> Vec<u8> {
     (0_u32, (id, result.is_ok())).encode(&mut frame);
     match result {
         Ok(body) if FRAME_BYTES_MAX < frame.len() + body.len() => {
-            let too_large = ErrorKind::RecordTooLarge { size: body.len(), limit: FRAME_BYTES_MAX - frame.len() };
-            return encode_response(id, &Err(Error::new(too_large)));
+            let too_large = Error::record_too_large(body.len(), FRAME_BYTES_MAX - frame.len());
+            return encode_response(id, &Err(too_large));
         }
         Ok(body) => frame.extend_from_slice(body),
         Err(error) => error.encode(&mut frame),

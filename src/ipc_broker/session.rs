@@ -289,9 +289,9 @@ impl<'env> Session<'env> {
             }
             Handling::Append(Err(error)) => self.respond((id, Err(error))),
             Handling::Task(requester, task) => self.start_task(id, requester, task, size),
-            Handling::End(mut end) => match end.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(result) => self.respond((id, result)),
-                Poll::Pending => self.ends.push(end.map(move |result| (id, result)).boxed_local()),
+            Handling::End(mut end) => match end.as_mut().now_or_never() {
+                Some(result) => self.respond((id, result)),
+                None => self.ends.push(end.map(move |result| (id, result)).boxed_local()),
             },
             Handling::Blocking(call) if self.blocking_calls < BLOCKING_CALLS_MAX.get() => {
                 self.start_blocking_call(id, call)
@@ -316,7 +316,7 @@ impl<'env> Session<'env> {
         size: usize,
     ) {
         // The first poll keeps the effects of the requests in order.
-        if let Poll::Ready(result) = task.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Some(result) = task.as_mut().now_or_never() {
             return self.respond((id, result));
         }
         if !self.admit_waiting_request(id, requester, size) {

@@ -146,6 +146,7 @@ impl ProducerCounters {
         };
         let (direct, direct_bytes) = counted.iter().fold((0, 0), add);
         let (records, batches) = (get(&self.records) + direct, get(&self.batches) + direct);
+        let time_per_batch = |counter| Duration::from_nanos(get(counter).checked_div(batches).unwrap_or(0));
         let average = |sum: f64, count: u64| if count == 0 { 0.0 } else { sum / count as f64 };
         let (uncompressed, compressed) =
             (get(&self.uncompressed_bytes) + direct_bytes, get(&self.batch_bytes) + direct_bytes);
@@ -156,8 +157,8 @@ impl ProducerCounters {
             record_retry_total: get(&self.retries),
             batch_size_avg: average(compressed as f64, batches),
             records_per_request_avg: average(records as f64, batches),
-            record_queue_time_avg: Duration::from_nanos(get(&self.queued_ns).checked_div(batches).unwrap_or(0)),
-            request_latency_avg: Duration::from_nanos(get(&self.append_ns).checked_div(batches).unwrap_or(0)),
+            record_queue_time_avg: time_per_batch(&self.queued_ns),
+            request_latency_avg: time_per_batch(&self.append_ns),
             compression_rate_avg: if uncompressed == 0 { 1.0 } else { compressed as f64 / uncompressed as f64 },
             bufferpool_wait_time: time(&self.memory_wait_ns),
             buffer_available_bytes: available as u64,

@@ -75,7 +75,7 @@ thread_local! {
 
 /// Returns whether this thread is inside a producer callback, where waiting for a record could deadlock.
 pub(in crate::producer) fn is_in_callback() -> bool {
-    CALLBACK_DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
+    CALLBACK_DEPTH.get() > 0
 }
 
 /// Runs an application callback, and then the work that it deferred. A panic is caught and logged.
@@ -99,14 +99,14 @@ struct CallbackScope(());
 
 impl CallbackScope {
     fn enter() -> Self {
-        let _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get() + 1));
+        CALLBACK_DEPTH.set(CALLBACK_DEPTH.get() + 1);
         CallbackScope(())
     }
 }
 
 impl Drop for CallbackScope {
     fn drop(&mut self) {
-        let _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get() - 1));
+        CALLBACK_DEPTH.set(CALLBACK_DEPTH.get() - 1);
     }
 }
 
@@ -124,13 +124,12 @@ fn defer(what: DeferredWork) {
 
 /// Returns whether [`run_deferred`] has anything to do.
 fn has_deferred_work() -> bool {
-    IS_RUNNING_DEFERRED.try_with(Cell::get) == Ok(false)
-        && DEFERRED_CALLBACK_WORK.try_with(|later| !later.borrow().is_empty()) == Ok(true)
+    !IS_RUNNING_DEFERRED.get() && DEFERRED_CALLBACK_WORK.try_with(|later| !later.borrow().is_empty()) == Ok(true)
 }
 
 /// Runs this thread's deferred work, unless an outer call is already doing so.
 fn run_deferred() {
-    if IS_RUNNING_DEFERRED.try_with(|is| is.replace(true)).unwrap_or(true) {
+    if IS_RUNNING_DEFERRED.replace(true) {
         return;
     }
     while let Ok(Some(next)) = DEFERRED_CALLBACK_WORK.try_with(|later| later.borrow_mut().pop_front()) {
@@ -139,7 +138,7 @@ fn run_deferred() {
             DeferredWork::Call(call) => call(),
         }
     }
-    let _ = IS_RUNNING_DEFERRED.try_with(|is| is.set(false));
+    IS_RUNNING_DEFERRED.set(false);
 }
 
 impl Callbacks {

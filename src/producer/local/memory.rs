@@ -145,15 +145,13 @@ impl BufferPool {
     /// Grants memory to waiting requests in FIFO order. The caller must wake the returned requests after unlocking.
     fn grant_waiting_requests(&self, state: &mut PoolState) -> GrantedRequests {
         let mut granted = Vec::new();
-        while let Some(next) = state.queue.front() {
-            if !state.try_deduct_available_bytes(next.bytes) {
-                break;
-            }
-            if let Some(request) = state.queue.pop_front() {
-                request.granted.store(true, Ordering::Release);
-                self.waiting_sender_count.fetch_sub(1, Ordering::Relaxed);
-                granted.push(request);
-            }
+        while let Some(next) = state.queue.front()
+            && state.try_deduct_available_bytes(next.bytes)
+            && let Some(request) = state.queue.pop_front()
+        {
+            request.granted.store(true, Ordering::Release);
+            self.waiting_sender_count.fetch_sub(1, Ordering::Relaxed);
+            granted.push(request);
         }
         GrantedRequests(granted)
     }

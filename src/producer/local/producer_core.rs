@@ -203,7 +203,7 @@ impl ProducerCore {
             return Some(Err(self.delivery_timeout_error(error)));
         }
         let (first, longest) = self.config.initial_and_max_retry_backoff();
-        let backoff = first.saturating_mul(1 << attempts.min(20)).min(longest.max(first));
+        let backoff = first.saturating_mul(1 << attempts.min(20)).min(longest);
         Some(Ok((now + backoff.mul_f64(jitter())).min(expires_at)))
     }
 }

@@ -13,7 +13,6 @@ use crate::producer::partitioner::StickyPartitioner;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
 use crate::sync::{Arc, RwLock, Weak};
 use crate::topic::{Topic, is_internal};
-use crate::types::TimestampType;
 
 /// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
@@ -271,7 +270,7 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
         acks: config.get_acks(),
         durability: topic.get_durability(),
         is_job_queue: topic.is_job_queue(),
-        uses_log_append_time: topic.get_message_timestamp_type() == TimestampType::LogAppendTime,
+        uses_log_append_time: topic.has_log_append_time(),
     }
 }
 

@@ -99,9 +99,8 @@ impl AvroSchema {
     /// name or as an alias.
     pub(super) fn is_later_version_of(&self, earlier: &AvroSchema) -> bool {
         let Some(earlier) = earlier.schema().name() else { return false };
-        let aliases = self.schema().aliases().into_iter().flatten();
-        self.schema().name() == Some(earlier)
-            || aliases.into_iter().any(|alias| alias.fullname(None) == earlier.as_ref())
+        let mut aliases = self.schema().aliases().into_iter().flatten();
+        self.schema().name() == Some(earlier) || aliases.any(|alias| alias.fullname(None) == earlier.as_ref())
     }
 
     /// Returns whether the schema has a recursive record.

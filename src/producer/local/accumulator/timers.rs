@@ -15,7 +15,7 @@ impl PartitionQueue {
     pub(in crate::producer) fn write_due_batches(self: &Arc<Self>, core: &ProducerCore, now: Instant) {
         {
             let mut state = self.state.lock();
-            state.linger_timer_deadline = state.linger_timer_deadline.filter(|listed| now < *listed);
+            state.linger_timer_deadline.take_if(|listed| *listed <= now);
             state.deferral.on_timer(now);
             let is_due = |pending: &PendingBatch| {
                 pending.linger_deadline <= now || core.is_broker_closing() || core.memory.has_waiters()
