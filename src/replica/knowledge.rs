@@ -22,17 +22,16 @@ const NOTE_ID: ObjectId = ObjectId { epoch: Epoch::MAX, number: u64::MAX, kind: 
 /// A partition and the base offset of one of its segments.
 pub(super) type SegmentName = (TopicPartition, Offset);
 
-/// The writer's view of its replica. Only [`Self::apply`] changes it.
 #[derive(Debug, Default)]
 pub(super) struct Knowledge {
-    pub(super) base: Base,
+    base: Base,
     /// The newest point. Some of its bytes may have moved into packs that only the next manifest names.
-    pub(super) contents: Contents,
-    pub(super) staged: SortedMap<SegmentName, Staged>,
+    contents: Contents,
+    staged: SortedMap<SegmentName, Staged>,
     /// The lengths of the objects that have, or since the last manifest have had, bytes of `contents` or `staged`.
     sources: SortedMap<ObjectId, u32>,
     /// Those of them that are missing or damaged. The newest point cannot be restored until a manifest has replaced them.
-    pub(super) lost: SortedSet<ObjectId>,
+    lost: SortedSet<ObjectId>,
     marks: Marks,
 }
 
@@ -223,6 +222,22 @@ impl Knowledge {
         let new: Vec<_> = [*extent].into_iter().chain(rest).collect();
         let is_same = first.start == extent.start && Extent::combined_crc(old) == Extent::combined_crc(&new);
         is_same.then(|| _ = extents.splice(from..to, new))
+    }
+
+    pub(super) fn base(&self) -> &Base {
+        &self.base
+    }
+
+    pub(super) fn contents(&self) -> &Contents {
+        &self.contents
+    }
+
+    pub(super) fn staged(&self) -> &SortedMap<SegmentName, Staged> {
+        &self.staged
+    }
+
+    pub(super) fn lost(&self) -> &SortedSet<ObjectId> {
+        &self.lost
     }
 
     pub(super) fn marks(&self) -> Marks {

@@ -176,7 +176,7 @@ impl Session {
         let ClusterQueue { topics, transport } = self.reader.queue();
         let partitions = transport.describe(&topics.jobs)?.partitions;
         let (wanted, ideal) = (retry_partitions_for(partitions), partitions.saturating_mul(DELAY_CLASSES));
-        let added = (count < wanted && self.reader.state().may_add_lanes)
+        let added = (count < wanted && self.reader.state().may_add_lanes())
             .then(|| transport.add_partitions(&topics.retry, wanted));
         let count = if let Some(Ok(())) = added { wanted } else { count };
         if count < ideal {

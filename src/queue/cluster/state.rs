@@ -179,7 +179,7 @@ pub(super) struct QueueState {
     pub(super) settings: HashMap<u64, String>,
     pub(super) letter_logs: HashMap<u64, LetterLog>,
     lost_at: HashMap<u64, Timestamp>,
-    pub(super) may_add_lanes: bool,
+    may_add_lanes: bool,
 }
 
 impl QueueState {
@@ -249,6 +249,10 @@ impl QueueState {
     /// Returns when the retry topic was last found to have deleted unfinished jobs, or 0.
     pub(super) fn lost_at(&self, tag: u64) -> Timestamp {
         self.lost_at.get(&tag).copied().unwrap_or(0)
+    }
+
+    pub(super) fn may_add_lanes(&self) -> bool {
+        self.may_add_lanes
     }
 
     /// Returns what has become of the dead letter at a position, or `None` if it was not handled.

@@ -182,7 +182,7 @@ impl Housekeeping {
         if self.needs_check || now < self.sampled_at + SAMPLE_INTERVAL {
             return Ok(false);
         }
-        let sources = || known.contents.extents().map(|extent| extent.source);
+        let sources = || known.contents().extents().map(|extent| extent.source);
         let chain = known.chain().into_iter().flat_map(|chain| chain.increments().take(1).chain([chain.manifest]));
         let ids = chain.chain(sources().min()).chain(sources().filter(|id| id.kind == Kind::Pack).max());
         let (ids, objects) = (Vec::from_iter(ids.collect::<SortedSet<_>>()), &shared.urgent_objects);
@@ -287,7 +287,8 @@ impl Housekeeping {
 
 /// A round begins early enough that it has usually ended when a manifest is due.
 fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
-    let loose: Vec<_> = known.contents.extents().map(|it| it.source).filter(|it| it.kind == Kind::Increment).collect();
+    let loose: Vec<_> =
+        known.contents().extents().map(|it| it.source).filter(|it| it.kind == Kind::Increment).collect();
     let (extents, increments) = (loose.len(), SortedSet::from_iter(loose).len());
     known.marks().round_due.is_some_and(|due| due <= epoch)
         || LOOSE_EXTENTS_MAX <= extents
@@ -299,7 +300,7 @@ fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
 /// each byte moves a logarithmic number of times.
 fn sources_to_empty(known: &Knowledge, pack_bytes: u64) -> SortedSet<ObjectId> {
     let mut live = SortedMap::<ObjectId, u64>::new();
-    known.contents.extents().for_each(|extent| *live.entry(extent.source).or_default() += u64::from(extent.len));
+    known.contents().extents().for_each(|extent| *live.entry(extent.source).or_default() += u64::from(extent.len));
     let mut by_size: Vec<_> = live.into_iter().collect();
     by_size.shared_sort_by_key(|(id, live)| (id.kind == Kind::Pack, *live));
     let (mut chosen, mut smaller, mut sum, mut merged) = (SortedSet::new(), Vec::new(), 0, 0);

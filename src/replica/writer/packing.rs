@@ -63,7 +63,7 @@ pub(super) fn upload_new_bytes(
         for segment in log.cut.list_segments() {
             let published = uploads.published(known, partition, segment).map(|it| it.end).unwrap_or_default();
             if published.len < segment.len {
-                let staged = known.staged.get(&(partition.clone(), segment.base()));
+                let staged = known.staged().get(&(partition.clone(), segment.base()));
                 let staged = staged.and_then(|staged| Some((staged.end, staged.extents.last()?.end())));
                 let from = staged.unwrap_or((published, published.len));
                 work.push(Work { partition, topic_id: log.topic_id, segment, from });

@@ -19,7 +19,7 @@ use crate::replica::format::{
     Changes, Epoch, INCREMENTS_MAX, IncrementHead, Kind, Limits, Link, ManifestHead, ObjectId, PointInfo, SteadyTime,
     encode_object,
 };
-use crate::replica::knowledge::{Base, Knowledge, Marks, Note, Snapshot, Sweep};
+use crate::replica::knowledge::{Base, Marks, Note, Snapshot, Sweep};
 use crate::sync::Arc;
 use crate::topic::{ChangeMark, DirectoryImage};
 use crate::types::{Timestamp, whole_millis};
@@ -76,7 +76,7 @@ impl Session {
     ) -> Self {
         state.note(Note::Claimed(epoch, nonce));
         let now = shared.topics.current_time_for_retention();
-        let now = state.knowledge().base.link.as_ref().map_or(now, |link| link.steady_time.max(now));
+        let now = state.knowledge().base().link.as_ref().map_or(now, |link| link.steady_time.max(now));
         Session {
             identity,
             nonce,
@@ -123,7 +123,7 @@ impl Session {
             let is_wanted = known.marks().sweep.is_none() && self.sweep_wanted_at.is_some_and(|at| at <= now);
             is_wanted && limits.swept_at.saturating_add(retention.sweep_interval()) <= now
         };
-        let limits = match known.base.limits {
+        let limits = match known.base().limits {
             Some(limits) if !is_sweep_due(&limits) => limits,
             limits => {
                 self.needs_manifest = true;
@@ -149,7 +149,7 @@ impl Session {
     pub(super) fn await_check(&mut self, shared: &Shared, state: &mut State) -> Result<bool> {
         self.housekeeping.await_check();
         self.collect(shared, state);
-        Ok(self.housekeeping.is_checked()? && state.knowledge().lost.is_empty())
+        Ok(self.housekeeping.is_checked()? && state.knowledge().lost().is_empty())
     }
 
     /// Returns whether the pending point is too large for the link. Only a new epoch can leave it out.
@@ -164,7 +164,7 @@ impl Session {
             return false;
         }
         self.collect(shared, state);
-        let may_pack = self.mark.is_some() && state.knowledge().lost.is_empty();
+        let may_pack = self.mark.is_some() && state.knowledge().lost().is_empty();
         if may_pack && self.housekeeping.pack(shared, state, &self.uploads, &mut self.pack_names, self.is_link_full) {
             self.needs_manifest = true;
             self.has_moved_bytes = true;
@@ -205,7 +205,7 @@ impl Session {
         position: Position,
         limits: Limits,
     ) -> Result<Option<Pending>> {
-        let Base { newest, link, .. } = &state.knowledge().base;
+        let Base { newest, link, .. } = state.knowledge().base();
         let (newest, increments) = (*newest, link.as_ref().map_or(0, |link| link.increments.len()));
         let (time, steady_time) = (next_time(newest, shared.clock().now()), self.steady_time(shared));
         let activity = shared.config.get_replica_interval() * increments as u32;
@@ -232,9 +232,9 @@ impl Session {
         let gap_records = newest.map_or(0, |_| gap_records);
         let info = PointInfo { time, gap_records, writer, nonce: self.nonce, topic_changes };
         let (bytes, head) = if self.needs_manifest {
-            let mut contents = known.contents.clone();
+            let mut contents = known.contents().clone();
             contents.apply(self.next, changes)?;
-            let (packs, previous) = (known.sources_of(contents.extents()), known.base.link.clone());
+            let (packs, previous) = (known.sources_of(contents.extents()), known.base().link.clone());
             let is_repetition = !has_changes && increments == 0;
             let (head, all) =
                 (ManifestHead { info, steady_time, limits, is_repetition, packs, previous }, contents.describe());
@@ -249,11 +249,11 @@ impl Session {
 
     /// Uploads again what the store has lost. The next point waits for that, because it could not be restored otherwise.
     fn replace_lost_bytes(&mut self, shared: &Shared, state: &mut State, image: &DirectoryImage) -> Result<()> {
-        let lost = state.knowledge().lost.clone();
+        let lost = state.knowledge().lost().clone();
         if lost.is_empty() {
             return Ok(());
         }
-        let staged = state.knowledge().staged.iter();
+        let staged = state.knowledge().staged().iter();
         let staged = staged.filter(|(_, staged)| staged.extents.iter().any(|it| lost.contains(&it.source)));
         Vec::from_iter(staged.map(|(name, _)| name.clone())).into_iter().for_each(|it| state.note(Note::Unstaged(it)));
         while let Some(MovedBytes { id, object, moves }) =
@@ -281,7 +281,7 @@ impl Session {
                 let link = Some(Link { manifest: object.id, steady_time, increments: Vec::new() });
                 let (claim, last, newest) = (Some(self.claim()), Some(object.id), Some(info));
                 let base = Base { claim, last, newest, link, limits: Some(limits), is_restored: false };
-                let marks = self.marks_after_manifest(state.knowledge(), object.id, limits);
+                let marks = self.marks_after_manifest(state, object.id, limits);
                 Note::Snapshot(Box::new(Snapshot { base, contents, sources: packs, marks, ..Snapshot::default() }))
             }
         };
@@ -289,8 +289,9 @@ impl Session {
     }
 
     /// New limits begin a sweep. They also begin a round, or an idle writer would keep deleted records in its increments for ever.
-    fn marks_after_manifest(&mut self, known: &Knowledge, manifest: ObjectId, limits: Limits) -> Marks {
-        if known.base.limits.is_none_or(|previous| previous.swept_at == limits.swept_at) {
+    fn marks_after_manifest(&mut self, state: &State, manifest: ObjectId, limits: Limits) -> Marks {
+        let known = state.knowledge();
+        if known.base().limits.is_none_or(|previous| previous.swept_at == limits.swept_at) {
             return known.marks();
         }
         self.sweep_wanted_at = None;

@@ -103,7 +103,7 @@ fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option
         state.replace(Snapshot::of(first, &read));
         state.change_marks(|marks| marks.sweep = sweep);
     }
-    let Base { last, newest, link, .. } = &state.knowledge().base;
+    let Base { last, newest, link, .. } = state.knowledge().base();
     let (last, has_gap) = (*last, link.iter().flat_map(|link| link.increments.last()).any(|it| it.object.len == 0));
     if Some(chain.last) <= last {
         return Ok(None);
@@ -124,7 +124,7 @@ fn read_chain(shared: &Shared, state: &mut State, chain: Chain) -> Result<Option
 fn unfinished_sweep(known: &Knowledge, manifest: ObjectId, head: &ManifestHead) -> Option<Sweep> {
     known.chain().filter(|chain| head.previous.as_ref().is_some_and(|link| link.manifest == chain.manifest))?;
     let next_pack = ObjectId { number: 0, kind: Kind::Pack, ..manifest };
-    let has_new_limits = known.base.limits?.swept_at != head.limits.swept_at;
+    let has_new_limits = known.base().limits?.swept_at != head.limits.swept_at;
     has_new_limits.then_some(Sweep { manifest, next_pack, nonce: head.info.nonce }).or(known.marks().sweep)
 }
 
@@ -137,8 +137,8 @@ fn check_continues(
     ends: &LogEnds,
 ) -> Result<()> {
     let known = state.knowledge();
-    let Some(newest) = known.base.newest.filter(|newest| newest.writer == identity.writer) else { return Ok(()) };
-    let ahead = known.contents.logs.iter().find(|(partition, log)| {
+    let Some(newest) = known.base().newest.filter(|newest| newest.writer == identity.writer) else { return Ok(()) };
+    let ahead = known.contents().logs.iter().find(|(partition, log)| {
         ends.get(&(log.topic_id, partition.partition())).is_some_and(|end| *end < log.metadata.checkpoint.log_end)
     });
     let cause = if let Some((partition, _)) = ahead {

@@ -43,7 +43,7 @@ pub(super) struct Tail {
 
 impl Uploads {
     pub(super) fn new(known: &Knowledge, identity: Identity) -> Self {
-        let is_own = known.base.is_restored || known.base.newest.is_some_and(|it| it.writer == identity.writer);
+        let is_own = known.base().is_restored || known.base().newest.is_some_and(|it| it.writer == identity.writer);
         Uploads { segments: SortedMap::new(), is_own_history: is_own }
     }
 
@@ -68,7 +68,7 @@ impl Uploads {
                 }
                 let (known, name) = (state.knowledge(), (partition.clone(), segment.base()));
                 let may_differ = earlier.is_some() || segment.may_be_rewritten();
-                let published = known.contents.logs.get(partition).filter(|it| it.topic_id == log.topic_id);
+                let published = known.contents().logs.get(partition).filter(|it| it.topic_id == log.topic_id);
                 let mut published = published.and_then(|log| log.segments.get(&segment.base()));
                 if let Some(SegmentContents { extents, end, .. }) = published
                     && !has_bytes(shared, segment, extents, *end, may_differ || !self.is_own_history)?
@@ -76,7 +76,7 @@ impl Uploads {
                     (published, diverged) = (None, diverged.or_else(|| (!may_differ).then(|| partition.clone())));
                 }
                 let (is_published, start) = (published.is_some(), published.map_or(0, |it| it.end.len));
-                if let Some(Staged { topic_id, extents, end }) = known.staged.get(&name)
+                if let Some(Staged { topic_id, extents, end }) = known.staged().get(&name)
                     && !((*topic_id, extents.first().map(|it| it.start)) == (log.topic_id, Some(start))
                         && has_bytes(shared, segment, extents, *end, may_differ)?)
                 {
@@ -86,7 +86,7 @@ impl Uploads {
             }
         }
         let is_gone = |(partition, base): &&SegmentName| self.local(partition, *base).is_none();
-        let gone: Vec<_> = state.knowledge().staged.keys().filter(is_gone).cloned().collect();
+        let gone: Vec<_> = state.knowledge().staged().keys().filter(is_gone).cloned().collect();
         gone.into_iter().for_each(|name| state.note(Note::Unstaged(name)));
         Ok(diverged)
     }
@@ -103,7 +103,7 @@ impl Uploads {
         segment: CutSegment<'_>,
     ) -> Option<&'a SegmentContents> {
         self.local(partition, segment.base()).filter(|local| local.is_published && segment.has_id(&local.id))?;
-        known.contents.logs.get(partition)?.segments.get(&segment.base())
+        known.contents().logs.get(partition)?.segments.get(&segment.base())
     }
 
     /// Records that the image that was followed last is now the newest point.
@@ -121,7 +121,7 @@ impl Uploads {
         mut tails: SortedMap<SegmentName, Tail>,
         is_manifest: bool,
     ) -> (Changes, u64) {
-        let (old, mut changes, mut gap) = (&known.contents, Changes::default(), 0_u64);
+        let (old, mut changes, mut gap) = (known.contents(), Changes::default(), 0_u64);
         let is_kept = |partition, id| image.logs.get(partition).is_some_and(|local| local.topic_id == id);
         let removed = old.logs.iter().filter(|(partition, log)| !is_kept(*partition, log.topic_id));
         changes.removed_logs = removed.map(|(partition, _)| partition.clone()).collect();
@@ -134,7 +134,7 @@ impl Uploads {
                 let (name, published) =
                     ((partition.clone(), segment.base()), self.published(known, partition, segment));
                 let tail = tails.remove(&name).or_else(|| published.is_none().then(Tail::default))?;
-                Some(segment_change(segment.base(), published, known.staged.get(&name), tail))
+                Some(segment_change(segment.base(), published, known.staged().get(&name), tail))
             });
             let (segments, new): (Vec<_>, _) = (segments.collect(), &local.metadata);
             let old = log.map(|log| &log.metadata).filter(|_| removed_segments.is_empty());

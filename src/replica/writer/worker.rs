@@ -140,7 +140,7 @@ impl Worker {
         self.note_lag(result.is_ok() && (requests.is_some() || self.state.knowledge().marks().is_behind));
         self.tidy();
         let may_pass = matches!(failure, Some(ReplicaFailure::Unavailable | ReplicaFailure::Damaged));
-        let may_lack_objects = result.is_ok() && !(is_checked && self.state.knowledge().lost.is_empty());
+        let may_lack_objects = result.is_ok() && !(is_checked && self.state.knowledge().lost().is_empty());
         if let Some(requests) = requests.filter(|_| !may_pass && !may_lack_objects) {
             shared.complete(requests, &result);
         }
@@ -196,7 +196,7 @@ impl Worker {
 /// Returns for how long the replica has lacked something that the directory has at its open. A process can have been killed, or a
 /// command can have written, without a note of that, so the ends of the logs count too.
 fn lag_at_open(known: &Knowledge, ends: &LogEnds, now: Timestamp) -> Duration {
-    let logs = known.contents.logs.iter();
+    let logs = known.contents().logs.iter();
     let published =
         logs.map(|(partition, log)| ((log.topic_id, partition.partition()), log.metadata.checkpoint.log_end));
     let with_records = |ends: &LogEnds| Vec::from_iter(ends.clone().into_iter().filter(|(_, end)| 0 < *end));
