@@ -8,6 +8,8 @@ mod positions;
 #[cfg(unix)]
 mod processes;
 mod queues;
+#[path = "../../tests/long/random.rs"]
+mod random;
 mod released;
 #[cfg(unix)]
 mod replica;

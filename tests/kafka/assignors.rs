@@ -15,6 +15,8 @@ use thalweg::{
     StickyAssignor, TopicPartition,
 };
 
+use crate::random::Random;
+
 /// The exit code of the scripts if Kafka or Java is missing.
 const SKIPPED: i32 = 77;
 
@@ -22,21 +24,21 @@ const SKIPPED: i32 = 77;
 /// otherwise Kafka's result is only one of several equally balanced ones.
 #[test]
 fn assignors_produce_same_assignments_as_kafkas_on_random_groups() {
-    let mut random = random_generator();
+    let mut random = Random(1);
     let (mut inputs, mut assignments) = (String::new(), Vec::new());
     let assignors: [&dyn PartitionAssignor; 4] =
         [&RangeAssignor, &RoundRobinAssignor, &StickyAssignor, &CooperativeStickyAssignor];
     for assignor in assignors.into_iter().cycle().take(2000) {
         let is_sticky = assignor.name().contains("sticky");
         let counts: BTreeMap<Arc<str>, i32> =
-            (0..=random(4)).map(|topic| (format!("t{topic}").into(), random(9) + 1)).collect();
+            (0..=random.below(4)).map(|topic| (format!("t{topic}").into(), random.below(9) as i32 + 1)).collect();
         let mut members: Vec<MemberSubscription> = Vec::new();
         for generation in 0..5 {
-            members.retain(|_| 0 < random(4));
+            members.retain(|_| 0 < random.below(4));
             // Kafka iterates over members in hash map order, which for these ids is alphabetical.
             for id in ('a'..='j').map(String::from) {
-                if random(4) == 0 && members.iter().all(|member| member.member_id != id) {
-                    let topics: Vec<_> = counts.keys().filter(|_| is_sticky || 0 < random(3)).cloned().collect();
+                if random.below(4) == 0 && members.iter().all(|member| member.member_id != id) {
+                    let topics: Vec<_> = counts.keys().filter(|_| is_sticky || 0 < random.below(3)).cloned().collect();
                     members.push(MemberSubscription::new(id, topics));
                 }
             }
@@ -101,13 +103,4 @@ fn encode_assignment(members: &[MemberSubscription], assigned: &[Vec<TopicPartit
 
 fn words(words: impl IntoIterator<Item: Display>) -> String {
     words.into_iter().map(|word| word.to_string()).collect::<Vec<_>>().join(" ")
-}
-
-/// Returns a deterministic pseudo-random generator of numbers below a given limit.
-fn random_generator() -> impl FnMut(i32) -> i32 {
-    let mut state = 1_u64;
-    move |limit| {
-        state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (state >> 40) as i32 % limit
-    }
 }

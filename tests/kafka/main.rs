@@ -8,6 +8,8 @@
 mod cleaned;
 mod codecs;
 mod compare;
+#[path = "../long/random.rs"]
+mod random;
 #[path = "../../src/search_size.rs"]
 mod search_size;
 

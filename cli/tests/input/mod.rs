@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::Directory;
+use crate::random::Random;
 
 impl Directory {
     /// Runs a command line whose arguments are separated by spaces, and parses its JSON lines.
@@ -63,12 +64,8 @@ fn each_property_is_honoured_or_refused() {
 #[test]
 fn sending_stops_at_the_first_line_that_cannot_be_sent() {
     let dir = Directory::new();
-    let mut state = 1u64;
-    let mut random_letter = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        char::from(b'!' + ((state >> 33) % 90) as u8)
-    };
-    let large: String = (0..3000).map(|_| random_letter()).collect();
+    let mut random = Random(1);
+    let large: String = (0..3000).map(|_| char::from(b'!' + random.below(90) as u8)).collect();
     for (topic, command) in [("a", "produce a"), ("b", "produce b --compression gzip"), ("c", "queue push c")] {
         dir.line(&format!("topics create {topic} -c max.message.bytes=1k"), b"");
         let (code, text) = dir.outcome(command, format!("1\n2\n3\n{large}\n5\n6\n").as_bytes());

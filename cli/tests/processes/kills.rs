@@ -11,6 +11,7 @@ use thalweg::queue::{Delivery, Priority, Queue, QueueConfig};
 use thalweg::{Broker, BrokerConfig, ConnectionConfig};
 
 use super::{LONG, Process, eventually, note, notes, role};
+use crate::random::Random;
 
 fn connect(root: &Path) -> Queue {
     let config = ConnectionConfig::new().connect_timeout(LONG);
@@ -71,11 +72,7 @@ fn no_acknowledged_job_is_lost_or_pushed_twice_when_processes_are_killed() {
         None => {}
     }
     let dir = tempfile::tempdir().unwrap();
-    let (root, mut state) = (dir.path(), 0x9e37_79b9_7f4a_7c15_u64);
-    let mut random = move |end: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) % end
-    };
+    let (root, mut random) = (dir.path(), Random(1));
     drop(open(root));
     let start = |role: &str| Some(Process::start(TEST, role, root));
     let (mut application, mut worker, mut pusher) = (start("application"), start("worker"), start("first"));
@@ -88,8 +85,8 @@ fn no_acknowledged_job_is_lost_or_pushed_twice_when_processes_are_killed() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
         command.arg("-d").arg(root.join("data")).args(["queue", "push", "jobs", &payload]);
         let mut command = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-        thread::sleep(Duration::from_micros(random(20_000)));
-        let (victim, role) = match random(8) {
+        thread::sleep(Duration::from_micros(random.below_u64(20_000)));
+        let (victim, role) = match random.below(8) {
             0 => continue, // kills the command
             1 => (&mut pusher, format!("pusher{round}")),
             2 | 3 => (&mut worker, "worker".to_owned()),

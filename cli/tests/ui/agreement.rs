@@ -10,11 +10,7 @@ use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfi
 use super::client::{Ui, between};
 use super::kill_job;
 use crate::Directory;
-
-use self::random::Random;
-
-#[path = "../../../tests/long/random.rs"]
-mod random;
+use crate::random::Random;
 
 const QUEUES: [&str; 3] = ["mails", "bills", "scans"];
 const HOUR: Duration = Duration::from_secs(3600);

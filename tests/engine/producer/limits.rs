@@ -9,6 +9,7 @@ use thalweg::{
     TopicConfig,
 };
 
+use crate::random::Random;
 use crate::support::{
     FOREVER, HOUR, SimulatedBroker, TestDir, WakeCounter, all_values, assert_memory_released, block_on,
     is_unknown_topic, no_fsync, ready, tp, value_for_batch_size,
@@ -218,15 +219,10 @@ fn batch_with_overestimated_compression_is_split() {
     }
     producer.flush().unwrap();
     assert_eq!((producer.stats().batch_split_total, producer.stats().record_error_total), (0, 0));
-    let mut seed = 1_u64;
+    let mut random = Random(1);
     let mut acks = Vec::new();
     for _ in 0..100 {
-        let value: Vec<u8> = (0..500)
-            .map(|_| {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                (seed >> 56) as u8
-            })
-            .collect();
+        let value: Vec<u8> = (0..500).map(|_| random.next() as u8).collect();
         acks.push(producer.send(ProducerRecord::new("t", &value)).unwrap());
     }
     producer.flush().unwrap();
