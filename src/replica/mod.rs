@@ -29,7 +29,7 @@
 //
 // Invariants:
 // - An object is created once, after everything that it names. A crash leaves only objects that nothing names.
-// - A writer creates objects only in the epoch that it has claimed, and reads the newest point only after claiming.
+// - A writer creates objects only in the epoch that it has claimed, and builds on the newest point that it finds after claiming.
 // - A pack or increment that a manifest has dropped is never used again. So a successor reuses nothing that a stalled writer may delete.
 // - Download threads end with the call that they help. So a failed restore can delete its target: no thread still writes there.
 

@@ -12,6 +12,20 @@
 //! - [`retention`] deletes finished records and superseded state.
 //! - `wire` serves the members that connect through Kafka's wire protocol.
 //!
+//! # Exclusion by key
+//!
+//! Four files can each make a record wait, and `partition/acquire.rs` combines their decisions. Record keys count only with
+//! `share.order=key`.
+//!
+//! - `in_flight/key_order.rs`: within one share-partition, only the first `share.key.concurrency` unfinished records of a record key
+//!   may be delivered. A record that waits for a retry still counts.
+//! - `queue/key_slots.rs`: the same limit applies to the running jobs of all priorities of a queue together. `acquire.rs` counts
+//!   them, and this file decides which priority gets a free slot.
+//! - `partition/overruns.rs`: while a handler outlives its delivery, its share-partition starts no other handler for that record or
+//!   its record key, whatever the limit. For the other priorities, that handler takes one slot.
+//! - `jobs/state/turns.rs`: jobs with the same *unique or replaceable* key, which is not the record key, run one at a time across
+//!   all partitions, in the order in which workers reached them. That decision arrives as an [`Admission`].
+//!
 //! # After a crash
 //!
 //! An acknowledgement that was written survives a process crash. It survives a power failure if it was waited for and
