@@ -16,7 +16,7 @@ use super::store::{Loaded, StoredQueue, read_status};
 use super::view::{QueueView, boot_of, read_clocks, read_job, scan_records};
 use crate::collections::SortedMap;
 use crate::error::{Error, Result};
-use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries};
+use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_unsent_entries, was_never_stored};
 use crate::share::{
     JobLimits, JobLocation, Priority, RecordProgress, ShareGroupDescription, StoredQueueSettings, StoredShareGroups,
     UnfinishedOffsets, UnfinishedRecords, has_job_headers, redrive_tracking_group_id,
@@ -32,6 +32,7 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 pub(crate) struct StoredQueueView {
     name: String,
     topic_id: Uuid,
+    layout: DirectoryLayout,
     restores: Arc<RestoreHistory>,
     lost: Arc<LostJobs>,
     read_at: Timestamp,
@@ -114,6 +115,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<SortedMap<S
         let mut view = StoredQueueView {
             name: name.to_owned(),
             topic_id,
+            layout: layout.clone(),
             restores: Arc::clone(&restores),
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
@@ -308,7 +310,10 @@ impl QueueView for StoredQueueView {
             Some(RecordProgress::Acquired { .. }) => RecordProgress::Waiting, // the files do not show whether the worker is alive
             progress => progress.unwrap_or(RecordProgress::Finished),
         };
+        // This opens a slot, so it is only asked when success is inferred from the lack of an outcome.
+        let is_absent = || id.scheduled_id().is_some_and(|id| was_never_stored(&self.layout, id));
         match (state.status(id, progress, may_be_lost)?, &self.store) {
+            (Answer::Settled(JobStatus::Done { .. }), _) if is_absent() => Ok(JobStatus::Unknown),
             (Answer::Unsettled(status) | Answer::Settled(status), _) => Ok(status),
             (Answer::Stored(offset), Some(store)) => read_status(store, self.topic_id, id, offset),
             (Answer::Stored(_), None) => Err(Error::illegal_state("internal error: an outcome has no job store")),

@@ -65,7 +65,7 @@ pub use id::ScheduledId;
 pub(crate) use observer::{ScanReport, ScheduleObserver, SendDecision, StoredEntry};
 pub(crate) use overdue::OverdueRecordStats;
 pub(crate) use read_only::{
-    EntryPosition, read_entry_at, read_overdue_counts, read_overdue_records, read_unsent_entries,
+    EntryPosition, read_entry_at, read_overdue_counts, read_overdue_records, read_unsent_entries, was_never_stored,
 };
 #[cfg(feature = "cron")]
 pub(crate) use reading::for_each_record;

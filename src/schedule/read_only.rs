@@ -7,7 +7,7 @@ use super::left_slots::LeftSlots;
 use super::observer::StoredEntry;
 use super::overdue::OverdueRecordStats;
 use super::progress::WheelProgress;
-use super::reading::{for_each_record, read_record};
+use super::reading::{for_each_record, read_record, slot_may_have_stored};
 use super::schedule::{progress_commits, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour};
 use super::unread::UnreadSlots;
@@ -89,6 +89,12 @@ pub(crate) fn read_entry_at(position: &EntryPosition, visit: impl FnOnce(StoredE
     }
 }
 
+/// Returns whether the files prove that the due record `id` was never stored. Its slot is open only during the call.
+pub(crate) fn was_never_stored(layout: &DirectoryLayout, id: ScheduledId) -> bool {
+    let slot = layout.open_read_only(&slot_topic_partition(id.wheel_slot()));
+    matches!(slot.and_then(|slot| slot_may_have_stored(&slot, id, &|| true)), Ok(false))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unsent {
     Overdue,
@@ -115,7 +121,7 @@ fn for_each_unsent(
     let mut read_slot = |number, unread: &mut UnreadSlots| {
         let (slot, progress) = (layout.open_read_only(&slot_topic_partition(number))?, left.progress_of(number, wheel));
         let log = slot.availability().loaded()?;
-        unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
+        unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // later entries are not read
         let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = SortedSet::<ScheduledId>::new();
         let read = for_each_record(&slot, offsets.clone(), &mut |entry| cancellations.extend(cancelled_id(entry)))?;

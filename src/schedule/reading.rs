@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use super::entry::is_original_entry;
+use super::id::ScheduledId;
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::Record;
@@ -21,6 +23,21 @@ pub(crate) fn read_record<T>(
 ) -> Result<Option<T>> {
     let records = read_batch(log, offset)?;
     Ok(records.iter().next().filter(|record| record.offset() == offset).as_ref().map(convert))
+}
+
+/// Returns false if the record `id` was never stored in `slot`, which must be the slot in that id. Returns true if that cannot be
+/// determined, because the record at its offset was deleted or is not visible yet.
+pub(super) fn slot_may_have_stored(slot: &Partition, id: ScheduledId, was_due: &dyn Fn() -> bool) -> Result<bool> {
+    if slot.availability().loaded()?.log_end() <= id.offset() {
+        return Ok(false);
+    }
+    if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
+        return Ok(true); // the entry has moved, or is not durable yet
+    }
+    match read_record(slot, id.offset(), |entry| is_original_entry(entry, id)) {
+        Err(_) if id.offset() < slot.log_start()? => Ok(true), // it has moved since the check
+        found => Ok(found?.unwrap_or_else(was_due)), // the entry of a due record may have been sent and then freed
+    }
 }
 
 /// Treats a record that is deleted or corrupt as absent.

@@ -9,14 +9,14 @@ use super::counts::ScheduleStats;
 use super::deletions::{EndOffsetByWheelSlot, TopicDeletions};
 use super::entry::{
     HEADER_PREFIX, HeaderList, borrow_headers, cancellation_headers, headers_for_moved_entry, headers_for_new_entry,
-    is_original_entry, target_topic_of,
+    target_topic_of,
 };
 use super::id::ScheduledId;
 use super::left_slots::LeftSlots;
 use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
 use super::progress::{ProgressCommit, WheelProgress};
-use super::reading::read_record;
+use super::reading::slot_may_have_stored;
 use super::reclaim::SlotsToReclaim;
 use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
@@ -321,20 +321,9 @@ impl Schedule {
     }
 
     /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
-    /// Returns true if that cannot be determined, because the record at its offset was deleted or is not visible yet.
     pub(crate) fn may_have_stored(&self, id: ScheduledId) -> Result<bool> {
         let was_due = || id.at() <= self.clock.now() || self.may_have_started_sending(id); // the clock may have been set back
-        let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };
-        if slot.availability().loaded()?.log_end() <= id.offset() {
-            return Ok(false);
-        }
-        if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
-            return Ok(true); // the entry has moved, or is not durable yet
-        }
-        match read_record(&slot, id.offset(), |entry| is_original_entry(entry, id)) {
-            Err(_) if id.offset() < slot.log_start()? => Ok(true), // it has moved since the check
-            found => Ok(found?.unwrap_or_else(was_due)), // the entry of a due record may have been sent and then freed
-        }
+        self.first_slot_of(id)?.map_or(Ok(false), |slot| slot_may_have_stored(&slot, id, &was_due))
     }
 
     /// Returns the slot for `entry`, and creates it if necessary. That can wake tasks.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use thalweg::queue::{JobId, JobStatus, Priority, QueueConfig};
+use thalweg::simulation::{Cut, Survival};
 use thalweg::{Durability, FetchOptions, ReadOnlyBroker, TopicConfig, TopicPartition};
 
 use super::world::{DONE, HOUR, MINUTE, Restart, SECOND, World, broker_config};
@@ -63,6 +64,28 @@ fn job_pushed_after_the_backup_stays_unknown_and_its_id_is_not_reused() {
     let w = w.restart(Restart::Close);
     assert_status(&w, &lost, &JobStatus::Unknown);
     assert_status(&w, &kept, &DONE);
+}
+
+/// A plain copy is not recorded as a restore, so only the entry in the schedule tells the two jobs apart.
+#[test]
+fn scheduled_job_whose_offset_holds_another_entry_is_unknown() {
+    let (w, copy) = (World::new(), tempfile::tempdir().unwrap());
+    let (now, data) = (w.now(), w.data());
+    let push = |w: &World, delay_ms: i64| w.q.job("job").at(now + delay_ms).push().wait().unwrap().id;
+    let before = push(&w, 5000);
+    let (disk, dir) = w.stop(Restart::Close);
+    let mut closed = disk.cut(&Cut { at: disk.operations(), survival: Survival::Everything, seed: 0 });
+    closed.write(data, copy.path().join("data")).unwrap();
+    let w = World::open(disk, dir);
+    let lost = push(&w, 5001);
+    let w = restore(w, copy);
+    let after = push(&w, 5002);
+    w.advance(MINUTE);
+    assert_eq!(w.run_all().len(), 2);
+
+    let w = w.restart(Restart::Close);
+    assert_status(&w, &[before, after], &DONE);
+    assert_status(&w, &[lost], &JobStatus::Unknown);
 }
 
 #[test]
