@@ -107,12 +107,7 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
             first_error = first_error.take().or(error);
             count
         });
-        let records = ConsumerRecords {
-            raw,
-            first_key_and_value_indexes: starts,
-            keys: self.keys.take(),
-            values: self.values.take(),
-        };
+        let records = ConsumerRecords::new(raw, starts, self.keys.take(), self.values.take());
         match first_error {
             Some(error) if records.is_empty() => return Err(error),
             Some(error) => self.raw.defer_error(error),

@@ -11,14 +11,23 @@ use crate::types::TopicPartition;
 /// The records of one poll, with deserialized keys and values. Like the records of a [`Consumer`](crate::Consumer),
 /// they borrow nothing, so they can be kept or sent to another thread while polling continues.
 pub struct ConsumerRecords<K: ?Sized, V: ?Sized> {
-    pub(super) raw: RawRecords,
+    raw: RawRecords,
     /// For each partition, the indexes of its first key and first value in `keys` and `values`.
-    pub(super) first_key_and_value_indexes: Vec<(usize, usize)>,
-    pub(super) keys: Box<dyn DeserializedKeysOrValues<K>>,
-    pub(super) values: Box<dyn DeserializedKeysOrValues<V>>,
+    first_key_and_value_indexes: Vec<(usize, usize)>,
+    keys: Box<dyn DeserializedKeysOrValues<K>>,
+    values: Box<dyn DeserializedKeysOrValues<V>>,
 }
 
 impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
+    pub(super) fn new(
+        raw: RawRecords,
+        starts: Vec<(usize, usize)>,
+        keys: Box<dyn DeserializedKeysOrValues<K>>,
+        values: Box<dyn DeserializedKeysOrValues<V>>,
+    ) -> Self {
+        ConsumerRecords { raw, first_key_and_value_indexes: starts, keys, values }
+    }
+
     /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.raw.len()
