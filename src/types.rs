@@ -6,13 +6,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 mod clock_reading;
 mod consumed_record;
-#[cfg(feature = "simulation")]
+#[cfg(any(test, feature = "simulation"))]
 mod seeded_random;
 mod zeros;
 
 pub(crate) use clock_reading::ClockReading;
 pub use consumed_record::{ConsumedRecord, RecordPart};
-#[cfg(feature = "simulation")]
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) use seeded_random::SeededRandom;
 pub(crate) use zeros::resize_with_zeros;
 

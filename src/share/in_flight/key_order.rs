@@ -172,6 +172,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::types::SeededRandom;
 
     #[test]
     fn records_of_one_key_are_unblocked_in_offset_order() {
@@ -222,21 +223,17 @@ mod tests {
     /// delivered.
     #[test]
     fn finishing_a_record_unblocks_the_next_one_with_its_key() {
-        let mut seed = 1_u64;
-        let mut random = |end: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (seed >> 33) % end
-        };
+        let mut random = SeededRandom::new(1, 0);
         let (mut order, mut unfinished) = (PerKeyOrdering::default(), BTreeMap::<Offset, u64>::new());
         let is_head = |unfinished: &BTreeMap<Offset, u64>, offset| {
             unfinished.get(&offset).is_some_and(|key| unfinished.range(..offset).all(|(_, other)| other != key))
         };
         for offset in 0..1000 {
-            let key = random(6);
+            let key = random.below(6) as u64;
             unfinished.insert(offset, key);
             assert_eq!(order.admit_or_block_behind_same_key(key, offset, 7), is_head(&unfinished, offset));
-            while random(8) < 4 && !unfinished.is_empty() {
-                let from = offset - random(40) as Offset;
+            while random.chance(4) && !unfinished.is_empty() {
+                let from = offset - random.below(40) as Offset;
                 let Some((&done, &key)) = unfinished.range(from..).next() else { break };
                 if !is_head(&unfinished, done) {
                     continue; // a blocked record cannot be finished
@@ -245,8 +242,8 @@ mod tests {
                 let next = unfinished.iter().find(|(_, other)| **other == key).map(|(next, _)| (*next, 7));
                 assert_eq!(order.finish_and_unblock_next(done), next);
             }
-            if random(200) == 0 {
-                let to = offset - random(30) as Offset;
+            if random.below(200) == 0 {
+                let to = offset - random.below(30) as Offset;
                 let before: Vec<_> = unfinished
                     .keys()
                     .copied()

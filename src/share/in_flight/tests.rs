@@ -8,7 +8,7 @@ use crate::config::{ShareConsumerConfig, ShareOrder};
 use crate::search_size::search_size;
 use crate::share::settings::rules::GroupRules;
 use crate::share::state::record::StateRange;
-use crate::types::Timestamp;
+use crate::types::{SeededRandom, Timestamp};
 
 /// The model's state of an unfinished record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ const WAIT_MAX: Micros = 24 * 3600 * 1_000_000;
 
 /// The state machine under test, its model, and a simulated log and clock.
 struct Simulation {
-    random: Random,
+    random: SeededRandom,
     rules: GroupRules,
     actual: InFlightRecords,
     records: ModelRecords,
@@ -52,19 +52,6 @@ struct Simulation {
     writing: Option<(Vec<StateChange>, Offset, Vec<StateRange>)>,
     /// The content of the simulated state log: the start offset, and the stored state of each offset.
     stored: (Offset, BTreeMap<Offset, StateRange>),
-}
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end.max(1)
-    }
-
-    fn percent(&mut self, share: u64) -> bool {
-        self.below(100) < share
-    }
 }
 
 /// Returns whether a record exists at `offset`. The other offsets simulate gaps left by compaction.
@@ -137,14 +124,14 @@ fn is_finishing(model_state: ModelState) -> bool {
 
 impl Simulation {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = SeededRandom::new(seed, 0);
         let config = ShareConsumerConfig::new()
             .group_id("g")
             .share_delivery_count_limit(1 + random.below(5) as i32)
-            .share_partition_max_record_locks(1 + random.below(60) as usize)
-            .share_partition_max_waiting_records(1 + random.below(100) as usize)
-            .share_order(if random.percent(40) { ShareOrder::Key } else { ShareOrder::None })
-            .errors_deadletterqueue_topic_name(if random.percent(70) { "dead" } else { "" });
+            .share_partition_max_record_locks(1 + random.below(60))
+            .share_partition_max_waiting_records(1 + random.below(100))
+            .share_order(if random.below(100) < 40 { ShareOrder::Key } else { ShareOrder::None })
+            .errors_deadletterqueue_topic_name(if random.below(100) < 70 { "dead" } else { "" });
         let start = random.below(3) as Offset;
         Simulation {
             random,
@@ -181,8 +168,8 @@ impl Simulation {
             12..15 => self.write(),
             15 => self.advance_time(),
             16 => self.write_dead_letters(),
-            17 if self.random.percent(20) => self.delete_prefix(),
-            18 if self.random.percent(20) => self.crash_and_reload(),
+            17 if self.random.below(100) < 20 => self.delete_prefix(),
+            18 if self.random.below(100) < 20 => self.crash_and_reload(),
             _ => self.take_snapshot(),
         }
         self.ready.retain(|(offset, _)| matches!(self.records.get(offset), Some((ModelState::Ready { .. }, _))));
@@ -266,7 +253,7 @@ impl Simulation {
     }
 
     fn acquire(&mut self) {
-        let (held_max, may_take_suspect) = (self.rules.max_record_locks as i64, self.random.percent(70));
+        let (held_max, may_take_suspect) = (self.rules.max_record_locks as i64, self.random.below(100) < 70);
         if self.actual.retry_due_time_with_unknown_log_end().is_some() {
             let is_retry = |offset| self.records[offset].0 == ModelState::Ready { is_retry: true };
             let first = self.ready.iter().find(|(offset, _)| is_retry(offset)).unwrap();
@@ -362,12 +349,12 @@ impl Simulation {
     /// Picks a random subrange of a recent delivery, which may have ended.
     fn random_range(&mut self) -> Option<DeliveryRange> {
         let count = self.parts.len();
-        let recent = self.random.below(count.min(6) as u64) as usize;
+        let recent = self.random.below(count.clamp(1, 6));
         let mut part = *self.parts.get(count.checked_sub(1 + recent)?)?;
-        if self.random.percent(40) {
+        if self.random.below(100) < 40 {
             let offsets: Vec<_> = (part.first..=part.last).filter(|offset| exists(*offset)).collect();
-            let from = self.random.below(offsets.len() as u64) as usize;
-            let to = from + self.random.below((offsets.len() - from) as u64) as usize;
+            let from = self.random.below(offsets.len());
+            let to = from + self.random.below(offsets.len() - from);
             part =
                 DeliveryRange { first: offsets[from], last: offsets[to], record_count: (to - from) as i64 + 1, ..part };
         }
@@ -388,11 +375,11 @@ impl Simulation {
         self.end_with(part, choice);
     }
 
-    fn end_with(&mut self, part: DeliveryRange, choice: u64) {
+    fn end_with(&mut self, part: DeliveryRange, choice: usize) {
         let own = self.acquired_offsets(part);
         assert_eq!(self.actual.is_acquired(part), own.is_some());
         let (archived, limit, wait) =
-            (self.rules.state_after_rejection(), self.rules.delivery_limit, self.random.below(9000));
+            (self.rules.state_after_rejection(), self.rules.delivery_limit, self.random.below(9000) as u64);
         let (until, not_before) = (self.now + wait * 1000, self.wall_clock() + wait as Timestamp);
         let count = self.actual.acquired.find(part.first).map_or(0, |(_, held)| held.delivery_count);
         let change = self.actual.end_delivery(
@@ -441,7 +428,7 @@ impl Simulation {
             self.writing = Some((changes, start, ranges));
             return;
         };
-        let is_written = self.random.percent(80);
+        let is_written = self.random.below(100) < 80;
         if is_written {
             self.store_ranges(start, &ranges);
         }
@@ -510,7 +497,7 @@ impl Simulation {
     }
 
     fn advance_time(&mut self) {
-        self.now += self.random.below(4000) * 1000;
+        self.now += self.random.below(4000) as Micros * 1000;
         self.actual.queue_due_retries(self.clock_reading());
         let mut due = Vec::new();
         for (offset, (model_state, _)) in &mut self.records {
@@ -530,7 +517,7 @@ impl Simulation {
         let mut found: Vec<_> = expired.iter().flat_map(|part| part.first..=part.last).collect();
         found.sort_unstable();
         assert_eq!(found, late);
-        if self.random.percent(20) {
+        if self.random.below(100) < 20 {
             self.actual.extend_locks(3000);
             for (model_state, _) in self.records.values_mut() {
                 if let ModelState::Acquired { until, changing: PendingChange::Nothing, .. } = model_state {
