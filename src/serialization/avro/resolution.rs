@@ -274,8 +274,11 @@ impl SchemaResolver {
     ) -> Result<ResolutionStep, String> {
         let (from, to) = (writer.schema, reader.schema);
         let pair = [from_ref(from), from_ref(to)];
-        if let Some(record_indexes) = self.record_indexes.get(&pair) {
-            return Ok(ResolutionStep::Record(*record_indexes)); // also while its fields are being compared
+        if let Some(&index) = self.record_indexes.get(&pair) {
+            return match self.records.get(index).and_then(|record| record.steps.first()) {
+                Some(ResolutionStep::Incompatible(reason)) => Err(reason.clone()),
+                _ => Ok(ResolutionStep::Record(index)), // also while its fields are being compared
+            };
         }
         let index = self.records.len();
         self.record_indexes.insert(pair, index);
@@ -540,6 +543,18 @@ mod tests {
         // The branch with the same type wins, even if a wider type comes first.
         let (int, union) = (parse("\"int\""), parse(r#"["double", "int"]"#));
         assert_eq!(*Resolution::new(&int, &union).unwrap().translate(&[2]).unwrap(), [2, 2]);
+    }
+
+    #[test]
+    fn incompatible_branch_of_a_union_is_skipped_in_every_field() {
+        let inner = |name: &str, field: &str| {
+            format!(r#"{{"type": "record", "name": {name}, "fields": [{{"name": "{field}", "type": "int"}}]}}"#)
+        };
+        let outer = |a: &str, b: &str| parse(&record(&format!("{}, {}", field("a", a), field("b", b))));
+        let writer = outer(&inner(r#""I""#, "x"), r#""I""#);
+        let union = format!("[{}, {}]", inner(r#""I""#, "y"), inner(r#""other.I""#, "x"));
+        let reader = outer(&union, r#"["I", "other.I"]"#);
+        assert_eq!(*Resolution::new(&writer, &reader).unwrap().translate(&[4, 6]).unwrap(), [2, 4, 2, 6]);
     }
 
     /// Also checks that `fixed` types match only if their sizes are equal.
