@@ -443,7 +443,8 @@ impl Actors<'_> {
             self.broker.enforce_retention().unwrap();
             let mut len = queue.len().unwrap();
             let partitions = queue.describe().unwrap().partitions;
-            let is_all_in_schedule = 0 < len && partitions.iter().all(|state| state.backlog == Some(0));
+            let log_end = |name| self.broker.partition(name).unwrap().log_end().unwrap();
+            let is_all_in_schedule = 0 < len && partitions.iter().all(|state| state.start == log_end(&state.partition));
             if is_all_in_schedule && self.process.models().jobs.may_fill_schedule_index() {
                 KnownFault::WrongClockFillsScheduleIndex.report(format_args!("{len} removed jobs still count as due"));
                 len = 0;
