@@ -256,6 +256,8 @@ entry_kinds! {
         SEGMENT_COPY_TEMP_FILE_NAME = ["thalweg-segment.tmp"]: sys, Opaque, Temporary, Omitted;
         /// The same for a segment that a killed process has left, so that appends need not wait for its verification.
         UNVERIFIED_SEGMENT_TEMP_FILE_NAME = ["thalweg-inherited.tmp"]: log, Opaque, Temporary, Omitted;
+        /// Marks that a copy may have replaced a hard-linked segment without a sync. The next append syncs the directory and deletes it.
+        UNSHARING_MARKER_FILE_NAME = ["thalweg-unsharing.tmp"]: segment, Opaque, Temporary, Omitted;
         /// A segment that compaction is writing. The next open deletes it.
         ["<offset>.<extension>.cleaned"]: segment, Opaque, Replacement, Omitted;
         /// A finished compacted segment. The next open verifies it and replaces the old segments with it.

@@ -8,6 +8,7 @@ use super::index_files::IndexFiles;
 use super::indexes::{Indexer, Indexes};
 use super::names::{SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
 use super::reader::{ReaderLivenessToken, SegmentReader};
+use crate::entries::UNSHARING_MARKER_FILE_NAME;
 use crate::record::{Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak, native};
 use crate::sys::{
@@ -400,17 +401,30 @@ impl Segment {
         reader
     }
 
+    /// Durably replaces the file with a copy if it has another hard link, which must not see new appends. Nothing may have the file
+    /// open for writing.
+    pub(crate) fn unshare(&self) -> io::Result<()> {
+        let (disk, dir, path) = (&*self.context.disk, &self.context.dir, self.path());
+        // After an error or a kill, only the marker shows that a power cut could still bring the old file back.
+        let marker = dir.join(UNSHARING_MARKER_FILE_NAME);
+        if disk.entry(&path)?.names > 1 {
+            disk.open(&marker, OpenMode::Create)?;
+            let len = u64::from(self.written_end().file_pos);
+            self.replace_file(|| replace_with_copy(disk, &path, len, SyncPoint::UnsharedSegment))?;
+        }
+        if if_exists(disk.entry(&marker))?.is_some() {
+            disk.sync_dir(dir, SyncPoint::UnsharedSegmentName)?;
+            let _ = disk.remove_file(&marker); // if it stays, it only costs another sync
+        }
+        Ok(())
+    }
+
     /// Reopens the segment for appending at its current end. It must not have a writer yet. Preallocation is deferred
     /// to [`preallocate_if_pending`](SegmentWriter::preallocate_if_pending), which is called once there is something to append.
     pub(crate) fn writer(self: &Arc<Self>, options: AppendOptions) -> io::Result<SegmentWriter> {
         let mut files = self.files.lock();
         let end = self.written_end();
         let SegmentContext { disk, open_files, .. } = &self.context;
-        if disk.entry(&self.path())?.names > 1 {
-            // The file is hard-linked into a backup, which must not see new appends, so replace it with a copy.
-            replace_with_copy(&**disk, &self.path(), u64::from(end.file_pos), SyncPoint::UnsharedSegment)?;
-            disk.sync_dir(&self.context.dir, SyncPoint::UnsharedSegmentName)?;
-        }
         let file_options =
             AppendFileOptions { len: end.file_pos, capacity: options.capacity, requires_sync: options.requires_sync };
         let retired = Arc::clone(&files.shared_removed_flag);

@@ -339,6 +339,7 @@ impl Log {
                 return self.roll(writer).map(|()| true);
             }
             let active = &writer.active;
+            active.unshare().map_err(|error| self.open_error(active, error))?;
             let opened = active.writer(self.append_options()).map_err(|error| self.open_error(active, error))?;
             writer.segment_writer = Some(opened);
             // Roll to a new segment if the active one has a corrupt batch header. Readers cannot scan past that header,

@@ -260,12 +260,48 @@ fn error_in_the_verification_after_a_kill_loses_no_later_record() {
         disk.set_observer(None);
         disk.heal();
         disk.kill_broker(broker);
-        let end = open().partition(&TopicPartition::new("t", 0)).unwrap().log_end().unwrap();
+        let end = log_end(&open());
         assert!(end == 2 || !is_durable, "an error in operation {failing} has left {end} records");
         if attempts.load(Ordering::Relaxed) <= failing {
             assert!(is_durable);
             break;
         }
+    }
+}
+
+/// The first append replaces a hard-linked segment with a copy, whose name must be durable before any later acknowledgement.
+#[test]
+fn interrupted_copy_of_a_hard_linked_segment_loses_no_later_record() {
+    for sequel in ["retry", "close", "kill"] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let send = |broker: &Broker| send(&broker.producer(ProducerConfig::new()).unwrap(), Durability::Fsync);
+        let broker = SimulatedDisk::new().open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        send(&broker).unwrap();
+        broker.close().unwrap();
+        std::fs::hard_link(data.join("t-0/00000000000000000000.log"), dir.path().join("link")).unwrap();
+
+        let disk = SimulatedDisk::new();
+        let (open, same_disk) = (|| disk.open_broker(&data, BrokerConfig::new()).unwrap(), disk.clone());
+        let mut broker = open();
+        before_each_operation(&disk, move |attempt| match attempt.point {
+            Some(SyncPoint::UnsharedSegmentName) if sequel == "kill" => same_disk.kill(),
+            Some(SyncPoint::UnsharedSegmentName) => same_disk.fail(Fault::of(attempt.kind)),
+            _ => {}
+        });
+        send(&broker).unwrap_err();
+        disk.set_observer(None);
+        if sequel == "kill" {
+            disk.kill_broker(broker);
+            broker = open();
+        }
+        if sequel == "close" {
+            broker.close().unwrap();
+            broker = open();
+        }
+        send(&broker).unwrap();
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 2, "{sequel}");
     }
 }
 
