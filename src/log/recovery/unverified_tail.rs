@@ -188,6 +188,10 @@ fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
         Err(error) if is_out_of_handles(&error) => return Err(error),
         _ => {}
     }
+    if range.len() == 0 {
+        // After another kill, only full recovery would sync the copy's name, because the segment matches its checkpoint.
+        log.context.open_files.running_marker.remove();
+    }
     let len = u64::from(range.end.file_pos);
     let copy = || replace_via_temporary(disk, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, &path, len, SyncPoint::RecoveredCopy);
     range.segment.replace_file(copy)?;

@@ -269,6 +269,36 @@ fn error_in_the_verification_after_a_kill_loses_no_later_record() {
     }
 }
 
+/// The first recovery trims the segment to its checkpoint, so the files do not show the second one that a copy has replaced it.
+#[test]
+fn kill_after_the_copy_of_a_trimmed_segment_loses_no_later_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+    let send = |broker: &Broker| send(&broker.producer(ProducerConfig::new()).unwrap(), Durability::Fsync);
+    let broker = SimulatedDisk::new().open_broker(&data, BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    send(&broker).unwrap();
+    broker.close().unwrap();
+
+    let (open, same_disk) = (|| disk.open_broker(&data, BrokerConfig::new()).unwrap(), disk.clone());
+    disk.kill_broker(open());
+    let segment = data.join("t-0/00000000000000000000.log");
+    std::fs::File::options().write(true).open(segment).unwrap().set_len(4096).unwrap(); // as if preallocated
+    let broker = open();
+    before_each_operation(&disk, move |attempt| match attempt.point {
+        Some(SyncPoint::RecoveredSegment) => same_disk.fail(Fault::of(attempt.kind)),
+        Some(SyncPoint::RecoveredNames) => same_disk.kill(),
+        _ => {}
+    });
+    broker.close().unwrap_err();
+    disk.set_observer(None);
+    disk.restart();
+
+    let broker = open();
+    send(&broker).unwrap();
+    assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 2);
+}
+
 /// The first append replaces a hard-linked segment with a copy, whose name must be durable before any later acknowledgement.
 #[test]
 fn interrupted_copy_of_a_hard_linked_segment_loses_no_later_record() {
