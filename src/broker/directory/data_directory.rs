@@ -9,7 +9,8 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::entries::{
     BACKUP_EXPORT, CLEAN_SHUTDOWN, INCOMPLETE_BACKUP_MARKER, LOCK, LOST_AND_FOUND, META_PROPERTIES, METRICS,
-    REPLICA_WRITER_FILE, RUNNING_MARKER_FILE, SOCKET, TEMP_FILE_NAME, identifies_data_directory, name_matches,
+    REPLICA_WRITER_FILE, RESTORES_FILE, RUNNING_MARKER_FILE, SOCKET, TEMP_FILE_NAME, identifies_data_directory,
+    name_matches,
 };
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{WantDirectory, notify_owner};
@@ -110,6 +111,9 @@ impl DataDirectory {
         if !has(META_PROPERTIES) {
             directory.write_meta_properties()?;
             directory.lock.lock_meta_properties();
+        } else if clean && !is_restoring && has(RESTORES_FILE) {
+            // An interrupted backup or restore can leave a complete directory whose own name is not durable.
+            sync_parents(&*directory.disk, path)?;
         }
         if !created {
             directory.remove_clean_shutdown_marker()?;
@@ -182,11 +186,12 @@ pub(super) fn write_clean_shutdown_marker_in(disk: &dyn Disk, directory: &Path) 
 ///
 /// The function stops at the first ancestor that cannot be synced, and returns `Ok`. It assumes that this process may
 /// not open that ancestor, and therefore did not create it. Two kinds of error are returned instead: a full disk or
-/// `EIO` on any ancestor, and any error other than a permission error on the direct parent.
+/// `EIO` on any ancestor, and any error other than `EINVAL` or a permission error on the direct parent.
 pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
     for (distance, parent) in path.ancestors().skip(1).enumerate() {
         match disk.sync_dir(parent, SyncPoint::DataDirectory) {
             Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => break, // a read-only image such as SquashFS has no sync
             Err(error)
                 if is_device_error(&error) || distance == 0 && error.kind() != io::ErrorKind::PermissionDenied =>
             {

@@ -4,7 +4,7 @@ use thalweg::simulation::{Cut, Survival, SyncPoint};
 
 use super::*;
 use crate::search_size::search_size;
-use crate::support::no_fsync;
+use crate::support::{before_each_operation, no_fsync};
 
 /// `Everything` is what a kill leaves.
 const SURVIVALS: [Survival; 4] = [Survival::Everything, Survival::Nothing, Survival::Entries, Survival::Some];
@@ -129,5 +129,33 @@ fn claim_makes_the_point_durable_that_a_failed_writer_has_left() {
         rig.store.cut(&cut).write(rig.path("replica"), next.path("replica")).unwrap();
         next.assert_intact();
         assert_eq!(next.newest_values(), ["a", "b", "c"]);
+    }
+}
+
+/// The target is complete before its own name is durable, so the next open does not repeat the restore.
+#[test]
+fn restore_that_is_killed_at_its_last_sync_loses_no_later_record() {
+    for (is_in_place, pauses_queues) in [(true, false), (false, false), (false, true)] {
+        let rig = Rig::new();
+        publish(&rig.open("data"), "a");
+        let (disk, target) = (rig.disk.clone(), rig.path("new"));
+        before_each_operation(&rig.disk, move |attempt| {
+            if attempt.point == Some(SyncPoint::DataDirectory) && target.exists() {
+                disk.kill();
+            }
+        });
+        let options = RestoreOptions::new().pause_queues(pauses_queues);
+        match is_in_place {
+            true => _ = rig.replica().restore_if_missing(rig.path("new"), &options).unwrap_err(),
+            false => _ = rig.replica().restore(rig.path("new"), &options).unwrap_err(),
+        }
+        rig.disk.set_observer(None);
+        rig.disk.restart();
+        let broker = rig.open_with("new", plain_config());
+        send_each(&broker, ["b"]);
+        broker.close().unwrap();
+
+        let next = after(&rig, &Cut { at: rig.disk.operations(), survival: Survival::Nothing, seed: 0 }, &["new"]);
+        assert_eq!(values(&next.open_with("new", plain_config())), ["a", "b"], "{is_in_place}, {pauses_queues}");
     }
 }
