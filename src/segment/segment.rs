@@ -409,6 +409,7 @@ impl Segment {
         let marker = dir.join(UNSHARING_MARKER_FILE_NAME);
         if disk.entry(&path)?.names > 1 {
             disk.open(&marker, OpenMode::Create)?;
+            self.context.remove_indexes(); // they may be linked too, and are extended in place
             let len = u64::from(self.written_end().file_pos);
             self.replace_file(|| replace_with_copy(disk, &path, len, SyncPoint::UnsharedSegment))?;
         }

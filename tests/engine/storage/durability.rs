@@ -299,6 +299,25 @@ fn kill_after_the_copy_of_a_trimmed_segment_loses_no_later_record() {
     assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 2);
 }
 
+#[test]
+fn append_leaves_other_links_to_a_segment_and_its_indexes_unchanged() {
+    let (store, other) = (TestDir::new(), tempfile::tempdir().unwrap());
+    let fill = |broker: Broker| {
+        send_each(&broker, [[7; 5000]; 3]);
+        broker.close().unwrap();
+    };
+    fill(store.open_with_topic(1, TopicConfig::new()));
+    let names = ["log", "index", "timeindex"].map(|extension| format!("00000000000000000000.{extension}"));
+    names.iter().for_each(|name| std::fs::hard_link(store.file(name), other.path().join(name)).unwrap());
+    let contents = || names.each_ref().map(|name| std::fs::read(other.path().join(name)).unwrap());
+    let before = contents();
+    fill(Broker::open(store.dir.path()).unwrap());
+    assert!(contents() == before, "a linked file has changed");
+    assert!(before[1].len() < std::fs::read(store.file(&names[1])).unwrap().len());
+    let found = thalweg::verify(store.dir.path()).unwrap();
+    assert!(found.findings.is_empty(), "{found}");
+}
+
 /// The first append replaces a hard-linked segment with a copy, whose name must be durable before any later acknowledgement.
 #[test]
 fn interrupted_copy_of_a_hard_linked_segment_loses_no_later_record() {
