@@ -311,8 +311,8 @@ impl Topics {
         if self.layout.disk.check_ownership().is_ok() {
             for partition in self.partitions_whose_log(&Log::has_lost_active_segment) {
                 partition.fail(
-                    "another program has removed or truncated the active segment, so the partition accepts no more writes; \
-                     close the broker, and restore the file or repair the directory",
+                    "another program has removed or truncated the active segment, so acknowledged records may be lost and the partition \
+                     accepts no more writes; close the broker, and restore the file or repair the directory",
                 );
             }
         }
