@@ -260,6 +260,10 @@ impl Log {
         self.view.damaged_ranges().first().map_or(Ok(()), |damaged| Err(damaged.error.clone()))
     }
 
+    /// The reason with which a log fails once it has lost its active segment.
+    pub(crate) const LOST_SEGMENT_MESSAGE: &str = "another program has removed or truncated the active segment, so acknowledged \
+        records may be lost and the partition accepts no more writes; close the broker, and restore the file or repair the directory";
+
     /// Returns whether another program has removed or truncated the file to which the log still appends.
     pub(crate) fn has_lost_active_segment(&self) -> bool {
         let active = Arc::clone(self.view.load().active());

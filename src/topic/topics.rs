@@ -310,10 +310,7 @@ impl Topics {
     pub(crate) fn check_directory_not_replaced(&self) {
         if self.layout.disk.check_ownership().is_ok() {
             for partition in self.partitions_whose_log(&Log::has_lost_active_segment) {
-                partition.fail(
-                    "another program has removed or truncated the active segment, so acknowledged records may be lost and the partition \
-                     accepts no more writes; close the broker, and restore the file or repair the directory",
-                );
+                partition.fail(Log::LOST_SEGMENT_MESSAGE);
             }
         }
     }

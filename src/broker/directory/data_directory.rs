@@ -272,6 +272,22 @@ mod tests {
         }
     }
 
+    #[test]
+    #[cfg(all(target_os = "linux", not(thalweg_portable)))]
+    fn close_reports_a_removed_active_segment() {
+        use crate::sync::Arc;
+
+        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return println!("skip: no tmpfs at /dev/shm") };
+        let (disk, clock) = (Arc::new(crate::sys::RealDisk::default()), Arc::new(crate::clock::SystemClock));
+        let (config, mode) = (crate::BrokerConfig::new(), crate::broker::BackgroundMode::Manual);
+        let broker = Broker::open_configured(dir.path(), disk, clock, config, mode).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        send(&broker).unwrap();
+        fs::remove_file(dir.path().join("t-0/00000000000000000000.log")).unwrap();
+        let error = broker.close().unwrap_err().to_string();
+        assert!(error.contains("removed or truncated"), "{error}");
+    }
+
     /// Defends D18 for records that are never synced, so that only the periodic check can detect the replacement.
     #[test]
     #[cfg_attr(any(not(unix), thalweg_portable), ignore = "these platforms address directories by path")]

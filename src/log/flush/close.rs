@@ -67,6 +67,9 @@ impl Log {
         if self.writer.lock().close() {
             return Ok(false);
         }
+        if self.has_lost_active_segment() {
+            return Err(self.mark_failed(Error::storage(Log::LOST_SEGMENT_MESSAGE))); // the periodic check may not have run
+        }
         self.sync_to(self.log_end()).map(|()| true).inspect_err(|error| {
             // No thread will retry the sync, so the acknowledgements that wait for it must fail.
             let reason = "the broker closed before the log could be synced, so its last records may not be durable";
