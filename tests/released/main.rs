@@ -6,14 +6,16 @@
 //! are.
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-#![allow(clippy::duplicate_mod, reason = "the same tests check the data of two releases")]
+#![allow(clippy::duplicate_mod, reason = "the same tests check the data of several releases")]
 
 mod api;
 #[macro_use]
 mod api_macros;
 mod archive;
+mod commit_3a0e6625;
 mod commit_3c85d3d;
 mod commit_58814e4d;
+mod commit_a97eaebf;
 mod commit_b1bcdb67;
 mod commit_e2b94075;
 mod data;

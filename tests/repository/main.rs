@@ -7,4 +7,5 @@ mod layering;
 mod manual;
 mod names;
 mod promises;
+mod releases;
 mod suites;

@@ -5,7 +5,9 @@
 
 #[path = "../../../tests/released/archive.rs"]
 mod archive;
+mod commit_3a0e6625;
 mod commit_58814e4d;
+mod commit_a97eaebf;
 mod commit_b1bcdb67;
 mod commit_e2b94075;
 

@@ -32,6 +32,8 @@ fn all() -> impl Iterator<Item = Opened> {
         .map(|name| Opened::new(archive(name)))
         .chain(crate::commit_e2b94075::data::all())
         .chain(crate::commit_b1bcdb67::data::all())
+        .chain(crate::commit_3a0e6625::data::all())
+        .chain(crate::commit_a97eaebf::data::all())
 }
 
 /// Checks the statuses in the queue `states` that do not depend on the time.

@@ -4,7 +4,7 @@
 #   write.sh [OUT_DIR]
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-commit=b1bcdb67
+commit=${commit:-b1bcdb67} # later releases that run the same programs set it
 
 write_fixtures() {
     mkdir examples/write &&

@@ -32,9 +32,16 @@ fn help_lists_every_flag_with_its_default() {
     check_flags(include_str!("flags.tsv"));
 }
 
+/// Runs the command lines on the directory and the replica that `commit` wrote.
+pub(super) fn check_exit_codes(commit: &str) {
+    let dir = Directory::released(Archive { commit, ..CLOSED });
+    Archive { commit, ..REPLICA }.unpack_to("replica", &dir.path().join("replica"));
+    dir.expect_exit_codes(include_str!("exit_codes.tsv"));
+}
+
 #[test]
 fn command_lines_keep_their_exit_codes() {
-    with_replica(Directory::released(CLOSED)).expect_exit_codes(include_str!("exit_codes.tsv"));
+    check_exit_codes(CLOSED.commit);
 }
 
 #[test]
