@@ -1,17 +1,19 @@
 //! The partitions that the group has assigned to a member: filling their windows, and committing their progress.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::loss::Loss;
 use super::progress::Mark;
 use super::reader::{QueueReader, SEEK_DISTANCE};
 use super::state::{QueueState, StateChange};
 use super::topics::{PartitionId, Position};
-use super::transport::{FetchEvent, GroupMember, cluster_error};
+use super::transport::{Boundary, FetchEvent, GroupMember, cluster_error};
 use super::window::{Job, Window};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::SharedSort;
+use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::record::RecordFingerprint;
 use crate::sync::Arc;
@@ -30,6 +32,8 @@ struct AssignedPartition {
     expected: Option<RecordFingerprint>,
     /// Whether the last fetch was corrupt. Only a second failure shows that the network is not the cause.
     was_corrupt: bool,
+    /// When the fetcher last had an event, unless [`Assignment::skip_trailing_markers`] has checked the partition since.
+    last_event_at: Option<Instant>,
 }
 
 /// An unfinished record that cannot be decoded, and the reason.
@@ -45,10 +49,27 @@ impl Assignment {
         let commits = reader.fetcher().committed(names)?;
         reader.catch_up()?; // the previous owner has written its reports before its last commit
         let open = |(name, commit): (&TopicPartition, _)| {
-            let (id, progress) = (reader.id_of(name), reader.progress(name, commit)?);
+            let id = reader.id_of(name);
+            let mut progress = reader.progress(name, commit)?;
+            // A reset of the group can go back to records that were finished and then deleted. Those are no loss.
+            let first = progress.next_unfinished(0);
+            let finished_below = reader.state().progress(id).next_unfinished(0);
+            if first < finished_below {
+                progress.skip(first, finished_below.min(reader.extent(name)?.start));
+            }
             let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant(), grace);
             let name = name.clone();
-            Ok((id, AssignedPartition { name, window, is_fetching: false, expected: None, was_corrupt: false }))
+            Ok((
+                id,
+                AssignedPartition {
+                    name,
+                    window,
+                    is_fetching: false,
+                    expected: None,
+                    was_corrupt: false,
+                    last_event_at: None,
+                },
+            ))
         };
         names.iter().zip(commits).map(open).collect::<Result<_>>().map(Assignment)
     }
@@ -59,6 +80,10 @@ impl Assignment {
 
     pub(super) fn contains(&self, id: PartitionId) -> bool {
         self.0.contains_key(&id)
+    }
+
+    pub(super) fn name(&self, id: PartitionId) -> Option<&TopicPartition> {
+        self.0.get(&id).map(|partition| &partition.name)
     }
 
     pub(super) fn window(&mut self, id: PartitionId) -> Option<&mut Window> {
@@ -79,12 +104,52 @@ impl Assignment {
         let has_had_outage = reader.fetcher().take_outage();
         for (id, partition) in &mut self.0 {
             partition.is_fetching &= !has_had_outage;
-            let filled = partition.fill(*id, reader, writer, &is_held, corrupt);
+            let filled = partition.fill(*id, reader, &is_held, corrupt);
             partition.is_fetching &= filled.is_ok();
             partition.window.apply_reports(reader.state(), reader.readable_period());
-            result = result.and(filled.map_err(|error| error.in_partition(&partition.name)));
+            let recorded = partition.record_loss(*id, reader, writer, &is_held);
+            result = result.and(filled.and(recorded).map_err(|error| error.in_partition(&partition.name)));
         }
         result
+    }
+
+    /// Passes the transaction markers and aborted jobs that follow the last job of each partition that has been idle for `idle_time`.
+    ///
+    /// The fetcher does not show them. If the commit stayed before them, their deletion would look like a loss of jobs.
+    pub(super) fn skip_trailing_markers(&mut self, reader: &mut QueueReader, idle_time: Duration) -> Result<()> {
+        let now = SystemClock.instant();
+        let mut idle = Vec::new();
+        for partition in self.0.values_mut() {
+            let is_idle = partition.last_event_at.take_if(|time| *time + idle_time <= now).is_some();
+            let window = &partition.window;
+            let has_read_all = !window.is_full() && window.progress().untouched_from() <= window.position();
+            // No transaction writes to the retry topic.
+            if is_idle && has_read_all && !reader.queue().topics.is_retry(&partition.name) {
+                idle.push(partition);
+            }
+        }
+        if idle.is_empty() {
+            return Ok(());
+        }
+        let boundary = match reader.isolation() {
+            IsolationLevel::ReadCommitted => Boundary::LastStable,
+            _ => Boundary::End,
+        };
+        let names = Vec::from_iter(idle.iter().map(|partition| partition.name.clone()));
+        let ends = reader.queue().transport.list_offsets(&names, boundary)?;
+        for (partition, end) in idle.into_iter().zip(ends) {
+            let position = partition.window.position();
+            if position < end {
+                let mut next_record = end;
+                partition.is_fetching = false;
+                reader.scan_whole(&partition.name, position..end, |offset, _| {
+                    next_record = offset;
+                    Ok(end)
+                })?;
+                partition.window.skip_markers(next_record);
+            }
+        }
+        Ok(())
     }
 
     /// Returns enough due jobs for `workers`, in the order in which they should start.
@@ -161,11 +226,11 @@ impl AssignedPartition {
         &mut self,
         id: PartitionId,
         reader: &mut QueueReader,
-        writer: &mut Writer,
         is_held: impl Fn(Position) -> bool,
         corrupt: &mut Vec<CorruptRecord>,
     ) -> Result<()> {
         let now = SystemClock.now();
+        let polled_at = SystemClock.instant();
         while !self.window.is_full() {
             let wanted = self.window.progress().next_unfinished(self.window.position());
             if !self.is_fetching || SEEK_DISTANCE < wanted - self.window.position() {
@@ -176,13 +241,14 @@ impl AssignedPartition {
                 self.is_fetching = true;
             }
             let Some(event) = reader.fetcher().poll(&self.name)? else { break };
+            self.last_event_at = Some(polled_at);
             if let Some(last) = self.expected.take() {
                 self.verify_and_resume(reader, last, &event)?;
                 continue;
             }
             match event {
                 FetchEvent::End if self.window.position() < self.window.progress().untouched_from() => {
-                    self.return_into_log(reader, writer)?
+                    return self.return_into_log(reader);
                 }
                 FetchEvent::End => {}
                 // After a truncation or a reset, the outcome of the earlier job at this offset must not finish the new one.
@@ -209,7 +275,7 @@ impl AssignedPartition {
                 }
                 FetchEvent::OutOfRange => {
                     self.is_fetching = false;
-                    self.return_into_log(reader, writer)?;
+                    return self.return_into_log(reader);
                 }
             }
         }
@@ -226,8 +292,8 @@ impl AssignedPartition {
         reader.fetcher().start(&self.name, self.window.position())
     }
 
-    /// Adapts the window to records that are missing at either end of the log.
-    fn return_into_log(&mut self, reader: &mut QueueReader, writer: &mut Writer) -> Result<()> {
+    /// Tells the window about records that are missing at either end of the log. [`record_loss`](Self::record_loss) must follow.
+    fn return_into_log(&mut self, reader: &mut QueueReader) -> Result<()> {
         let (extent, position) = (reader.extent(&self.name)?, self.window.position());
         reader.check_not_outdated()?;
         if extent.end < self.window.progress().untouched_from() {
@@ -236,14 +302,33 @@ impl AssignedPartition {
             tracing::error!(partition = %self.name, end = extent.end, position, "the committed offset is beyond the end of the log");
             self.window.truncate(extent.end); // new jobs reuse the offsets
         }
-        if position < extent.start {
-            tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");
-            if reader.queue().topics.is_retry(&self.name) {
-                writer.write_state(&[StateChange::Lost(reader.jobs_tag(), SystemClock.now())])?; // or their jobs would look done
+        self.window.set_log_start(extent.start);
+        self.is_fetching &= extent.start <= position;
+        Ok(())
+    }
+
+    /// Stores and logs the [loss](super::loss) of deleted jobs, and only then lets the window pass them.
+    fn record_loss(
+        &mut self,
+        id: PartitionId,
+        reader: &mut QueueReader,
+        writer: &mut Writer,
+        is_held: impl Fn(Position) -> bool,
+    ) -> Result<()> {
+        let lost = self.window.lost_offsets(is_held);
+        if let Some(loss) = Loss::unrecorded(reader.state(), id, lost.clone()) {
+            let queue = reader.queue();
+            let message = loss.describe(queue, &self.name);
+            if queue.topics.is_retry(&self.name) {
+                // The jobs of these copies would otherwise look done.
+                writer.write_state(&[StateChange::Lost(reader.jobs_tag(), SystemClock.now())])?;
             }
+            let change = StateChange::Loss { id, loss, is_reported: false };
+            writer.write_state(std::slice::from_ref(&change))?;
+            tracing::warn!(queue = &*queue.topics.jobs, "{message}");
+            reader.apply(change);
         }
-        self.window.skip_deleted(extent.start);
-        self.is_fetching &= position == self.window.position();
+        self.window.skip_lost(&lost);
         Ok(())
     }
 }

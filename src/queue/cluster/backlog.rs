@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::job::{PortableJob, is_probe};
+use super::loss::Loss;
 use super::outage::OutageLog;
 use super::progress::{Mark, Progress};
 use super::reader::QueueReader;
-use super::state::{Report, UpgradePhase};
+use super::state::{QueueState, Report, UpgradePhase};
 use super::topics::{ClusterQueue, PartitionId, partitions_of};
 use super::transport::{Boundary, cluster_error};
 use super::upgrade::offsets_of_share_group;
@@ -48,6 +49,13 @@ impl PartitionBacklog {
         let is_unfinished = self.extent.start <= offset && self.progress.next_unfinished(offset) == offset;
         is_unfinished.then(|| self.progress.marks().get(&offset).copied().unwrap_or_default())
     }
+
+    /// Returns the unfinished records from offset `from` on that were deleted, and that no worker has recorded as a loss.
+    fn unrecorded_loss(&self, state: &QueueState, from: Offset) -> Option<Loss> {
+        // After a reset of the group, only the state topic knows which of the deleted records were finished.
+        let from = from.max(state.progress(self.id).next_unfinished(0));
+        Loss::unrecorded(state, self.id, self.progress.unfinished_in(from..self.extent.start, &|_| false))
+    }
 }
 
 impl Backlog {
@@ -61,48 +69,55 @@ impl Backlog {
 
     /// Counts the unfinished jobs, except those that are scheduled for later. It may stop once it has found `enough`.
     pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
-        self.with_partitions(|reader, partitions| {
-            let (mut count, now) = (0, SystemClock.now());
-            for PartitionBacklog { name, progress, extent, hidden, .. } in &partitions {
-                count += hidden;
-                let is_retry = self.queue.topics.is_retry(name);
-                let mut from = progress.next_unfinished(extent.start);
-                if !is_retry {
-                    count += progress.marks().range(from..).count() as u64;
-                    from = from.max(progress.untouched_from());
-                }
-                if enough <= count {
-                    break;
-                }
-                // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
-                let mut bytes = 0;
-                reader.scan(name, from..extent.end, |offset, record| {
-                    let is_job = progress.next_unfinished(offset) == offset && !record.as_ref().is_ok_and(is_probe);
-                    let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
-                    count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
-                    bytes += job.map_or(COUNTED_BYTES_MAX, |job| job.size().max(RECORD_BYTES_MIN));
-                    if !is_retry && COUNTED_BYTES_MAX <= bytes {
-                        count += extent.end.abs_diff(offset + 1);
-                        return Ok(extent.end);
-                    }
-                    Ok(if enough <= count { extent.end } else { progress.next_unfinished(offset + 1) })
-                })?;
+        self.with_partitions(|reader, partitions| self.count_in(reader, &partitions, enough))
+    }
+
+    fn count_in(&self, reader: &mut QueueReader, partitions: &[PartitionBacklog], enough: u64) -> Result<u64> {
+        let (mut count, now) = (0, SystemClock.now());
+        for PartitionBacklog { name, progress, extent, hidden, .. } in partitions {
+            count += hidden;
+            let is_retry = self.queue.topics.is_retry(name);
+            let mut from = progress.next_unfinished(extent.start);
+            if !is_retry {
+                count += progress.marks().range(from..).count() as u64;
+                from = from.max(progress.untouched_from());
             }
-            for partition in partitions.iter().filter(|partition| count < enough && partition.hidden == 0) {
-                reader.check_not_truncated(&partition.name, &partition.extent, &partition.progress)?;
+            if enough <= count {
+                break;
             }
-            Ok(count)
-        })
+            // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
+            let mut bytes = 0;
+            reader.scan(name, from..extent.end, |offset, record| {
+                let is_job = progress.next_unfinished(offset) == offset && !record.as_ref().is_ok_and(is_probe);
+                let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
+                count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
+                bytes += job.map_or(COUNTED_BYTES_MAX, |job| job.size().max(RECORD_BYTES_MIN));
+                if !is_retry && COUNTED_BYTES_MAX <= bytes {
+                    count += extent.end.abs_diff(offset + 1);
+                    return Ok(extent.end);
+                }
+                Ok(if enough <= count { extent.end } else { progress.next_unfinished(offset + 1) })
+            })?;
+        }
+        for partition in partitions.iter().filter(|partition| count < enough && partition.hidden == 0) {
+            reader.check_not_truncated(&partition.name, &partition.extent, &partition.progress)?;
+        }
+        Ok(count)
     }
 
     /// Visits the unfinished jobs of each partition in order, from the offset that `resume_at` returns for it.
+    /// Logs a warning if some were deleted, unless the workers have done so.
     pub(crate) fn for_each(
         &self,
         resume_at: impl Fn(PartitionId) -> Offset,
         mut visit: impl FnMut(PartitionId, Offset, PortableJob) -> Result<()>,
     ) -> Result<()> {
         self.with_partitions(|reader, partitions| {
-            partitions.into_iter().try_for_each(|PartitionBacklog { id, name, progress, extent, hidden }| {
+            partitions.into_iter().try_for_each(|partition| {
+                if let Some(loss) = partition.unrecorded_loss(reader.state(), resume_at(partition.id)) {
+                    tracing::warn!(queue = &*self.queue.topics.jobs, "{}", loss.describe(&self.queue, &partition.name));
+                }
+                let PartitionBacklog { id, name, progress, extent, hidden } = partition;
                 if 0 < hidden {
                     return Err(cluster_error(format!("an open transaction hides jobs in {name}"), true));
                 }
@@ -196,14 +211,33 @@ pub(in crate::queue) struct EmptyCheck<'a> {
     /// The time of the next request, or `None` once the queue was empty.
     next_request: Mutex<Option<Instant>>,
     outage: Mutex<OutageLog>,
+    /// The time until which an unreported loss keeps the workers running.
+    loss_deadline: Instant,
 }
 
 impl<'a> EmptyCheck<'a> {
     pub(in crate::queue) const INTERVAL: Duration = Duration::from_millis(100);
 
+    /// How long the workers get to join their group and report a loss. The wait must end, because a delayed job whose record was
+    /// deleted looks lost for as long as a member has it in memory.
+    const LOSS_WAIT: Duration = Duration::from_secs(30);
+
     pub(in crate::queue) fn new(backlog: &'a Backlog) -> Self {
         let outage = Mutex::new(OutageLog::new(&backlog.queue.topics.jobs, "the check for an empty queue"));
-        EmptyCheck { backlog, next_request: Mutex::new(Some(SystemClock.instant())), outage }
+        let now = SystemClock.instant();
+        EmptyCheck { backlog, next_request: Mutex::new(Some(now)), outage, loss_deadline: now + Self::LOSS_WAIT }
+    }
+
+    /// Returns whether the workers have neither a job to run nor a loss to report.
+    fn ask_cluster(&self) -> Result<bool> {
+        self.backlog.with_partitions(|reader, partitions| {
+            let state = reader.state();
+            let has_loss = partitions.iter().any(|partition| partition.unrecorded_loss(state, 0).is_some());
+            if has_loss && SystemClock.instant() < self.loss_deadline {
+                return Ok(false);
+            }
+            Ok(self.backlog.count_in(reader, &partitions, 1)? == 0)
+        })
     }
 
     pub(in crate::queue) fn is_empty(&self) -> Result<bool> {
@@ -212,7 +246,8 @@ impl<'a> EmptyCheck<'a> {
             return Ok(next_request.is_none());
         }
         let began_at = SystemClock.instant();
-        let (is_empty, now) = (self.backlog.count(1).map(|count| count == 0), SystemClock.instant());
+        let is_empty = self.ask_cluster();
+        let now = SystemClock.instant();
         *next_request = (!matches!(is_empty, Ok(true))).then_some(now + Self::INTERVAL);
         drop(next_request);
         match is_empty {

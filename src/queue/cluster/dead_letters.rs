@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::job::PortableJob;
+use super::loss::reports_loss;
 use super::reader::QueueReader;
 use super::retry_topic::RetryTopic;
 use super::state::{HANDLED_LETTERS_MAX, Handling, StateChange, push_range};
@@ -67,6 +68,9 @@ impl ClusterQueue {
 
     /// Reads the job of a letter that has only its position. Returns `None` if the record no longer exists.
     fn read_original(&self, reader: &mut Option<QueueReader>, dead: &DeadLetter) -> Result<Option<PortableJob>> {
+        if reports_loss(dead) {
+            return Ok(None);
+        }
         let reader = match reader {
             Some(reader) => reader,
             None => reader.insert(QueueReader::for_lookups(self)?),

@@ -211,7 +211,13 @@ pub(super) fn dead_letter_without_job(
     letter
 }
 
-fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, deliveries: i16, reason: &str) -> OwnedRecord {
+pub(super) fn dead_letter_of(
+    record: &ConsumedRecord,
+    queue: &str,
+    topic: &str,
+    deliveries: i16,
+    reason: &str,
+) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
     let reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX);
     letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));

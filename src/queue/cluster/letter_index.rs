@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
+use super::loss::reports_loss;
 use super::reader::QueueReader;
 use super::topics::{PartitionId, Position, partitions_of};
 use super::transport::Boundary;
@@ -63,12 +64,18 @@ impl LetterIndex {
             // The clocks of the workers differ, so times order only the letters of different partitions.
             Some(id) if self.letters.get(&id).is_some_and(|(known, at)| at.0 != position.0 && time < *known) => {}
             Some(id) => _ = self.letters.insert(id, (time, position)),
+            None if reports_loss(dead) => {}
             None => self.unreadable_until = self.unreadable_until.max(time),
         }
     }
 
     pub(super) fn position_of(&self, id: JobId) -> Option<Position> {
         self.letters.get(&id).map(|(_, position)| *position)
+    }
+
+    /// Returns the time of a job's latest letter.
+    pub(super) fn time_of(&self, id: JobId) -> Option<Timestamp> {
+        self.letters.get(&id).map(|(time, _)| *time)
     }
 
     /// Reads the letters at these positions, and passes the status of their jobs to `answer`. It omits those that were deleted.

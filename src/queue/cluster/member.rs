@@ -239,6 +239,15 @@ impl Member<'_> {
         Ok(())
     }
 
+    /// Stores what matters only if the commits expire, or if a retention deletes the end of a partition.
+    fn finish_progress(&mut self) -> Result<()> {
+        self.write_checkpoint()?;
+        if let Some(session) = &mut self.session {
+            session.commit_trailing_markers(&mut self.assignment)?;
+        }
+        self.write_checkpoint()
+    }
+
     fn close(mut self) -> Result<()> {
         let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
         // Processes that each live for a few seconds would otherwise never get to the jobs of a crashed one.
@@ -254,7 +263,7 @@ impl Member<'_> {
             stored = self.store_for_next_owners();
         }
         if stored.is_ok() {
-            self.write_checkpoint().unwrap_or_else(|error| _ = self.on_error(error)); // it matters only if the commits expire
+            self.finish_progress().unwrap_or_else(|error| _ = self.on_error(error));
         }
         self.leave();
         self.leaving.inspect(|left| _ = left.wait_timeout(CLOSE_TIMEOUT));

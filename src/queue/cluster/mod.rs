@@ -11,6 +11,7 @@
 //! | [`reader`], [`writer`] | blocking reads and writes of those topics |
 //! | [`window`], [`assignment`], [`isolation`] | the jobs of the assigned partitions, and which of them may start |
 //! | [`held`], [`successor`], [`reporter`] | the jobs from their claim until their outcome is stored |
+//! | [`loss`] | the report of unfinished jobs that the cluster has deleted |
 //! | [`session`], [`member`], [`outage`] | the membership in the group, and the thread that drives all of the above |
 //! | [`pool`], [`delivery`] | the exchange between that thread and the workers |
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
@@ -24,6 +25,7 @@
 //!
 //! - A record counts as finished only if its job has succeeded, or the cluster has acknowledged its copy or its dead letter. Every
 //!   commit therefore stays true. One that is lost or arrives late can repeat a job, but cannot lose one.
+//! - A commit passes an unfinished record that was deleted only after the state topic has that loss.
 //! - A job is committed as running before a worker gets it, so a crash raises its delivery count. One commit stores all outcomes and
 //!   claims since the previous one.
 //! - A running job stays with its worker when its partition moves. Its member then reports on it in the state topic.
@@ -43,6 +45,7 @@ mod isolation;
 mod job;
 mod letter_index;
 mod letter_log;
+mod loss;
 mod member;
 mod outage;
 mod pool;

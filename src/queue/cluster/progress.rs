@@ -13,7 +13,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Range;
 
+use super::state::push_range;
 use super::topics::PartitionId;
 use super::transport::Commit;
 use crate::record::RecordFingerprint;
@@ -122,6 +124,25 @@ impl Progress {
     /// Returns the first unfinished offset at or after `from`.
     pub(super) fn next_unfinished(&self, from: Offset) -> Offset {
         self.marks.range(from..).next().map_or(self.untouched_from.max(from), |(offset, _)| *offset)
+    }
+
+    /// Returns the unfinished offsets within `offsets` as ranges, without the marked ones that `is_excluded` selects.
+    pub(super) fn unfinished_in(
+        &self,
+        offsets: Range<Offset>,
+        is_excluded: &dyn Fn(Offset) -> bool,
+    ) -> Vec<Range<Offset>> {
+        let mut ranges = Vec::new();
+        for (&offset, _) in self.marks.range(offsets.start..offsets.end.max(offsets.start)) {
+            if !is_excluded(offset) {
+                push_range(&mut ranges, offset..offset + 1);
+            }
+        }
+        let untouched = self.untouched_from.max(offsets.start)..offsets.end;
+        if !untouched.is_empty() {
+            push_range(&mut ranges, untouched);
+        }
+        ranges
     }
 
     /// Notes that the offsets `from..to` have no job, because they were deleted or aborted, or are transaction markers.

@@ -26,6 +26,12 @@ const FETCH_WAIT: Duration = Duration::from_millis(100);
 /// How often the session checks that its topics were not created again.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long a partition must be idle before the session looks for transaction markers at its end.
+const MARKER_CHECK_IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// The wait after the dead letter of a loss could not be written. Each attempt can delay the jobs by the timeout of a write.
+const LOSS_REPORT_BACKOFF: Duration = Duration::from_secs(60);
+
 pub(super) struct Session {
     group: Box<dyn GroupMember>,
     reader: QueueReader,
@@ -41,6 +47,7 @@ pub(super) struct Session {
     awaits_reports: bool,
     upgrade: Option<Upgrade>,
     next_topic_check: Instant,
+    next_loss_report: Instant,
 }
 
 /// An event of the session that its member must handle.
@@ -79,6 +86,7 @@ impl Session {
             awaits_reports: false,
             upgrade: None,
             next_topic_check,
+            next_loss_report: SystemClock.instant(),
         })
     }
 
@@ -137,7 +145,45 @@ impl Session {
         let mut corrupt = Vec::new();
         let filled = assignment.fill(&mut self.reader, writer, |position| held.contains(position), &mut corrupt);
         corrupt.into_iter().for_each(|record| held.end_corrupt(record));
-        filled.and(self.upgrade.as_ref().map_or(Ok(()), Upgrade::check)).map(|()| SessionEvent::None)
+        let reported = self.report_losses(assignment, writer);
+        filled.and(reported)?;
+        assignment.skip_trailing_markers(&mut self.reader, MARKER_CHECK_IDLE_TIME)?;
+        self.upgrade.as_ref().map_or(Ok(()), Upgrade::check).map(|()| SessionEvent::None)
+    }
+
+    /// Writes the dead letters of the [losses](super::loss) in the assigned partitions. A letter that fails stops no job.
+    fn report_losses(&mut self, assignment: &Assignment, writer: &mut Writer) -> Result<()> {
+        if SystemClock.instant() < self.next_loss_report {
+            return Ok(());
+        }
+        let unreported = self.reader.state().unreported_losses();
+        let own = Vec::from_iter(unreported.filter_map(|(id, loss)| Some((id, assignment.name(id)?, loss.clone()))));
+        for (id, partition, loss) in own {
+            let queue = self.reader.queue();
+            if let Some(topic) = &self.settings.dead_letter_topic {
+                let letter = loss.dead_letter(queue, partition, topic);
+                let created = queue.transport.create_dead_letter_topic(&queue.topics.jobs, topic);
+                if let Err(error) = created.and_then(|()| writer.write_all(&[letter])) {
+                    tracing::warn!(
+                        queue = &*queue.topics.jobs,
+                        "could not write the dead letter for the deleted jobs of {partition} to topic {topic}: {error}; the \
+                         workers continue, and try again every minute until that topic accepts it"
+                    );
+                    self.next_loss_report = SystemClock.instant() + LOSS_REPORT_BACKOFF;
+                    break;
+                }
+            }
+            let change = StateChange::Loss { id, loss, is_reported: true };
+            self.reader.apply(change.clone()); // this session must not repeat the letter if the next write fails
+            writer.write_state(&[change])?;
+        }
+        Ok(())
+    }
+
+    /// Commits past the transaction markers at the ends of the partitions, before the member closes.
+    pub(super) fn commit_trailing_markers(&mut self, assignment: &mut Assignment) -> Result<()> {
+        assignment.skip_trailing_markers(&mut self.reader, Duration::ZERO)?;
+        self.commit(assignment)
     }
 
     /// Stores where this member writes its dead letters, unless the state already says so.

@@ -12,6 +12,7 @@
 //! | `settings <tag>` | `key=value` for each setting | A migration has stored these for the handles that are opened without settings. |
 //! | `letters <tag>` | a [`LetterLog`] | The workers have found their dead-letter topic like this. |
 //! | `lost <tag>` | a time | A worker has found that the retry topic has deleted unfinished jobs. |
+//! | `loss <partition> <offset>` | `found` or `reported`, and ranges of offsets | The cluster has deleted these unfinished records. A `reported` [`Loss`] has its dead letter. |
 //! | `lanes` | empty | Workers may add [lanes](super::retry_topic) to the retry topic. Release `e2b94075` knows only the first. |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,6 +22,7 @@ use std::time::Instant;
 use uuid::Uuid;
 
 use super::letter_log::LetterLog;
+use super::loss::Loss;
 use super::progress::Progress;
 use super::topics::{PartitionId, Position, QueueTopics};
 use crate::client_types::{OwnedRecord, ProducerRecord};
@@ -77,6 +79,11 @@ pub(super) enum StateChange {
     Settings(u64, String),
     Letters(u64, LetterLog),
     Lost(u64, Timestamp),
+    Loss {
+        id: PartitionId,
+        loss: Loss,
+        is_reported: bool,
+    },
     Lanes,
 }
 
@@ -117,6 +124,10 @@ impl StateChange {
             StateChange::Settings(tag, text) => (format!("settings {tag:x}"), Some(text.clone())),
             StateChange::Letters(tag, log) => (format!("letters {tag:x}"), Some(log.encode())),
             StateChange::Lost(tag, time) => (format!("lost {tag:x}"), Some(time.to_string())),
+            StateChange::Loss { id, loss, is_reported } => {
+                let word = if *is_reported { "reported" } else { "found" };
+                (format!("loss {id} {}", loss.first_offset()), Some(format!("{word} {}", loss.encode())))
+            }
             StateChange::Lanes => ("lanes".to_owned(), Some(String::new())),
         };
         let record = OwnedRecord::from(&ProducerRecord::new(&topics.state, "").key(&key).partition(0));
@@ -160,6 +171,11 @@ impl StateChange {
             (["settings", topic], Some(text)) => StateChange::Settings(tag(topic)?, text.to_owned()),
             (["letters", topic], Some(text)) => StateChange::Letters(tag(topic)?, LetterLog::decode(text).ok_or(())?),
             (["lost", topic], Some(time)) => StateChange::Lost(tag(topic)?, time.parse().map_err(drop)?),
+            (["loss", partition, _], Some(text)) => {
+                let Some((word @ ("found" | "reported"), ranges)) = text.split_once(' ') else { return Err(()) };
+                let loss = Loss::decode(ranges).ok_or(())?;
+                StateChange::Loss { id: id(partition)?, loss, is_reported: word == "reported" }
+            }
             (["lanes"], Some(_)) => StateChange::Lanes,
             _ => return Ok(None),
         }))
@@ -179,6 +195,10 @@ pub(super) struct QueueState {
     pub(super) settings: HashMap<u64, String>,
     pub(super) letter_logs: HashMap<u64, LetterLog>,
     lost_at: HashMap<u64, Timestamp>,
+    /// The losses by their first offsets.
+    losses: BTreeMap<Position, Loss>,
+    /// The keys of the losses that have no dead letter yet.
+    unreported_losses: BTreeSet<Position>,
     may_add_lanes: bool,
 }
 
@@ -199,6 +219,16 @@ impl QueueState {
             StateChange::Settings(tag, text) => _ = self.settings.insert(tag, text),
             StateChange::Letters(tag, log) => _ = self.letter_logs.insert(tag, log),
             StateChange::Lost(tag, time) => _ = self.lost_at.insert(tag, time.max(self.lost_at(tag))),
+            StateChange::Loss { id, loss, is_reported } => {
+                let key = (id, loss.first_offset());
+                // A member applies its own changes before it reads them, so it can see `found` after `reported`.
+                let is_new = self.losses.insert(key, loss).is_none();
+                if is_reported {
+                    self.unreported_losses.remove(&key);
+                } else if is_new {
+                    self.unreported_losses.insert(key);
+                }
+            }
             StateChange::Lanes => self.may_add_lanes = true,
         }
     }
@@ -249,6 +279,14 @@ impl QueueState {
     /// Returns when the retry topic was last found to have deleted unfinished jobs, or 0.
     pub(super) fn lost_at(&self, tag: u64) -> Timestamp {
         self.lost_at.get(&tag).copied().unwrap_or(0)
+    }
+
+    pub(super) fn losses_of(&self, id: PartitionId) -> impl Iterator<Item = &Loss> {
+        self.losses.range((id, 0)..=(id, Offset::MAX)).map(|(_, loss)| loss)
+    }
+
+    pub(super) fn unreported_losses(&self) -> impl Iterator<Item = (PartitionId, &Loss)> {
+        self.unreported_losses.iter().filter_map(|key| Some((key.0, self.losses.get(key)?)))
     }
 
     pub(super) fn may_add_lanes(&self) -> bool {
@@ -303,6 +341,7 @@ mod tests {
     #[test]
     fn stored_format_is_stable() {
         let running = |uses_attempt| Some(Report::Running { crashes: 2, uses_attempt });
+        let loss = |is_reported| StateChange::Loss { id: ID, loss: Loss::decode("2..3 5..9").unwrap(), is_reported };
         for (key, value, change) in [
             ("start ab ", Some("3 0"), StateChange::Start(0xab, vec![3, 0])),
             ("moved ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Moved)),
@@ -326,6 +365,8 @@ mod tests {
                 ),
             ),
             ("lost ab", Some("9"), StateChange::Lost(0xab, 9)),
+            ("loss ab-1 2", Some("found 2..3 5..9"), loss(false)),
+            ("loss ab-1 2", Some("reported 2..3 5..9"), loss(true)),
             ("lanes", Some(""), StateChange::Lanes),
         ] {
             let encoded = change.encode(&QueueTopics::of("q"));

@@ -261,7 +261,16 @@ impl<'a> Lookup<'a> {
         };
         let uncertain_until =
             self.index.letters.incomplete_until(self.reader)?.max(lost_until).max(self.index.unreadable_until);
+        let has_lost_jobs = |it: &&PartitionBacklog| {
+            it.progress.next_unfinished(0) < it.extent.start || self.reader.state().losses_of(it.id).next().is_some()
+        };
+        let may_have_lost_redrives = self.partitions.values().any(has_lost_jobs);
         for id in &self.open {
+            // A record from before a job's dead letter does not show that the job has run after its redrive.
+            let uncertain_until = match self.index.letters.time_of(*id) {
+                Some(died_at) if may_have_lost_redrives => uncertain_until.max(died_at),
+                _ => uncertain_until,
+            };
             let is_done =
                 self.index.sightings.get(id).is_some_and(|it| uncertain_until == 0 || uncertain_until < it.time);
             self.answers.insert(*id, Ok(if is_done { JobStatus::Done { result: None } } else { JobStatus::Unknown }));

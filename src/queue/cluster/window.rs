@@ -55,6 +55,8 @@ pub(super) struct Window {
     bytes: usize,
     /// The offset at which reading continues.
     position: Offset,
+    /// The start of the log when a fetch last missed it, or 0.
+    log_start: Offset,
     last_stored_at: Timestamp,
     /// The records that another member was running when the window was opened, until they are finished or count as crashed.
     elsewhere: Vec<Offset>,
@@ -91,6 +93,7 @@ impl Window {
             jobs: BTreeMap::new(),
             bytes: 0,
             position,
+            log_start: 0,
             last_stored_at: 0,
             elsewhere,
             opened_at: now,
@@ -122,16 +125,38 @@ impl Window {
             || MARKS_MAX <= self.progress.marks().len() && self.progress.untouched_from() <= self.position
     }
 
-    /// Continues reading at `offset`, because the records up to there are finished or deleted.
+    /// Continues reading at `offset`, because the records up to there are finished, or are no jobs.
     pub(super) fn skip_to(&mut self, offset: Offset) {
         self.progress.skip(self.position, offset);
         self.position = self.position.max(offset);
     }
 
-    /// Continues reading at the `start` of the log, and commits that, so that the loss is found only once.
-    pub(super) fn skip_deleted(&mut self, start: Offset) {
-        self.needs_commit |= self.position < start;
-        self.skip_to(start);
+    /// Skips to `offset` and commits that, because only transaction markers and aborted jobs precede it.
+    pub(super) fn skip_markers(&mut self, offset: Offset) {
+        self.needs_commit |= self.position < offset;
+        self.skip_to(offset);
+    }
+
+    pub(super) fn set_log_start(&mut self, start: Offset) {
+        self.log_start = start;
+    }
+
+    /// Returns the offsets of the unfinished jobs that can no longer run, because their records were deleted.
+    ///
+    /// A job is not lost while this member or another one has it in memory. It keeps its mark, and is lost if that member crashes.
+    pub(super) fn lost_offsets(&self, is_held: impl Fn(Position) -> bool) -> Vec<Range<Offset>> {
+        let is_in_memory =
+            |offset| self.jobs.contains_key(&offset) || self.elsewhere.contains(&offset) || is_held((self.id, offset));
+        self.progress.unfinished_in(0..self.log_start, &is_in_memory)
+    }
+
+    /// Finishes the `lost` offsets, and continues reading within the log.
+    pub(super) fn skip_lost(&mut self, lost: &[Range<Offset>]) {
+        for range in lost {
+            self.progress.skip(range.start, range.end);
+            self.needs_commit = true;
+        }
+        self.position = self.position.max(self.log_start);
     }
 
     /// Passes the record at `offset`, and returns whether it is unfinished. Returns `None` if the window has no room for it.
@@ -358,6 +383,23 @@ mod tests {
         let mut window = open("1 2 0a1:1:1", &state, start + hour);
         window.end_grace(&state);
         assert_eq!(text(&window), "1 2 0w1:2:2", "the report is of an earlier delivery");
+    }
+
+    #[test]
+    fn deleted_job_is_lost_only_once_no_member_has_it() {
+        let mut state = QueueState::default();
+        let start = SystemClock.instant();
+        let is_held = |(_, offset): Position| offset == 9;
+        // Offset 0 waits, 2 and 3 run elsewhere, 9 runs here, and the others below 10 are finished.
+        let mut window = open("0 10 0w1 1e2 5a1", &state, start);
+        window.set_log_start(12);
+        assert_eq!(window.lost_offsets(is_held), [0..1, 10..12]);
+        window.skip_lost(&[0..1, 10..12]);
+        assert_eq!((window.position(), text(&window)), (12, "2 12 0e2 5w1".to_owned()));
+
+        state.apply(StateChange::Job((ID, 2), Some(Report::Finished)), None);
+        window.apply_reports(&state, &(start..start + REPORT_TIMEOUT));
+        assert_eq!(window.lost_offsets(is_held), [Range { start: 3, end: 4 }]);
     }
 
     #[test]

@@ -207,7 +207,7 @@ fn running_workers_skip_no_job_of_a_topic_that_is_created_again() {
 }
 
 #[test]
-fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
+fn corrupt_and_deleted_jobs_become_empty_dead_letters() {
     use std::io::{Seek, SeekFrom, Write};
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
@@ -225,7 +225,10 @@ fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
     queue.work_until_empty(1, |job| ran.lock().unwrap().push(job.text().into_owned())).unwrap();
     assert_eq!(ran.into_inner().unwrap(), ["before", "after"]);
     let letters = cluster.dead_letters("jobs").unwrap();
-    assert_eq!(Vec::from_iter(letters.into_iter().map(|dead| (dead.offset, dead.letter.value))), [(2, None)]);
+    assert_eq!(
+        Vec::from_iter(letters.into_iter().map(|dead| (dead.offset, dead.letter.value))),
+        [(0, None), (2, None)]
+    );
     let error = cluster.redrive("jobs", |_| true, None).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
     assert_eq!(cluster.discard("jobs", |_| true).unwrap(), 1);
