@@ -405,6 +405,11 @@ impl ClusterAdmin {
         }
     }
 
+    /// Deletes the records of each partition below its offset. The response has an error or the new start for each.
+    pub(super) fn delete_records(&self, offsets: &TopicPartitionList) -> KafkaResult<TopicPartitionList> {
+        crate::wait::block_on(self.admin.delete_records(offsets, &change_options()))
+    }
+
     pub(super) fn delete_topic(&self, name: &str) -> Result<()> {
         let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &change_options()));
         match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {

@@ -69,7 +69,7 @@ impl DeadLetter {
     }
 
     /// Returns the id of the job, which it keeps if it is redriven to its queue. It is `None` for a corrupt job, for a record
-    /// of a share group that is not a queue, and for dead letters of release 0.1.1.
+    /// of a share group that is not a queue, for the report of jobs that a cluster has deleted, and for dead letters of release 0.1.1.
     pub fn job_id(&self) -> Option<JobId> {
         let (_, id) = self.letter.headers.iter().rfind(|(name, _)| name == DEAD_LETTER_JOB_ID_HEADER)?;
         JobId::parse(id.as_deref()?)

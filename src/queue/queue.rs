@@ -75,6 +75,8 @@ pub struct QueueConfig {
     group: ShareConsumerConfig,
     /// The settings of the topic that the application has given.
     topic: TopicConfig,
+    #[cfg(feature = "kafka")]
+    delete_finished_after: Option<Duration>,
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
@@ -216,6 +218,31 @@ impl QueueConfig {
     pub fn topic(mut self, config: TopicConfig) -> Self {
         self.topic = self.topic.overridden_by(&config);
         self
+    }
+
+    /// Makes the workers on a cluster delete jobs that have been finished for at least `time`. By default they delete none. A local
+    /// broker ignores this setting, because it frees that space by itself. The minimum is ten seconds, and shorter times are raised.
+    ///
+    /// While workers run, a job is deleted after about one to two times `time`. An unfinished job keeps the later records of its
+    /// partition, and so does a job whose unhandled dead letter has only its position. Kafka frees the space in whole segments.
+    ///
+    /// **The deletion is permanent, and does not wait for other consumers of the topic.** Choose a time that also covers these:
+    ///
+    /// - [`status`](Queue::status) returns `Unknown` instead of `Done` for a deleted job.
+    /// - A reset of the workers' group cannot repeat a deleted job.
+    /// - An interrupted migration to the cluster can send a deleted job again when it resumes.
+    ///
+    /// The setting belongs to this handle, and the shortest time among a queue's workers applies. They need the permission `Delete` on
+    /// the queue's topic and on its retry topic, and `Read` on its dead letters. Otherwise they log one warning, and keep working.
+    #[cfg(feature = "kafka")]
+    pub fn delete_finished_after(mut self, time: Duration) -> Self {
+        self.delete_finished_after = Some(time);
+        self
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(super) fn get_delete_finished_after(&self) -> Option<Duration> {
+        self.delete_finished_after
     }
 
     #[cfg(feature = "kafka")]

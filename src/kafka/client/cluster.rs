@@ -117,6 +117,7 @@ use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 /// | a job is too large for the retry topic | It becomes a dead letter instead of running again |
 /// | a job is too large for the dead-letter topic | Its letter has only its position, from where a redrive reads it for as long as the record exists |
 /// | the retry topic has a retention | A push whose delay reaches it fails. Workers copy each waiting job after half of it, so they must run at least that often |
+/// | the cluster deletes unfinished jobs | The workers log a warning, write one dead letter with the offsets, and continue. The letter has no job, so a redrive removes it and counts it as missing. If it is refused, they try again every minute. A crash just after the write can repeat it. Transaction markers and aborted jobs that were deleted before any worker saw them count as lost too |
 /// | the cluster refuses a retry or a dead letter for another reason | The job is kept, the handle starts no other, and `take`, `work` and `close` return the error |
 ///
 /// - Results, progress, cancellation, pausing, job lists, `oldest`, `describe`, `run_due`, priorities, unique and recurring
@@ -131,8 +132,9 @@ use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 ///   rebalances and differences between the machines' clocks add to that rounding.
 /// - `take` can time out while the handle joins its group. While a job is due, it waits at least 1 s for the cluster.
 /// - `len` reads all delayed jobs. In a backlog above 1,000 jobs or 1 MiB, it also counts transaction markers and aborted jobs.
-/// - Finished jobs keep their disk space. Kafka's retention would also delete unfinished ones, so it is unlimited. Set one that exceeds
-///   your longest backlog and delay.
+/// - Finished jobs keep their disk space, unless the workers have set
+///   [`delete_finished_after`](crate::queue::QueueConfig::delete_finished_after). Do not use Kafka's retention, which also deletes
+///   unfinished jobs.
 /// - To open a topic that already has records as a queue, a program needs `DescribeConfigs` on the group of that name the first time.
 ///
 /// ## The status of a job

@@ -8,6 +8,7 @@ use super::reader::QueueReader;
 use super::retry_topic::RetryTopic;
 use super::state::{HANDLED_LETTERS_MAX, Handling, StateChange, push_range};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
+use super::transport::{Boundary, cluster_error};
 use super::writer::Writer;
 use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
@@ -15,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::queue::{DeadLetter, Redriven};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::topic::none_if_unknown;
-use crate::types::Offset;
+use crate::types::{Offset, TopicPartition};
 
 /// The size of the letters at which a batch is handled, in bytes.
 const BATCH_BYTES: usize = 8 << 20;
@@ -88,6 +89,26 @@ impl ClusterQueue {
         Ok(original.map(|record| PortableJob::decode(&self.topics, record)))
     }
 
+    /// Returns the records that a redrive would read, because their unhandled letters have only a position.
+    pub(super) fn originals_of_letters(&self, topic: &str) -> Result<Vec<(TopicPartition, Offset)>> {
+        if let Some(info) = none_if_unknown(self.transport.describe(topic))? {
+            let partitions = partitions_of(topic, info.partitions);
+            let ends = self.transport.list_offsets(&partitions, Boundary::End)?;
+            let limits = self.transport.list_offsets(&partitions, Boundary::LastStable)?;
+            if limits.iter().zip(&ends).any(|(limit, end)| limit < end) {
+                return Err(cluster_error(format!("an open transaction hides dead letters in topic {topic}"), true));
+            }
+        }
+        let mut originals = Vec::new();
+        self.for_each_letter(None, |_, dead| {
+            if !dead.contains_original_record() && !reports_loss(&dead) {
+                originals.push((dead.origin, dead.offset));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(originals)
+    }
+
     pub(crate) fn discard(&self, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
         self.handle_letters(filter, Handling::Removed, |_| Ok(None)).map(|(_, discarded)| discarded)
     }
@@ -146,7 +167,7 @@ impl ClusterQueue {
                 range.filter(|range| range.contains(&from)).map_or(from, |range| range.end)
             };
             let from = if id.number == first { extent.start.max(last_seen.saturating_add(1)) } else { extent.start };
-            reader.scan(partition, next_unhandled(from)..extent.end, |offset, record| {
+            reader.scan_whole(partition, next_unhandled(from)..extent.end, |offset, record| {
                 match record.map(DeadLetter::new) {
                     Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.topics.jobs => {
                         flow = visit(id, dead)?

@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use super::assignment::Assignment;
+use super::cleaner::Cleaner;
 use super::held::{Ending, HeldJobs};
 use super::outage::OutageLog;
 use super::pool::{Demand, PoolCore};
@@ -33,10 +34,15 @@ const BUSY_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a closing member tries to store its outcomes, and then waits until it has left the group.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// How long a closing member waits for the deletion of finished jobs.
+const CLEANER_TIMEOUT: Duration = Duration::from_secs(5);
+
 struct Member<'a> {
     pool: &'a PoolCore,
     writer: Writer,
     reporter: Reporter,
+    /// `None` if the handle keeps finished jobs.
+    cleaner: Option<Cleaner>,
     held: HeldJobs,
     /// It is empty while there is no session.
     assignment: Assignment,
@@ -57,6 +63,7 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         pool,
         reporter: Reporter::start(&pool.queue, writer.clone())?,
         writer,
+        cleaner: pool.settings.delete_finished_after.map(|time| Cleaner::new(&pool.queue, time)),
         held: HeldJobs::new(Arc::clone(&pool.retry_topic), pool.settings.clone(), &pool.member_waiter),
         assignment: Assignment::default(),
         session: None,
@@ -80,6 +87,11 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         if let Some(backoff) = backoff.or_else(|| member.end_outage().err().map(|error| member.on_error(error))) {
             sleep(backoff);
             continue;
+        }
+        if let Some(cleaner) = &mut member.cleaner
+            && member.session.as_ref().is_some_and(Session::is_upgraded)
+        {
+            cleaner.start_pass_if_due(&member.writer);
         }
         if member.session.is_some() && member.last_error + RECOVERY_TIME <= now {
             pool.clear_error();
@@ -266,6 +278,9 @@ impl Member<'_> {
             self.finish_progress().unwrap_or_else(|error| _ = self.on_error(error));
         }
         self.leave();
+        if let Some(cleaner) = &self.cleaner {
+            cleaner.wait_for_pass(CLEANER_TIMEOUT.min(deadline.saturating_duration_since(SystemClock.instant())));
+        }
         self.leaving.inspect(|left| _ = left.wait_timeout(CLOSE_TIMEOUT));
         stored
     }

@@ -12,6 +12,7 @@
 //! | [`window`], [`assignment`], [`isolation`] | the jobs of the assigned partitions, and which of them may start |
 //! | [`held`], [`successor`], [`reporter`] | the jobs from their claim until their outcome is stored |
 //! | [`loss`] | the report of unfinished jobs that the cluster has deleted |
+//! | [`cleaner`] | the deletion of finished jobs |
 //! | [`session`], [`member`], [`outage`] | the membership in the group, and the thread that drives all of the above |
 //! | [`pool`], [`delivery`] | the exchange between that thread and the workers |
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
@@ -36,6 +37,7 @@
 mod assignment;
 mod backend;
 mod backlog;
+mod cleaner;
 mod dead_letters;
 mod delay;
 mod delivery;

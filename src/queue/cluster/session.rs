@@ -102,6 +102,11 @@ impl Session {
         self.upgrade.is_none() || UpgradePhase::Moved <= self.upgrade_phase()
     }
 
+    /// Returns whether no job is left in a share group.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.upgrade_phase() == UpgradePhase::Complete
+    }
+
     fn upgrade_phase(&self) -> UpgradePhase {
         self.reader.state().upgrade_phase(self.reader.jobs_tag())
     }

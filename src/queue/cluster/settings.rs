@@ -38,6 +38,8 @@ pub(crate) struct ClusterQueueSettings {
     pub(super) group: ShareConsumerConfig,
     /// The settings of a new queue's topic. Kafka's retention would delete unfinished jobs, so it is turned off.
     pub(crate) topic: TopicConfig,
+    /// How long finished jobs are kept at least, or `None` if the workers delete none. The state topic does not store this.
+    pub(super) delete_finished_after: Option<Duration>,
     /// Whether the application has chosen these settings. Otherwise those that a migration has stored apply.
     pub(super) is_given: bool,
 }
@@ -87,6 +89,7 @@ impl ClusterQueueSettings {
             topic: TopicConfig::new()
                 .retention(None)
                 .max_message_bytes(config.topic_settings().get_max_message_bytes()),
+            delete_finished_after: config.get_delete_finished_after(),
             is_given,
         })
     }

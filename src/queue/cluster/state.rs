@@ -13,6 +13,7 @@
 //! | `letters <tag>` | a [`LetterLog`] | The workers have found their dead-letter topic like this. |
 //! | `lost <tag>` | a time | A worker has found that the retry topic has deleted unfinished jobs. |
 //! | `loss <partition> <offset>` | `found` or `reported`, and ranges of offsets | The cluster has deleted these unfinished records. A `reported` [`Loss`] has its dead letter. |
+//! | `finished <partition>` | an offset and a time | This is the [`Milestone`] for the deletion of finished jobs. |
 //! | `lanes` | empty | Workers may add [lanes](super::retry_topic) to the retry topic. Release `e2b94075` knows only the first. |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -47,6 +48,13 @@ pub(super) enum Handling {
     Removed,
     /// Its job has returned to the queue.
     Redriven,
+}
+
+/// The fact that all records of a partition below `offset` were finished at `time`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Milestone {
+    pub(super) offset: Offset,
+    pub(super) time: Timestamp,
 }
 
 /// The most dead letters that one record marks as handled.
@@ -84,6 +92,7 @@ pub(super) enum StateChange {
         loss: Loss,
         is_reported: bool,
     },
+    Milestone(PartitionId, Milestone),
     Lanes,
 }
 
@@ -127,6 +136,9 @@ impl StateChange {
             StateChange::Loss { id, loss, is_reported } => {
                 let word = if *is_reported { "reported" } else { "found" };
                 (format!("loss {id} {}", loss.first_offset()), Some(format!("{word} {}", loss.encode())))
+            }
+            StateChange::Milestone(id, Milestone { offset, time }) => {
+                (format!("finished {id}"), Some(format!("{offset} {time}")))
             }
             StateChange::Lanes => ("lanes".to_owned(), Some(String::new())),
         };
@@ -176,6 +188,11 @@ impl StateChange {
                 let loss = Loss::decode(ranges).ok_or(())?;
                 StateChange::Loss { id: id(partition)?, loss, is_reported: word == "reported" }
             }
+            (["finished", partition], Some(text)) => {
+                let (below, time) = text.split_once(' ').ok_or(())?;
+                let milestone = Milestone { offset: offset(below)?, time: time.parse().map_err(drop)? };
+                StateChange::Milestone(id(partition)?, milestone)
+            }
             (["lanes"], Some(_)) => StateChange::Lanes,
             _ => return Ok(None),
         }))
@@ -199,6 +216,7 @@ pub(super) struct QueueState {
     losses: BTreeMap<Position, Loss>,
     /// The keys of the losses that have no dead letter yet.
     unreported_losses: BTreeSet<Position>,
+    milestones: BTreeMap<PartitionId, Milestone>,
     may_add_lanes: bool,
 }
 
@@ -229,6 +247,7 @@ impl QueueState {
                     self.unreported_losses.insert(key);
                 }
             }
+            StateChange::Milestone(id, milestone) => _ = self.milestones.insert(id, milestone),
             StateChange::Lanes => self.may_add_lanes = true,
         }
     }
@@ -287,6 +306,10 @@ impl QueueState {
 
     pub(super) fn unreported_losses(&self) -> impl Iterator<Item = (PartitionId, &Loss)> {
         self.unreported_losses.iter().filter_map(|key| Some((key.0, self.losses.get(key)?)))
+    }
+
+    pub(super) fn milestone(&self, id: PartitionId) -> Option<Milestone> {
+        self.milestones.get(&id).copied()
     }
 
     pub(super) fn may_add_lanes(&self) -> bool {
@@ -367,6 +390,7 @@ mod tests {
             ("lost ab", Some("9"), StateChange::Lost(0xab, 9)),
             ("loss ab-1 2", Some("found 2..3 5..9"), loss(false)),
             ("loss ab-1 2", Some("reported 2..3 5..9"), loss(true)),
+            ("finished ab-1", Some("7 9"), StateChange::Milestone(ID, Milestone { offset: 7, time: 9 })),
             ("lanes", Some(""), StateChange::Lanes),
         ] {
             let encoded = change.encode(&QueueTopics::of("q"));

@@ -36,6 +36,9 @@ pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
 
     fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>>;
 
+    /// Deletes the records of each partition below its offset. After an error, any of the deletions may have happened.
+    fn delete_records(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()>;
+
     /// Joins the group of the workers, with a subscription to the jobs and the retries. Its events wake `waiter`.
     fn join(&self, topics: &QueueTopics, waiter: &Arc<Waiter>) -> Result<Box<dyn GroupMember>>;
 

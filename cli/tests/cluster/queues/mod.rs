@@ -11,6 +11,7 @@ mod outages;
 mod processes;
 mod readme;
 mod soak;
+mod space;
 mod truncation;
 mod upgrade;
 

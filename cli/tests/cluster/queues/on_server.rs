@@ -11,7 +11,7 @@ use super::migration::{migrate, run_all};
 use super::{TIMEOUT, assert_drained, config, dead_letter, take, wait_until};
 
 /// The permissions that the manual lists.
-const MINIMAL_RULES: [&str; 10] = [
+pub(super) const MINIMAL_RULES: [&str; 10] = [
     "allow * create topic *",
     "allow * read topic jobs",
     "allow * write topic jobs",

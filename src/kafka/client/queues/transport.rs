@@ -117,6 +117,16 @@ impl QueueTransport for KafkaQueueTransport {
         partitions.iter().map(offset_of).collect()
     }
 
+    fn delete_records(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
+        let response = self.0.connection().admin.delete_records(&partition_offset_list(offsets)?);
+        let response = response.map_err(|error| request_error("delete records", &error))?;
+        for entry in response.elements() {
+            let operation = format!("delete records of {}-{}", entry.topic(), entry.partition());
+            entry.error().map_err(|error| request_error(&operation, &error))?;
+        }
+        Ok(())
+    }
+
     fn join(&self, topics: &QueueTopics, waiter: &Arc<Waiter>) -> Result<Box<dyn GroupMember>> {
         Ok(Box::new(KafkaGroupMember::join(self.0.connection(), topics, waiter)?))
     }
