@@ -5,6 +5,7 @@ mod commands;
 mod directory;
 mod failure;
 mod hint;
+mod logging;
 mod numbers;
 mod output;
 mod position;

@@ -18,6 +18,7 @@ mod scripts;
 mod ui;
 #[cfg(unix)]
 mod verifying;
+mod warnings;
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -12,6 +12,7 @@ use crate::cli::GlobalOptions;
 use crate::directory::leave_root;
 use crate::failure::{CommandError, Result, failed};
 use crate::hint::{hint, quoted};
+use crate::logging::print_warnings_above;
 use crate::output::notice;
 use crate::properties;
 use crate::stop::StopSignal;
@@ -104,12 +105,6 @@ impl Mirror {
             _ => error.into(),
         })?;
         let before = DirectorySnapshot::capture(&broker);
-        if self.groups && self.to.is_some() {
-            match broker.preview_migration(&config) {
-                Ok(notices) => notices.iter().for_each(|left| notice(format_args!("thalweg: not migrated: {left}"))),
-                Err(error) => notice(format_args!("thalweg: cannot list what is not migrated: {error}")),
-            }
-        }
         let mirror = broker.mirror(config)?;
         let mut notices = RetentionChangeReporter {
             broker: &broker,
@@ -340,5 +335,5 @@ fn new_progress_bar() -> ProgressBar {
         return ProgressBar::hidden();
     }
     let style = ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
-    ProgressBar::new_spinner().with_style(style)
+    print_warnings_above(ProgressBar::new_spinner().with_style(style))
 }

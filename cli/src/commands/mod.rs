@@ -26,10 +26,15 @@ use clap::CommandFactory;
 
 use crate::cli::{Cli, Command};
 use crate::failure::{Result, failed};
+use crate::logging;
 
 pub(crate) fn run(cli: &Cli) -> Result<()> {
     use Command::{Bench, Completions, Health, Losses, Man, Users, Verify};
     crate::hint::set_directory(cli);
+    match &cli.command {
+        Command::Serve(serve) => logging::print_log(serve.log_level),
+        _ => logging::print_warnings(),
+    }
     if matches!(cli.command, Losses(_) | Health(_) | Verify(_) | Users(_) | Bench(_) | Completions { .. } | Man { .. })
     {
         return dispatch(cli);

@@ -311,7 +311,7 @@ fn progress_bar(template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(Duration::from_millis(200));
-    bar
+    crate::logging::print_warnings_above(bar)
 }
 
 fn with_progress<T>(replica: Replica, work: impl FnOnce(&Replica) -> T) -> T {

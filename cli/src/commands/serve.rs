@@ -74,13 +74,11 @@ pub(crate) struct Serve {
     check: bool,
     /// The level of log messages on standard error: off, error, warn, info or debug
     #[arg(long, default_value = "info", value_name = "LEVEL")]
-    log_level: LevelFilter,
+    pub(super) log_level: LevelFilter,
 }
 
 impl Serve {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let log = tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).log_internal_errors(false);
-        log.with_ansi(false).with_max_level(self.log_level).init();
         let (server_config, broker_config) = self.build_configs()?;
         let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
         self.temporary.then(StopSignal::on_signals).transpose()?; // otherwise a signal may end an open that waits

@@ -9,6 +9,7 @@ use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
 use crate::hint::hint;
+use crate::logging::defer_warnings;
 use crate::numbers::MetricsSnapshot;
 use crate::stop::StopSignal;
 use crate::top_view::TopView;
@@ -49,10 +50,12 @@ impl Top {
             Err(error) => return Err(error),
         };
         let stop = StopSignal::on_signals()?;
-        let mut terminal = ratatui::try_init()?;
-        let outcome = self.run_refresh_loop(common, &mut view, &stop, &mut terminal);
-        ratatui::restore();
-        outcome
+        defer_warnings(|| {
+            let mut terminal = ratatui::try_init()?;
+            let outcome = self.run_refresh_loop(common, &mut view, &stop, &mut terminal);
+            ratatui::restore();
+            outcome
+        })
     }
 
     fn run_refresh_loop(

@@ -198,7 +198,8 @@ fn new_progress_bar(len: Option<u64>) -> ProgressBar {
         "{bytes}, {bytes_per_sec}"
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::new(len.unwrap_or(0)).with_style(style).with_finish(ProgressFinish::AndClear)
+    let bar = ProgressBar::new(len.unwrap_or(0)).with_style(style).with_finish(ProgressFinish::AndClear);
+    crate::logging::print_warnings_above(bar)
 }
 
 #[cfg(test)]
