@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, ResourceSpecifier};
+use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, OwnedResourceSpecifier, ResourceSpecifier};
 use rdkafka::client::{Client, ClientContext, DefaultClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -479,11 +479,26 @@ impl ClusterAdmin {
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
     /// that error.
     fn describe_topic_config_once(&self, name: &str) -> Result<HashMap<String, String>> {
-        let (topic, options) =
-            (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT)));
-        let described = crate::wait::block_on(self.admin.describe_configs([&topic], &options));
-        let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
-        let entries = described.into_iter().flatten().flat_map(|found| found.entries);
-        Ok(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect())
+        Ok(self.describe_topic_configs(&[name])?.remove(name).unwrap_or_default())
+    }
+
+    /// Returns the settings of several topics by name, without retrying. Those of a topic that the cluster does not describe
+    /// are missing or empty.
+    pub(super) fn describe_topic_configs(&self, names: &[&str]) -> Result<HashMap<String, HashMap<String, String>>> {
+        const TOPICS_PER_REQUEST: usize = 100;
+        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+        let mut settings = HashMap::new();
+        for names in names.chunks(TOPICS_PER_REQUEST) {
+            let topics: Vec<_> = names.iter().map(|name| ResourceSpecifier::Topic(name)).collect();
+            let described = crate::wait::block_on(self.admin.describe_configs(&topics, &options));
+            let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
+            for resource in described.into_iter().flatten() {
+                if let OwnedResourceSpecifier::Topic(name) = resource.specifier {
+                    let entries = resource.entries.into_iter().filter_map(|entry| Some((entry.name, entry.value?)));
+                    settings.insert(name, entries.collect());
+                }
+            }
+        }
+        Ok(settings)
     }
 }

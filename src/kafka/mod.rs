@@ -19,6 +19,7 @@ mod mirror;
 #[allow(unsafe_code, reason = "bindings that the rdkafka crate lacks, with SAFETY comments")]
 mod native;
 mod threads;
+mod topic_fit;
 
 pub use client::{Cluster, ClusterConfig};
 pub use mirror::{MigrationNotice, Mirror, MirrorConfig, MirrorStats};

@@ -49,7 +49,7 @@ pub(crate) struct Mirror {
     /// With --once: also translate the committed offsets of consumer groups, and move only the unfinished jobs and the dead letters of queues
     #[arg(long, requires = "once")]
     groups: bool,
-    /// Change nothing, and list what --once --groups would leave behind of each queue. The application may be running
+    /// Change nothing, and list what --once --groups would leave behind of each queue. With --to, also list the existing topics there that would not keep their data. The application may be running
     #[arg(long, alias = "dry-run", conflicts_with = "from")]
     preview: bool,
     /// A prefix for the topic names on the target
@@ -90,7 +90,7 @@ impl Mirror {
             config = config.property(&key, &value);
         }
         if self.preview {
-            return print_preview(&common.open_read_only()?.preview_migration(&config)?, common.json);
+            return self.preview(common, &config);
         }
         let stop = StopSignal::on_signals()?;
         if self.from.is_none() {
@@ -137,6 +137,19 @@ impl Mirror {
         Ok(printed?)
     }
 
+    fn preview(&self, common: &GlobalOptions, config: &MirrorConfig) -> Result<()> {
+        let directory = common.open_read_only()?;
+        let mut notices = directory.preview_migration(config)?;
+        if self.to.is_some() {
+            // The rest of the preview is useful without a cluster, so the command still succeeds.
+            match directory.preview_target_topics(config) {
+                Ok(found) => notices.extend(found),
+                Err(error) => notice(format_args!("warning: the topics on the cluster were not checked: {error}")),
+            }
+        }
+        print_preview(&notices, common.json)
+    }
+
     /// Runs the mirror on a second thread, while this one shows its progress and handles signals.
     fn run_with_progress(
         &self,
@@ -180,7 +193,8 @@ impl Mirror {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
             notice(format_args!("{done} {}", pluralize(stats.records_mirrored(), "record")));
-            if self.from.is_none() && !self.keep && !self.groups && 0 < stats.records_mirrored() {
+            let deletes_records = self.from.is_none() && !self.keep && !self.groups && stats.expiring_on_target == 0;
+            if deletes_records && 0 < stats.records_mirrored() {
                 notice(format_args!(
                     "replicated records are deleted locally once all consumer groups have read them; use --keep to \
                  retain them"

@@ -10,6 +10,7 @@ use super::reader::KafkaReader;
 use super::writer::{KafkaWriter, ProducerRole};
 #[cfg(doc)]
 use crate::broker::Broker;
+use crate::collections::SortedSet;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
@@ -178,6 +179,8 @@ pub(super) struct ClusterConnection {
     pub(super) admin_consumer_lock: Mutex<()>,
     pub(super) metadata_worker: WorkerThread,
     pub(super) timer_thread: TimerThread,
+    /// The warnings about the settings of queues' topics that were logged. Each is logged once.
+    pub(super) topic_warnings: Mutex<SortedSet<String>>,
     closed: AtomicBool,
 }
 
@@ -233,6 +236,7 @@ impl Cluster {
             admin_consumer_lock: Mutex::default(),
             metadata_worker: WorkerThread::start("thalweg-kafka-ask")?,
             timer_thread: TimerThread::start()?,
+            topic_warnings: Mutex::default(),
             closed: AtomicBool::new(false),
         })))
     }

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::config::MirrorConfig;
+use super::expiry::ExpiryCheck;
 use super::source::MirrorSource;
 use crate::broker::Engine;
 use crate::client_types::TopicPattern;
@@ -44,6 +45,14 @@ struct MirrorPosition {
     /// Whether `offset` is only an assumption: the mirror found no committed offset and used the log start. The
     /// checkpoint stored on the cluster may be lower.
     is_offset_guessed: bool,
+    /// Which records the target does not keep. It is committed as the metadata of `offset`.
+    expiry: ExpiryCheck,
+}
+
+impl MirrorPosition {
+    fn commit_metadata(&self) -> String {
+        if self.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA.to_owned() } else { self.expiry.encode() }
+    }
 }
 
 /// The positions of a running mirror in all of its partitions.
@@ -93,7 +102,9 @@ impl ReplicationBacklog {
                     None if *has_pattern => (0, false), // created after the mirror, so all of it is needed
                     None => (partition.log_start().unwrap_or(0), true),
                 };
-                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed }
+                let expiry = committed.get(partition.name()).and_then(|entry| ExpiryCheck::decode(entry.metadata()));
+                let expiry = expiry.unwrap_or_default();
+                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed, expiry }
             });
             self.positions.insert(partition.name().clone(), position);
         }
@@ -107,11 +118,25 @@ impl ReplicationBacklog {
                 partition: Arc::clone(&part.partition),
                 offset: part.replicated_end_offset,
                 is_offset_guessed: false,
+                expiry: part.expiry.clone(),
             };
             let former = self.positions.insert(name.clone(), position);
-            if former.is_none_or(|former| former.is_offset_guessed || former.offset != part.replicated_end_offset) {
+            let is_unchanged = former.is_some_and(|former| {
+                !former.is_offset_guessed
+                    && former.offset == part.replicated_end_offset
+                    && former.expiry.has_same_result_as(&part.expiry)
+            });
+            if !is_unchanged {
                 self.last_committed_at = None;
             }
+        }
+    }
+
+    /// Returns what earlier sessions have found out about the records of `partition`.
+    pub(super) fn expiry_check_of(&self, partition: &Arc<Partition>) -> ExpiryCheck {
+        match self.positions.get(partition.name()) {
+            Some(position) if Arc::ptr_eq(&position.partition, partition) => position.expiry.clone(),
+            _ => ExpiryCheck::default(),
         }
     }
 
@@ -139,13 +164,9 @@ impl ReplicationBacklog {
         }
         let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
         let pattern_key = TopicPartition::new(PSEUDO_TOPIC_FOR_STORED_PATTERN, 0);
-        let positions = self.positions.iter().map(|(name, position)| {
-            (
-                name,
-                Some(position.partition.topic_id()),
-                position.offset,
-                if position.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA } else { "" },
-            )
+        let metadata: Vec<_> = self.positions.values().map(MirrorPosition::commit_metadata).collect();
+        let positions = self.positions.iter().zip(&metadata).map(|((name, position), metadata)| {
+            (name, Some(position.partition.topic_id()), position.offset, metadata.as_str())
         });
         let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
         match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {

@@ -111,7 +111,7 @@ impl MirrorConfig {
     /// Sets whether local topics retain every record until it is replicated. The default is `true`: the mirror sets
     /// `retention.ms` and `retention.bytes` to -1, also for the topics that it creates on the cluster. It then deletes
     /// replicated records itself, once all local groups and other mirrors that read the topic have consumed them.
-    /// Compaction continues.
+    /// It keeps those that the target [deletes on arrival](super::Mirror#retention). Compaction continues.
     ///
     /// With `false`, the topics' settings are unchanged. Records that retention deletes before they are replicated are
     /// lost, and are counted in [`MirrorStats::lost`](super::MirrorStats::lost).
@@ -211,6 +211,16 @@ impl MirrorConfig {
 
     pub(super) fn target_topic(&self, topic: &str) -> String {
         self.rename.as_ref().map_or_else(|| topic.to_owned(), |rename| rename(topic))
+    }
+
+    /// Returns the name on the target of `letters`, the dead-letter topic of `queue`. A queue finds its default topic by its own
+    /// name, so that topic follows the queue when it is renamed.
+    pub(super) fn target_dead_letter_topic(&self, queue: &str, letters: &str) -> String {
+        if letters.strip_prefix("dlq.") == Some(queue) {
+            format!("dlq.{}", self.target_topic(queue))
+        } else {
+            self.target_topic(letters)
+        }
     }
 
     pub(super) fn check(&self) -> Result<()> {

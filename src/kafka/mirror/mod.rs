@@ -10,6 +10,7 @@
 
 mod backlog;
 mod config;
+mod expiry;
 mod groups;
 mod inbound;
 mod preview;

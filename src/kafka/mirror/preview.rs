@@ -4,21 +4,26 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::config::MirrorConfig;
+use super::expiry::ExpiryCheck;
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
+use crate::clock::{Clock, SystemClock};
 use crate::collections::SharedSort;
 use crate::error::{Error, Result};
 use crate::jobs::{JobOptions, JobStatus, QueueView, count_job_options, read_stored_queues, scan_records};
-use crate::queue::{ClusterQueueSettings, DeadLetter, to_consumed_record};
+use crate::kafka::admin::{ClusterAdmin, check_addresses};
+use crate::kafka::topic_fit::{QueueTopicRole, TopicLimits};
+use crate::queue::{ClusterQueueSettings, DeadLetter, QueueTopics, to_consumed_record};
 use crate::topic::is_internal;
+use crate::types::TopicPartition;
 
 /// Something of a queue that a cluster will not honour, from [`ReadOnlyBroker::preview_migration`]. It prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MigrationNotice {
-    /// The name of the local queue, or of a dead-letter topic.
+    /// The name of the local queue, or of a local topic.
     pub queue: String,
     /// The kind of notice, for programs: `name`, `setting`, `key-limit`, `pause`, `priorities`, `unique-keys`, `job-attempts`, `recurring`,
-    /// `results` or `dead-letters`.
+    /// `results`, `dead-letters` or `target-topic`.
     pub kind: &'static str,
     /// What is left behind.
     pub problem: String,
@@ -36,6 +41,7 @@ impl ReadOnlyBroker {
     /// Lists what a [migration](crate::manual::mirror#migrating) of the matching queues to a cluster would leave behind, sorted by queue.
     ///
     /// The call reads all unfinished jobs. It changes nothing, works while the application runs, and does not use the address in `config`.
+    /// [`preview_target_topics`](Self::preview_target_topics) asks the cluster.
     ///
     /// ```
     /// use thalweg::kafka::MirrorConfig;
@@ -62,6 +68,109 @@ impl ReadOnlyBroker {
         let queues = queues.iter().filter(|(name, _)| is_migrated(name));
         let queues = queues.map(|(_, view)| Ok(view.as_ref().map_err(Clone::clone)? as &dyn QueueView));
         notices_for(config, &queues.collect::<Result<Vec<_>>>()?, self.topic_names()?)
+    }
+
+    /// Lists the topics on the cluster that would not keep the records, jobs or dead letters of a
+    /// [migration](crate::manual::mirror#migrating). The notices have the kind `target-topic`, and are sorted by their local names.
+    ///
+    /// Only topics that exist can have a notice, because a migration creates the others with suitable settings. A topic whose
+    /// settings cannot be read has one too. The call changes nothing on either side, and works while the application runs. It reads
+    /// the records of each local topic whose target has a retention.
+    ///
+    /// ```no_run
+    /// use thalweg::ReadOnlyBroker;
+    /// use thalweg::kafka::MirrorConfig;
+    ///
+    /// # fn main() -> thalweg::Result<()> {
+    /// for notice in ReadOnlyBroker::open("data")?.preview_target_topics(&MirrorConfig::new("kafka:9092"))? {
+    ///     println!("{notice}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for an invalid address or pattern, or a configuration that copies from a
+    /// cluster. [`Cluster`](crate::ErrorKind::Cluster) if a request fails or takes more than 10 seconds. Also the error of a matching
+    /// topic or queue that cannot be read.
+    pub fn preview_target_topics(&self, config: &MirrorConfig) -> Result<Vec<MigrationNotice>> {
+        let is_migrated = config.outbound_filter()?;
+        check_addresses(&config.properties)?;
+        let cluster = ClusterAdmin::connect(&config.properties)?;
+        let existing = cluster.topics()?.into_iter().map(|(name, _)| name).collect();
+        let mut targets = TargetPreview { cluster, existing, notices: Vec::new() };
+
+        let mut topics: BTreeSet<_> = self.topic_names()?.into_iter().filter(|name| is_migrated(name)).collect();
+        for (name, view) in read_stored_queues(self.layout())?.iter().filter(|(name, _)| is_migrated(name)) {
+            let queue: &dyn QueueView = view.as_ref().map_err(Clone::clone)?;
+            let letters = queue.dead_letter_topic()?;
+            topics.remove(queue.queue());
+            topics.remove(&letters);
+            let max_job_bytes = self.topic(name)?.config().get_max_message_bytes();
+            let QueueTopics { jobs, retry, state, .. } = QueueTopics::of(&config.target_topic(name));
+            targets.check_queue_topic(name, &jobs, QueueTopicRole::Jobs, max_job_bytes)?;
+            targets.check_queue_topic(name, &retry, QueueTopicRole::Retries, max_job_bytes)?;
+            targets.check_queue_topic(name, &state, QueueTopicRole::State, max_job_bytes)?;
+            let letters = config.target_dead_letter_topic(name, &letters);
+            targets.check_queue_topic(name, &letters, QueueTopicRole::DeadLetters, max_job_bytes)?;
+        }
+        for name in topics {
+            let target = config.target_topic(&name);
+            let Some(limits) = targets.limits_of(&name, &target)? else { continue };
+            for number in 0..self.topic(&name)?.partitions() {
+                let partition = self.partition(&TopicPartition::new(name.as_str(), number))?;
+                if let Some(records) = ExpiryCheck::preview(&partition, limits, SystemClock.now())? {
+                    let problem = records.describe(partition.name(), &format!("topic {target} on the cluster"));
+                    targets.add(&name, problem, records.remedy());
+                }
+            }
+        }
+        targets.notices.shared_sort_by(|a, b| a.queue.cmp(&b.queue));
+        Ok(targets.notices)
+    }
+}
+
+/// The state of one call to [`ReadOnlyBroker::preview_target_topics`].
+struct TargetPreview {
+    cluster: ClusterAdmin,
+    /// The names of the cluster's topics.
+    existing: BTreeSet<String>,
+    notices: Vec<MigrationNotice>,
+}
+
+impl TargetPreview {
+    fn add(&mut self, local: &str, problem: String, advice: &'static str) {
+        self.notices.push(MigrationNotice { queue: local.to_owned(), kind: "target-topic", problem, advice });
+    }
+
+    /// Returns the settings of `target` if it exists. Adds a notice instead if they cannot be read.
+    fn limits_of(&mut self, local: &str, target: &str) -> Result<Option<TopicLimits>> {
+        if !self.existing.contains(target) {
+            return Ok(None);
+        }
+        let limits = self.cluster.describe_topic_configs(&[target])?.get(target).and_then(TopicLimits::parse);
+        if limits.is_none() {
+            let problem = format!("the settings of topic {target} on the cluster cannot be read");
+            self.add(local, problem, "grant the permission DescribeConfigs on it");
+        }
+        Ok(limits)
+    }
+
+    fn check_queue_topic(
+        &mut self,
+        queue: &str,
+        target: &str,
+        role: QueueTopicRole,
+        max_job_bytes: usize,
+    ) -> Result<()> {
+        if let Some(limits) = self.limits_of(queue, target)? {
+            for conflict in limits.conflicts_with(role.needs(max_job_bytes)) {
+                let problem = format!("on the cluster, {}", role.describe(target, conflict, max_job_bytes));
+                self.add(queue, problem, conflict.remedy());
+            }
+        }
+        Ok(())
     }
 }
 

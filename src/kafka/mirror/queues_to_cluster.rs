@@ -54,8 +54,7 @@ impl Target {
             (config.target_topic(local.name()), engine.topics.get(local.name())?.config().get_max_message_bytes());
         let mut group = ClusterQueueSettings::supported_part_of(&local.settings()?.unwrap_or_default())?;
         if let Some(letters) = group.clone().group_id(local.queue()).get_dead_letter_topic() {
-            let is_default = letters == format!("dlq.{}", local.name());
-            let renamed = if is_default { format!("dlq.{name}") } else { config.target_topic(&letters) };
+            let renamed = config.target_dead_letter_topic(local.name(), &letters);
             if group.clone().group_id(&name).get_dead_letter_topic() != Some(renamed.clone()) {
                 group = group.errors_deadletterqueue_topic_name(renamed);
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::backlog::pattern_of;
 use super::config::MirrorConfig;
+use super::expiry::ExpiryCheck;
 use super::source::MirrorSource;
 use crate::broker::Engine;
 use crate::error::Result;
@@ -21,9 +22,9 @@ pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Resul
     Ok(())
 }
 
-/// Deletes the records that are replicated and that every local group reading the topic has consumed. Other mirrors
-/// count as such groups; `mirror_group` is this mirror's group. Returns the groups that keep replicated records from being
-/// deleted.
+/// Deletes the replicated records that the target keeps, and that every local group reading the topic has consumed. Other
+/// mirrors count as such groups; `mirror_group` is this mirror's group. Returns the groups that keep replicated records from
+/// being deleted.
 pub(super) fn delete_replicated_records(
     engine: &Engine,
     source: &MirrorSource,
@@ -32,15 +33,17 @@ pub(super) fn delete_replicated_records(
     let (readers, mut blocking_groups) = (group_positions_by_topic(engine, mirror_group)?, BTreeSet::new());
     for (name, part) in &source.partitions {
         let policy = engine.topics.get(name.topic())?.config().get_cleanup_policy();
-        let (start, mut before) = (part.partition.log_start()?, part.replicated_end_offset);
-        if !policy.deletes() || before <= start {
+        let start = part.partition.log_start()?;
+        let deletable_end = part.replicated_end_offset.min(part.expiry.safe_end());
+        let mut before = deletable_end;
+        if !policy.deletes() || !part.are_limits_current || before <= start {
             continue;
         }
         for (group, offsets) in readers.get(name.topic()).into_iter().flatten() {
             // If the group reads this topic but has no offset for this partition, assume that it still needs the whole
             // partition.
             let position = offsets.get(&name.partition()).copied().unwrap_or(0);
-            if position < part.replicated_end_offset {
+            if position < deletable_end {
                 before = before.min(position);
                 blocking_groups.insert(group);
             }
@@ -69,7 +72,12 @@ fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashM
             subscribed.extend(topics.map(|topic| (TopicPartition::new(&**topic.name(), 0), 0)));
         }
         let committed = |offset: crate::group::GroupOffset| {
-            let position = offset.committed.as_ref().map_or(0, |position| position.offset());
+            let mut position = offset.committed.as_ref().map_or(0, |position| position.offset());
+            // Another mirror also needs the records that its own target does not keep.
+            if let Some(check) = offset.committed.as_ref().and_then(|position| ExpiryCheck::decode(position.metadata()))
+            {
+                position = position.min(check.safe_end());
+            }
             (offset.partition, position)
         };
         groups.push((

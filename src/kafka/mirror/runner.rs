@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
+use super::expiry::WARNING_INTERVAL;
 use super::groups;
 use super::inbound::InboundSession;
 use super::preview::preview;
@@ -13,7 +14,7 @@ use super::queues_to_cluster::move_queues_to_cluster;
 use super::rejected::{RejectionTracker, write_dead_letter};
 use super::retention;
 use super::session::OutboundSession;
-use super::source::{MAX_FETCH_WAIT, MirrorSource};
+use super::source::{MAX_FETCH_WAIT, MirrorSource, SourcePartition};
 use crate::broker::{Broker, Engine, MirrorMetrics};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::{
@@ -93,6 +94,21 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// names the groups that keep it from deleting records (`MirrorStats::blocking_groups`). If `thalweg mirror --once` fails before it can
 /// replicate anything, for example because of a wrong address, it restores the settings and deletes the group that it created.
 ///
+/// Records keep their timestamps, so an existing target topic can delete them before any consumer has read them. The mirror compares each
+/// record with the target's settings, which it reads every 5 seconds while it has work. A record is *expiring* if:
+///
+/// | setting of the target | condition |
+/// |---|---|
+/// | `retention.ms` | on arrival, the record has at most a day left, or at most half of a retention below two days. With `message.timestamp.type=LogAppendTime`, the retention counts from the arrival |
+/// | `retention.bytes` | the record and the backlog after it exceed the limit. Their size is estimated without compression |
+/// | `cleanup.policy` with `compact` | the local topic is not compacted |
+///
+/// The mirror still replicates an expiring record, and the run succeeds. It logs a warning every 10 minutes for each such partition,
+/// counts the offsets in [`MirrorStats::expiring_on_target`], and deletes nothing from the first of them on. Other mirrors of the topic
+/// keep these records too. This also holds in later runs, and ends when you delete the local records, or when you raise the retention
+/// of a target partition that has never deleted a record. A lowered retention applies to the replicated records that the directory
+/// still has. While the target's settings cannot be read, the mirror deletes none of its records.
+///
 /// Compaction continues. While the mirror lags, a compacted topic can lose older values of a key, and tombstones older than
 /// `delete.retention.ms`. The cluster would then keep a key that was deleted locally, so set `delete.retention.ms` above the longest
 /// outage that you expect.
@@ -118,7 +134,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// - A batch above 100 MB needs a higher `receive.message.max.bytes`, which is a librdkafka property.
 /// - A local topic that already exists keeps its settings. If they reject a record, for example by `max.message.bytes`, copying of that
 ///   partition stops before the record, and the other partitions continue. `Mirror::stats` and `run_once` report the error. Change the
-///   setting to resume.
+///   setting to resume. If they keep less than those of the source, the mirror warns of the records that [expire](Mirror#retention).
 /// - Offsets that the cluster deletes before they are copied count as `lost`.
 ///
 /// A mirror does not replicate a copy back to its source topic, because that would duplicate the records. Exclude the copy from
@@ -156,6 +172,8 @@ pub struct Mirror {
     /// The records that the cluster has rejected. The mutex stays locked while the mirror runs, which prevents a second
     /// thread from running the same mirror.
     rejections_and_run_lock: Mutex<RejectionTracker>,
+    /// When the mirror last warned that it cannot tell which records the target keeps.
+    unassessed_warned_at: Mutex<Option<Instant>>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
     waker: Mutex<Option<Waker>>,
@@ -179,7 +197,10 @@ pub struct MirrorStats {
     pub put_aside: u64,
     /// The number of offsets that were deleted before they could be replicated.
     pub lost: u64,
-    /// The number of dead letters that have moved to the cluster with their queues.
+    /// The number of local offsets whose records the target deletes on arrival or shortly after. The mirror deletes neither these
+    /// nor later records of their partitions. It is 0 when copying from a cluster. See [Retention](Mirror#retention).
+    pub expiring_on_target: u64,
+    /// The number of dead letters that have moved with their queues, in either direction.
     pub dead_letters_migrated: u64,
     /// The number of topics that match the pattern.
     pub topics: u64,
@@ -266,6 +287,7 @@ impl Broker {
             backlog: Mutex::new(backlog),
             last_progress: Mutex::new(self.engine().clock.instant()),
             rejections_and_run_lock: Mutex::default(),
+            unassessed_warned_at: Mutex::default(),
             stopped: AtomicBool::new(false),
             waker: Mutex::default(),
             stop_requested: Condvar::new(),
@@ -381,11 +403,11 @@ impl Mirror {
                 Err(ClusterFailure::Transient(error)) => error,
             };
             former = Some(error.clone());
-            tracing::warn!("the mirror failed and will retry: {error}");
             self.update_stats(|stats| stats.failure = Some(error.clone()));
             if self.has_retry_timed_out(mode) {
                 return Err(error);
             }
+            tracing::warn!("the mirror failed and will retry: {error}");
             if before < self.stats().handed_over {
                 backoff = RETRY_BACKOFF_RANGE[0];
             }
@@ -438,13 +460,21 @@ impl Mirror {
             if source.are_all_partitions_blocked() {
                 self.sleep(MAX_FETCH_WAIT);
             } else {
+                let replicated_before = self.stats().handed_over;
                 self.replicate_transaction(mode, &mut session, &mut source, rejections)?;
+                // An idle mirror sends no requests, so the settings that it knows can be old.
+                let is_due = source.limits_requested_at.is_none_or(|then| then + MAINTENANCE_INTERVAL <= self.now());
+                if is_due && replicated_before < self.stats().handed_over {
+                    self.refresh_target_limits(&session, &mut source);
+                }
+                self.find_expiring_records(&mut source);
                 self.update_stats_from_source(&mut source);
             }
         }
         if mode == RunMode::Continuous || !self.should_continue() {
             return Ok(());
         }
+        self.check_targets(&session, &mut source);
         self.delete_replicated_records(&source).map_err(ClusterFailure::Permanent)?;
         if let Some(error) = self.blocking_error(&source) {
             let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
@@ -507,6 +537,69 @@ impl Mirror {
         Ok(())
     }
 
+    /// Compares the local records with the current settings of their targets. Call this before deleting any.
+    fn check_targets(&self, session: &OutboundSession, source: &mut MirrorSource) {
+        if self.manages_retention() && source.partitions.values().any(SourcePartition::has_replicated_records) {
+            self.refresh_target_limits(session, source);
+        }
+        self.find_expiring_records(source);
+        let mut backlog = self.backlog.lock();
+        backlog.update_positions(source);
+        backlog.commit(&self.engine, &self.config);
+    }
+
+    fn refresh_target_limits(&self, session: &OutboundSession, source: &mut MirrorSource) {
+        if let Err(error) = source.refresh_target_limits(session.cluster()) {
+            self.warn_of_unassessed_records(&error);
+        }
+        source.limits_requested_at = Some(self.now());
+    }
+
+    /// Finds, counts and reports the local records that their targets do not keep.
+    fn find_expiring_records(&self, source: &mut MirrorSource) {
+        let began = self.now();
+        if let Err(error) = source.assess_new_records(&*self.engine.clock, &|| self.should_continue()) {
+            self.warn_of_unassessed_records(&error);
+        }
+        // Reading a large backlog must not use up the retry timeout.
+        let now = self.now();
+        *self.last_progress.lock() += now.duration_since(began);
+
+        let mut count = 0;
+        for (name, part) in &mut source.partitions {
+            count += part.expiry.expiring().map_or(0, |records| records.offsets.end.abs_diff(records.offsets.start));
+            let Some(records) = part.expiry.take_warning(now) else { continue };
+            let problem = records.describe(name, &format!("topic {} on the cluster", part.target.topic()));
+            let remedy = format!(
+                "To keep them on the cluster, {}; if it has deleted some already, replicate them again with a new mirror id",
+                records.remedy()
+            );
+            if self.manages_retention() {
+                tracing::warn!(
+                    "{problem}. The mirror deletes neither them nor later records from the directory. {remedy}. \
+                     To give them up, delete the local records before offset {}",
+                    records.offsets.end
+                );
+            } else {
+                tracing::warn!("{problem}. The directory then has their only copy. {remedy}");
+            }
+        }
+        self.update_stats(|stats| stats.expiring_on_target = count);
+    }
+
+    fn warn_of_unassessed_records(&self, error: &Error) {
+        let now = self.now();
+        let mut warned_at = self.unassessed_warned_at.lock();
+        if self.should_continue() && warned_at.is_none_or(|then| then + WARNING_INTERVAL <= now) {
+            *warned_at = Some(now);
+            drop(warned_at);
+            tracing::warn!(
+                "the mirror cannot tell whether the cluster keeps some replicated records, and does not delete them locally \
+                 until it can: {error}"
+            );
+        }
+    }
+
     fn delete_replicated_records(&self, source: &MirrorSource) -> Result<()> {
         if self.manages_retention() {
             let blocking_groups =
@@ -531,6 +624,7 @@ impl Mirror {
             rejections.max_batch_bytes = source.max_batch_bytes;
             return Err(ClusterFailure::Rejected(Vec::new())); // restart the session with smaller batches
         }
+        self.check_targets(session, source);
         self.delete_replicated_records(source)
             .unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
         self.update_stats_from_source(source);
@@ -595,6 +689,7 @@ impl Mirror {
                 }
                 let is_refresh = next_refresh <= self.now();
                 inbound.commit_checkpoints(is_refresh).map_err(ClusterFailure::Transient)?;
+                inbound.warn_of_expiring_records();
                 let (backlog, oldest) = inbound.uncopied_count_and_oldest_timestamp()?;
                 self.update_backlog_stats(backlog, oldest);
                 if backlog == 0 || was_blocked {

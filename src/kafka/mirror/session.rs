@@ -23,6 +23,7 @@ use crate::kafka::failure::{
 };
 use crate::kafka::flush::flush;
 use crate::kafka::threads::retry_until;
+use crate::kafka::topic_fit::{TopicLimits, TopicNeeds};
 use crate::record::Record;
 use crate::types::{NO_TIMESTAMP, TopicPartition};
 
@@ -79,11 +80,8 @@ impl OutboundSession {
         let cluster = ClusterAdmin::connect(&config.properties)?;
         let name = format!("{MIRROR_PREFIX}{id}");
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
-        if cluster
-            .describe_topic_config_with_retry(&name)?
-            .get("cleanup.policy")
-            .is_some_and(|policy| policy != "compact")
-        {
+        let limits = TopicLimits::parse(&cluster.describe_topic_config_with_retry(&name)?);
+        if limits.is_some_and(|limits| limits.conflicts_with(TopicNeeds::STATE).next().is_some()) {
             let text =
                 format!("topic {name} must have cleanup.policy=compact, because it stores the mirror's checkpoints");
             return Err(ClusterFailure::permanent(text));

@@ -1,19 +1,23 @@
 //! The local side of an outbound mirror: the source partitions and the replication progress of each.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::backlog::{ReplicationBacklog, timestamp_at};
+use super::backlog::ReplicationBacklog;
 use super::config::MirrorConfig;
+use super::expiry::ExpiryCheck;
 use super::inbound::is_copy_of;
 use super::rejected::DEFAULT_BATCH_BYTES;
 use crate::broker::Engine;
+use crate::clock::Clock;
+use crate::collections::SharedSort;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::ClusterAdmin;
-use crate::kafka::failure::{ClusterFailure, ClusterResult};
+use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
+use crate::kafka::topic_fit::TopicLimits;
 use crate::log::Fetched;
 use crate::record::RecordFingerprint;
 use crate::sync::Arc;
@@ -42,7 +46,6 @@ pub(super) struct TargetTopicConstraints {
     /// How far a timestamp may lie in the past, in milliseconds. `timestamp_after_max_ms` is the limit for the future.
     timestamp_before_max_ms: i64,
     timestamp_after_max_ms: i64,
-    retention_ms: i64,
 }
 
 impl TargetTopicConstraints {
@@ -54,7 +57,6 @@ impl TargetTopicConstraints {
             max_batch_bytes: limit("max.message.bytes").unwrap_or(DEFAULT_BATCH_BYTES),
             timestamp_before_max_ms: time("message.timestamp.before.max.ms"),
             timestamp_after_max_ms: time("message.timestamp.after.max.ms"),
-            retention_ms: limit("retention.ms").unwrap_or(i64::MAX),
         }
     }
 
@@ -88,9 +90,27 @@ pub(super) struct SourcePartition {
     stop_offset: Offset,
     /// The error that blocks this partition until the next retry.
     blocking_error: Option<Error>,
+    /// Which records the target does not keep.
+    pub(super) expiry: ExpiryCheck,
+    /// Whether the last attempt to read the target's settings has succeeded. Otherwise no local record may be deleted.
+    pub(super) are_limits_current: bool,
 }
 
 impl SourcePartition {
+    /// Returns whether the local log still has records that were replicated.
+    pub(super) fn has_replicated_records(&self) -> bool {
+        self.partition.log_start().is_ok_and(|start| start < self.replicated_end_offset)
+    }
+
+    /// Adopts the settings of the target topic, or `None` if they could not be read.
+    fn update_limits(&mut self, limits: Option<TopicLimits>, cluster: &ClusterAdmin) -> Result<()> {
+        if let Some(limits) = limits {
+            self.expiry.update_limits(limits, self.replicated_end_offset, cluster, &self.target)?;
+        }
+        self.are_limits_current = limits.is_some();
+        Ok(())
+    }
+
     /// Returns an error if this local partition was copied from the cluster partition that it would be replicated to.
     /// Replicating it would write those records to the cluster partition a second time.
     pub(super) fn replication_loop_error(&self, cluster: &ClusterAdmin) -> ClusterResult<Option<Error>> {
@@ -120,6 +140,8 @@ pub(super) struct MirrorSource {
     pub(super) offsets_deleted_before_replication: u64,
     /// The smallest maximum batch size among the target topics, in bytes.
     pub(super) max_batch_bytes: i64,
+    /// When the session last asked for the settings of all target topics.
+    pub(super) limits_requested_at: Option<Instant>,
 }
 
 impl MirrorSource {
@@ -134,6 +156,7 @@ impl MirrorSource {
             checkpoints,
             offsets_deleted_before_replication: 0,
             max_batch_bytes: DEFAULT_BATCH_BYTES,
+            limits_requested_at: None,
         }
     }
 
@@ -160,7 +183,8 @@ impl MirrorSource {
             }
             let (target, count) = (config.target_topic(topic.name()), topic.partition_count());
             let there = cluster.ensure_topic(&target, count, topic.config())?;
-            let constraints = TargetTopicConstraints::of(&cluster.describe_topic_config_with_retry(&target)?);
+            let settings = cluster.describe_topic_config_with_retry(&target)?;
+            let constraints = TargetTopicConstraints::of(&settings);
             self.max_batch_bytes = self.max_batch_bytes.min(constraints.max_batch_bytes).max(1);
             if there < count {
                 let text = format!(
@@ -174,15 +198,7 @@ impl MirrorSource {
                 if !self.partitions.contains_key(partition.name()) {
                     let name = partition.name();
                     self.add_partition(partition, &target, constraints, backlog).map_err(ClusterFailure::Permanent)?;
-                    let Some(part) = self.partitions.get(name) else { continue };
-                    let age = timestamp_at(partition, part.sent_end_offset)
-                        .map(|time| engine.clock.now().saturating_sub(time));
-                    if age.is_some_and(|age| constraints.retention_ms < age) {
-                        tracing::warn!(
-                            "{name} has records older than the retention.ms of the target topic {target}: the \
-                             cluster will delete them soon after they arrive"
-                        );
-                    }
+                    let Some(part) = self.partitions.get_mut(name) else { continue };
                     if part.last_replicated_record.is_some() && cluster.watermarks(&part.target)?.1 == 0 {
                         // The target partition is empty although records were replicated earlier. Stop the mirror,
                         // because it would otherwise delete local records that the cluster does not have.
@@ -194,10 +210,60 @@ impl MirrorSource {
                         );
                         return Err(ClusterFailure::permanent(text));
                     }
+                    let now = engine.clock.now();
+                    part.expiry.resume(partition, part.replicated_end_offset, cluster, &part.target, now)?;
+                    part.update_limits(TopicLimits::parse(&settings), cluster)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Reads the current settings of all target topics.
+    ///
+    /// # Errors
+    ///
+    /// Fails if those of a topic with replicated records are unknown. No local record is deleted without them.
+    pub(super) fn refresh_target_limits(&mut self, cluster: &ClusterAdmin) -> Result<()> {
+        for part in self.partitions.values_mut() {
+            part.are_limits_current = false;
+        }
+        let mut names: Vec<_> = self.partitions.values().map(|part| part.target.topic()).collect();
+        names.shared_sort();
+        names.dedup();
+        let settings = cluster.describe_topic_configs(&names)?;
+        let mut result = Ok(());
+        for part in self.partitions.values_mut() {
+            let limits = settings.get(part.target.topic()).and_then(TopicLimits::parse);
+            part.update_limits(limits, cluster)?;
+            if limits.is_none() && part.has_replicated_records() {
+                let text = format!(
+                    "could not read the retention of topic {}: check that it exists, and that the mirror has the \
+                     permission DescribeConfigs on it",
+                    part.target.topic()
+                );
+                result = Err(cluster_error(text, true));
+            }
+        }
+        result
+    }
+
+    /// Finds the new local records that their targets will not keep.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a replicated record cannot be read. The other partitions are still assessed.
+    pub(super) fn assess_new_records(&mut self, clock: &dyn Clock, should_continue: &dyn Fn() -> bool) -> Result<()> {
+        let mut result = Ok(());
+        for part in self.partitions.values_mut() {
+            let replicated_end = part.replicated_end_offset;
+            let assessed = part.expiry.assess_new_records(&part.partition, replicated_end, clock, should_continue);
+            // The replication reports an error in the records that it has yet to read.
+            if part.expiry.safe_end() < replicated_end && part.expiry.expiring().is_none() {
+                result = result.and(assessed);
+            }
+        }
+        result
     }
 
     fn add_partition(
@@ -238,6 +304,8 @@ impl MirrorSource {
             last_replicated_record: last,
             stop_offset,
             blocking_error: None,
+            expiry: backlog.expiry_check_of(partition),
+            are_limits_current: false,
         };
         self.partitions.insert(partition.name().clone(), source);
         Ok(())

@@ -1,5 +1,6 @@
 //! Tests of `thalweg mirror` and the library's `Mirror` against Apache Kafka on loopback: see `tests/kafka/README.md`.
 
+mod expiry;
 mod on_server;
 
 use std::path::{Path, PathBuf};

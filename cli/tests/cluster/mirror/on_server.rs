@@ -64,7 +64,7 @@ fn run_mirror_once(broker: &Broker, config: MirrorConfig) -> Mirror {
 }
 
 #[track_caller]
-fn eventually(mut condition: impl FnMut() -> bool) {
+pub(super) fn eventually(mut condition: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(90);
     while !condition() {
         assert!(Instant::now() < until, "timed out waiting for the condition");
@@ -74,7 +74,7 @@ fn eventually(mut condition: impl FnMut() -> bool) {
 
 /// Runs a mirror for the duration of `work`, and returns the run's result. `work` gets a function that reports whether
 /// the run has ended.
-fn with_running_mirror(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
+pub(super) fn with_running_mirror(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
     struct StopOnDrop<'a>(&'a Mirror);
     impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {

@@ -14,6 +14,7 @@ use crate::broker::Broker;
 use crate::client_types::OwnedRecord;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::topic_fit::{Conflict, QueueTopicRole, TopicLimits};
 use crate::queue::{
     ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven, RetryTopic,
     record_of_new_retry_topic, start_record_of_empty_queue,
@@ -24,7 +25,8 @@ impl Cluster {
     /// Opens a job queue on the cluster with the settings that a migration has stored, or else with the defaults. See [`Broker::queue`], and the
     /// [differences](crate::manual::cluster#queues).
     ///
-    /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist.
+    /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist. It logs a
+    /// warning for an existing one whose retention would delete unfinished jobs or dead letters.
     ///
     /// # Errors
     ///
@@ -51,8 +53,7 @@ impl Cluster {
         let admin = &self.connection().admin;
         admin.ensure_topic(name, 1, &settings.topic)?;
         let topic = admin.topic_config(name)?;
-        check_not_compacted(name, &topic)?;
-        warn_of_retention(name, &topic);
+        self.check_queue_topic(name, QueueTopicRole::Jobs, &topic, topic.get_max_message_bytes())?;
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
         if let Some(wanted) =
             config.and_then(QueueConfig::given_max_job_bytes).filter(|wanted| *wanted != max_job_bytes)
@@ -63,16 +64,8 @@ impl Cluster {
             );
         }
         if let Some(dead_letters) = &settings.dead_letter_topic {
-            queue.transport.create_dead_letter_topic(name, dead_letters)?;
-            // Without the permission to read its settings, the topic is trusted.
-            if let Ok(Some(config)) = admin.disclosed_topic_config(dead_letters) {
-                check_not_compacted(dead_letters, &config)?;
-                warn_of_smaller_limit(
-                    dead_letters,
-                    &config,
-                    max_job_bytes,
-                    "the dead letter of a larger job has only its position",
-                );
+            if let Some(config) = self.ensure_dead_letter_topic(dead_letters, max_job_bytes)? {
+                self.check_queue_topic(dead_letters, QueueTopicRole::DeadLetters, &config, max_job_bytes)?;
             }
         }
 
@@ -99,6 +92,56 @@ impl Cluster {
             prepared => prepared?,
         }
         Ok(Queue::for_cluster(retry_topic, settings, producer, max_job_bytes))
+    }
+
+    /// Creates a dead-letter topic unless it exists. Returns the settings of an existing one, if they can be read.
+    fn ensure_dead_letter_topic(&self, topic: &str, max_job_bytes: usize) -> Result<Option<TopicConfig>> {
+        let admin = &self.connection().admin;
+        if admin.partition_count(topic)?.is_none() {
+            admin.create_topic(topic, 1, &ClusterQueueSettings::config_of_copies(max_job_bytes))?;
+            return Ok(None);
+        }
+        // A queue works without the permission to read these settings.
+        let config = admin.disclosed_topic_config(topic).ok().flatten();
+        if config.is_none() {
+            let text = format!(
+                "cannot read the settings of topic {topic}, so it may delete dead letters unnoticed: make sure that it has no \
+                 retention, or grant the permission DescribeConfigs on it"
+            );
+            self.warn_once(topic, text);
+        }
+        Ok(config)
+    }
+
+    /// Warns of each setting with which one of a queue's topics can lose data, and fails for a wrong `cleanup.policy`.
+    fn check_queue_topic(
+        &self,
+        topic: &str,
+        role: QueueTopicRole,
+        config: &TopicConfig,
+        max_job_bytes: usize,
+    ) -> Result<()> {
+        for conflict in TopicLimits::of(config).conflicts_with(role.needs(max_job_bytes)) {
+            let refusal = match (conflict, role) {
+                (Conflict::Compacted, QueueTopicRole::Retries) => "must have cleanup.policy=delete",
+                (Conflict::Compacted, _) => "is compacted, so it would lose jobs: choose another name",
+                (Conflict::NotOnlyCompacted, _) => "must have cleanup.policy=compact",
+                _ => {
+                    let problem = role.describe(topic, conflict, max_job_bytes);
+                    self.warn_once(topic, format!("{problem}: {}", conflict.remedy()));
+                    continue;
+                }
+            };
+            return Err(Error::illegal_argument(format!("topic {topic} {refusal}")));
+        }
+        Ok(())
+    }
+
+    fn warn_once(&self, topic: &str, text: String) {
+        let is_new = self.connection().topic_warnings.lock().insert(text.clone());
+        if is_new {
+            tracing::warn!(topic, "{text}");
+        }
     }
 
     pub(in crate::kafka) fn queue_named(&self, name: &str) -> ClusterQueue {
@@ -142,30 +185,4 @@ impl Cluster {
     pub fn discard(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         self.queue_named(queue).discard(&filter)
     }
-}
-
-fn warn_of_retention(topic: &str, config: &TopicConfig) {
-    if config.get_retention().is_some() || config.get_retention_bytes().is_some() {
-        tracing::warn!(topic, "the retention of a queue's topic also deletes unfinished jobs");
-    }
-}
-
-fn warn_of_smaller_limit(topic: &str, config: &TopicConfig, max_job_bytes: usize, consequence: &str) {
-    let (limit, needed) =
-        (config.get_max_message_bytes(), ClusterQueueSettings::config_of_copies(max_job_bytes).get_max_message_bytes());
-    if limit < max_job_bytes {
-        tracing::warn!(
-            topic,
-            "the topic takes only {limit} bytes, so {consequence}: raise its max.message.bytes to {needed}"
-        );
-    }
-}
-
-fn check_not_compacted(topic: &str, config: &TopicConfig) -> Result<()> {
-    if config.get_cleanup_policy().compacts() {
-        return Err(Error::illegal_argument(format!(
-            "topic {topic} is compacted, so it would lose jobs: choose another name"
-        )));
-    }
-    Ok(())
 }

@@ -8,13 +8,14 @@ use super::events::{queue_error, request_error};
 use super::fetcher::KafkaFetcher;
 use super::group::KafkaGroupMember;
 use super::share_group::ShareGroupMember;
-use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig, TopicConfig};
+use crate::config::{IsolationLevel, ProducerConfig, TopicConfig};
 use crate::error::{Error, Result};
 use crate::kafka::Cluster;
 use crate::kafka::client::reader::{partition_offset_list, retry_during_leader_change};
 use crate::kafka::client::writer::ProducerRole;
 use crate::kafka::failure::cluster_error;
 use crate::kafka::threads::spawn;
+use crate::kafka::topic_fit::QueueTopicRole;
 use crate::producer::Producer;
 use crate::queue::{
     Boundary, ClusterQueueSettings, Fetcher, GroupMember, QueueTopics, QueueTransport, ShareClient, TopicInfo,
@@ -67,22 +68,14 @@ impl QueueTransport for KafkaQueueTransport {
         // An administrator may have created them.
         let [retry, state] = [&topics.retry, &topics.state].map(|topic| self.topic_config(topic));
         let (retry, state) = (retry?, state?);
-        if existing.is_some_and(|count| count < classes) || retry.get_cleanup_policy().compacts() {
+        if existing.is_some_and(|count| count < classes) {
             return Err(Error::illegal_argument(format!(
                 "topic {} must have at least {classes} partitions and cleanup.policy=delete",
                 topics.retry
             )));
         }
-        if state.get_cleanup_policy() != CleanupPolicy::Compact {
-            return Err(Error::illegal_argument(format!("topic {} must have cleanup.policy=compact", topics.state)));
-        }
-        super::warn_of_retention(&topics.retry, &retry);
-        super::warn_of_smaller_limit(
-            &topics.retry,
-            &retry,
-            max_job_bytes,
-            "a larger job that fails becomes a dead letter at once",
-        );
+        self.0.check_queue_topic(&topics.retry, QueueTopicRole::Retries, &retry, max_job_bytes)?;
+        self.0.check_queue_topic(&topics.state, QueueTopicRole::State, &state, max_job_bytes)?;
         Ok(is_new)
     }
 
@@ -91,8 +84,13 @@ impl QueueTransport for KafkaQueueTransport {
     }
 
     fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()> {
-        let config = ClusterQueueSettings::config_of_copies(self.topic_config(queue)?.get_max_message_bytes());
-        self.0.connection().admin.ensure_topic(topic, 1, &config).map(drop)
+        let max_job_bytes = self.topic_config(queue)?.get_max_message_bytes();
+        if let Some(config) = self.0.ensure_dead_letter_topic(topic, max_job_bytes)?
+            && let Err(error) = self.0.check_queue_topic(topic, QueueTopicRole::DeadLetters, &config, max_job_bytes)
+        {
+            self.0.warn_once(topic, error.to_string()); // only opening a queue refuses a topic
+        }
+        Ok(())
     }
 
     fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>> {
