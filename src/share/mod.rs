@@ -54,6 +54,8 @@ mod wakeups;
 pub(crate) mod wire;
 
 pub use ack::ShareAck;
+#[cfg(feature = "kafka")]
+pub(crate) use dead_letters::topic::get_or_create as get_or_create_dead_letter_topic;
 pub(crate) use dead_letters::topic::{
     append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, redrive_tracking_group_id,
     upgrade_dead_letter_topics,

@@ -16,6 +16,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use super::expiry::CopyExpiryCheck;
+use super::letters_from_cluster::LetterSource;
 use crate::broker::Engine;
 use crate::client_types::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
@@ -28,10 +29,10 @@ use crate::kafka::failure::{ClusterFailure, ClusterResult};
 use crate::kafka::headers::copy_record;
 use crate::kafka::threads::retry_until;
 use crate::kafka::topic_fit::{TopicLimits, age_at};
+use crate::kafka::{Cluster, ClusterConfig};
 use crate::log::Records;
 use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
-use crate::share::DEAD_LETTER_PREFIX;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic, none_if_unknown};
 use crate::types::{ConsumedRecord, Durability, Offset, Timestamp, TopicPartition};
@@ -50,6 +51,8 @@ pub(super) struct InboundSession<'a> {
     engine: &'a Engine,
     /// The matching queues of a migration. Their topics are not copied.
     pub(super) queues: Vec<String>,
+    /// The queues whose open dead letters a migration moves. Their dead-letter topics are not copied either.
+    pub(super) letter_sources: Vec<LetterSource>,
     config: &'a MirrorConfig,
     /// The local group in which the mirror commits its checkpoints.
     group: String,
@@ -78,8 +81,6 @@ struct PartitionCopy {
     blocking_error: Option<Error>,
     expiry: CopyExpiryCheck,
     clock: Arc<dyn Clock>,
-    /// The names of a migrated queue on the cluster and in the directory, if the records are its dead letters.
-    queue_names: Option<(String, String)>,
 }
 
 impl<'a> InboundSession<'a> {
@@ -92,6 +93,7 @@ impl<'a> InboundSession<'a> {
             cluster,
             copies: HashMap::new(),
             queues: Vec::new(),
+            letter_sources: Vec::new(),
             offsets_deleted_before_copy: 0,
         })
     }
@@ -106,30 +108,20 @@ impl<'a> InboundSession<'a> {
         if let Some(gone) = self.copies.keys().find(is_gone) {
             return Err(ClusterFailure::transient(format!("{gone} no longer exists on the cluster")));
         }
-        self.queues.clear();
+        if self.config.moves_queues {
+            self.find_queues(&found)?;
+        }
         let mut has_new = false;
         for (name, &count) in &found {
             let name = name.as_str();
-            let is_internal =
-                name.starts_with("__") || name.starts_with(MIRROR_PREFIX) || QueueTopics::is_reserved(name);
             let is_known = |number| self.copies.contains_key(&TopicPartition::new(name, number));
-            if is_internal || !pattern.matches(name) || (0..count).all(is_known) {
+            if is_internal(name) || !pattern.matches(name) || (0..count).all(is_known) {
                 continue;
             }
-            if self.is_migrated_queue(name, &found)? {
-                self.queues.push(name.to_owned());
+            if self.queues.iter().any(|queue| queue == name) || self.letter_sources.iter().any(|it| it.topic == name) {
                 continue;
             }
-            // A queue finds its dead letters by its own name, so they follow it when it is renamed.
-            let queue = match name.strip_prefix("dlq.") {
-                Some(queue) if pattern.matches(queue) && self.is_migrated_queue(queue, &found)? => {
-                    Some((queue.to_owned(), self.config.target_topic(queue)))
-                }
-                _ => None,
-            };
-            let target =
-                queue.as_ref().map_or_else(|| self.config.target_topic(name), |(_, local)| format!("dlq.{local}"));
-            let local = self.local_topic(name, &target, count)?;
+            let local = self.local_topic(name, &self.config.target_topic(name), count)?;
             // A source whose settings are unknown is taken to keep everything, which can only add warnings.
             let settings = self.cluster.describe_topic_configs(&[name])?;
             let source_limits = settings.get(name).and_then(TopicLimits::parse).unwrap_or_default();
@@ -149,7 +141,6 @@ impl<'a> InboundSession<'a> {
                         blocking_error: None,
                         expiry: CopyExpiryCheck::new(source_limits),
                         clock: Arc::clone(&self.engine.clock),
-                        queue_names: queue.clone(),
                     };
                     self.copies.insert(remote, copy);
                     has_new = true;
@@ -159,11 +150,39 @@ impl<'a> InboundSession<'a> {
         Ok(has_new)
     }
 
-    /// Returns whether this is a migration, and `name` is a queue among the cluster's `topics`.
-    fn is_migrated_queue(&self, name: &str, topics: &HashMap<String, i32>) -> ClusterResult<bool> {
-        if !self.config.moves_queues || !topics.contains_key(name) {
-            return Ok(false);
+    /// Finds the queues among the cluster's `topics` whose jobs or dead letters a migration moves.
+    fn find_queues(&mut self, topics: &HashMap<String, i32>) -> ClusterResult<()> {
+        let pattern = self.config.pattern()?;
+        self.queues.clear();
+        self.letter_sources.clear();
+        let mut cluster = None;
+        for name in topics.keys().filter(|name| !is_internal(name)) {
+            let is_queue_migrated = pattern.matches(name) && self.is_queue(name, topics)?;
+            if is_queue_migrated {
+                self.queues.push(name.clone());
+            }
+            let mut topic = format!("dlq.{name}");
+            let has_state = topics.contains_key(&*QueueTopics::of(name).state);
+            if !is_queue_migrated && !(has_state && pattern.matches(&topic)) {
+                continue;
+            }
+            if has_state {
+                let cluster = match &cluster {
+                    Some(cluster) => cluster,
+                    None => cluster.insert(Cluster::connect(ClusterConfig(self.config.properties.clone()))?),
+                };
+                topic = cluster.queue_named(name).dead_letter_topic()?;
+            }
+            let is_requested = pattern.matches(&topic) && topics.contains_key(&topic);
+            if is_queue_migrated || is_requested {
+                self.letter_sources.push(LetterSource { queue: name.clone(), topic, is_queue_migrated, is_requested });
+            }
         }
+        Ok(())
+    }
+
+    /// Returns whether `name` is a queue among the cluster's `topics`.
+    fn is_queue(&self, name: &str, topics: &HashMap<String, i32>) -> ClusterResult<bool> {
         // A queue of release `58814e4d` has no retry topic. Its migration fails until it is upgraded.
         Ok(topics.contains_key(&*QueueTopics::of(name).retry)
             || topics.contains_key(&format!("dlq.{name}")) && self.cluster.share_lock_duration(name)?.is_some())
@@ -483,6 +502,11 @@ impl Drop for InboundSession<'_> {
     }
 }
 
+/// Returns whether a topic of the cluster is never copied.
+fn is_internal(topic: &str) -> bool {
+    topic.starts_with("__") || topic.starts_with(MIRROR_PREFIX) || QueueTopics::is_reserved(topic)
+}
+
 /// Returns the resume offset in a record's header. Only the last record of a copied batch has one.
 fn resume_offset_of(record: &Record<'_>) -> Option<Offset> {
     let value = record.headers().find(|header| header.key() == RESUME_OFFSET_HEADER)?;
@@ -532,16 +556,7 @@ impl PartitionCopy {
         self.buffered_bytes += message.payload_len() + message.key_len() + 64;
         // Kafka can store any negative timestamp, but a local log knows only -1, which means that there is none.
         self.last_received_timestamp = message.timestamp().to_millis().filter(|timestamp| 0 <= *timestamp);
-        let mut record = copy_record(self.partition.name().clone(), message);
-        if let Some((remote, local)) = &self.queue_names {
-            for (name, value) in &mut record.headers {
-                let is_origin = matches!(name.strip_prefix(DEAD_LETTER_PREFIX), Some("errors.topic" | "errors.group"));
-                if is_origin && value.as_deref() == Some(remote.as_bytes()) {
-                    *value = Some(local.clone().into_bytes());
-                }
-            }
-        }
-        self.buffered.push(record);
+        self.buffered.push(copy_record(self.partition.name().clone(), message));
     }
 
     /// Appends the buffered records, and returns how many were appended. A record that the local topic rejects blocks

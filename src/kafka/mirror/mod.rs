@@ -13,6 +13,7 @@ mod config;
 mod expiry;
 mod groups;
 mod inbound;
+mod letters_from_cluster;
 mod preview;
 mod queues_from_cluster;
 mod queues_to_cluster;

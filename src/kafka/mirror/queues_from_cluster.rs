@@ -8,9 +8,11 @@ use uuid::Uuid;
 
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
+use super::inbound::InboundSession;
+use super::letters_from_cluster::{LetterSource, move_letters_from_cluster};
 use crate::broker::Engine;
 use crate::client_types::ProducerRecord;
-use crate::config::IsolationLevel;
+use crate::config::{IsolationLevel, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{NewJob, QueueView};
 use crate::kafka::{Cluster, ClusterConfig};
@@ -25,20 +27,55 @@ const JOBS_PER_CHECKPOINT: usize = 1000;
 /// How much the headers of a scheduled job can add to it, in bytes.
 const HEADER_BYTES: usize = 1024;
 
-/// Moves the jobs of `queues`. `on_moved` receives numbers of jobs, and returns whether to continue.
+/// Moves the jobs and the open dead letters of the queues that `inbound` has found. `on_moved` receives numbers of jobs and of dead
+/// letters, and returns whether to continue.
 pub(super) fn move_queues_from_cluster(
     engine: &Engine,
     config: &MirrorConfig,
     id: &str,
-    queues: &[String],
-    on_moved: &dyn Fn(u64) -> bool,
+    inbound: &InboundSession<'_>,
+    on_moved: &dyn Fn(u64, u64) -> bool,
 ) -> Result<()> {
-    if queues.is_empty() {
+    if inbound.letter_sources.is_empty() {
         return Ok(());
     }
     let cluster = Cluster::connect(ClusterConfig(config.properties.clone()))?;
+    move_jobs(engine, config, id, &cluster, &inbound.letter_sources, &|count| on_moved(count, 0))?;
+    // The letters move last, so that a job that dies meanwhile is not missed.
+    for source in &inbound.letter_sources {
+        let is_queue = inbound.queues.contains(&source.topic);
+        if is_queue && source.local_topic(engine, config)? == config.target_topic(&source.topic) {
+            tracing::warn!(
+                "the dead letters of queue {} move only as the unfinished jobs of queue {}: open letters that its workers have \
+                 finished stay on the cluster, and handled ones that they have not finished are open again. To move exactly the \
+                 open letters, migrate to a new directory with a pattern that does not match that topic",
+                source.queue,
+                source.topic
+            );
+            continue;
+        }
+        move_letters_from_cluster(engine, config, id, &cluster, source, &|count| on_moved(0, count))?;
+        if source.is_requested && !is_queue && source.topic != format!("dlq.{}", source.queue) {
+            tracing::warn!(
+                "topic {} is the dead-letter topic of a queue, so only the open dead letters of migrated queues move; any \
+                 other records stay on the cluster",
+                source.topic
+            );
+        }
+    }
+    Ok(())
+}
+
+fn move_jobs(
+    engine: &Engine,
+    config: &MirrorConfig,
+    id: &str,
+    cluster: &Cluster,
+    queues: &[LetterSource],
+    on_moved: &dyn Fn(u64) -> bool,
+) -> Result<()> {
     let stored = read_checkpoints(engine, id)?;
-    for source in queues {
+    for LetterSource { queue: source, topic: letters, .. } in queues.iter().filter(|it| it.is_queue_migrated) {
         let name = config.target_topic(source);
         if engine.topics.find(&name)?.is_some() && engine.jobs.tracker_of_topic(&name)?.is_none() {
             return Err(Error::illegal_state(format!(
@@ -48,7 +85,13 @@ pub(super) fn move_queues_from_cluster(
         }
         let limit =
             cluster.topic(source)?.config().get_max_message_bytes().saturating_add(HEADER_BYTES).min(i32::MAX as usize);
-        let _member = engine.open_queue(&name, None, QueueConfig::new().topic_settings().max_message_bytes(limit))?;
+        // A new queue finds its letters in the topic that the application has named.
+        let letters = config.target_dead_letter_topic(source, letters);
+        let mut group = None;
+        if letters != format!("dlq.{name}") && engine.topics.find(&name)?.is_none() {
+            group = Some(ShareConsumerConfig::new().errors_deadletterqueue_topic_name(letters));
+        }
+        let _member = engine.open_queue(&name, group, QueueConfig::new().topic_settings().max_message_bytes(limit))?;
         let (queue, topic_id) = (engine.jobs.tracker(&name)?, engine.topics.get(&name)?.id());
         let key = |source: PartitionId| TopicPartition::new(format!("__mirror_jobs.{source}.{}", topic_id.simple()), 0);
         // A migration to the cluster leaves its jobs in the directory, where they look unfinished.

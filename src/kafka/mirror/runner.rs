@@ -109,6 +109,10 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// of a target partition that has never deleted a record. A lowered retention applies to the replicated records that the directory
 /// still has. While the target's settings cannot be read, the mirror deletes none of its records.
 ///
+/// To keep expiring records that the target has already deleted, correct its settings and replicate them again with a new mirror id. That
+/// duplicates the records that the cluster still has, and you must delete the old mirror's group. To give them up, run
+/// `thalweg topics delete-records TOPIC --partition NUMBER --before OFFSET --execute` with the offset from the warning.
+///
 /// Compaction continues. While the mirror lags, a compacted topic can lose older values of a key, and tombstones older than
 /// `delete.retention.ms`. The cluster would then keep a key that was deleted locally, so set `delete.retention.ms` above the longest
 /// outage that you expect.
@@ -153,7 +157,11 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// | direction | jobs | dead letters | after an interruption |
 /// |---|---|---|---|
 /// | to a cluster | keep their ids, attempts and due times. [`Broker::preview_migration`] lists what is dropped, and the run logs it | move with their queues, unless they were redriven or discarded | the next run sends only the jobs that have not arrived |
-/// | to a directory | keep only their due times. Upgrade a queue of release 0.1.2 first, and use a directory without jobs | are copied if `--topics` matches, even handled ones. With `--prefix`, they go to `dlq.<prefix><queue>` | up to 1,000 jobs can run twice |
+/// | to a directory | keep only their due times. Upgrade a queue of release 0.1.2 first, and use a directory without jobs | move with their queues, or if the pattern matches `dlq.<queue>`, unless they were redriven or discarded. With `--prefix`, those of a migrated queue go to `dlq.<prefix><queue>` | up to 1,000 jobs can run twice. No dead letter moves twice, and one that was handled on the cluster meanwhile is discarded in the directory |
+///
+/// If a queue's dead-letter topic is itself a migrated queue, its letters move only as the unfinished jobs of that queue, and a migration
+/// from a cluster logs a warning. If the letters on a cluster are corrupt or may not be read, a migration whose pattern matches
+/// their topic fails, and any other logs a warning.
 ///
 /// A migration fails while an open transaction hides jobs. A repeated migration to a cluster moves only new jobs. It fails if the target's
 /// topics were deleted, or if the directory was restored to a state before the last migrated job. With a new mirror id, it moves all
@@ -482,13 +490,8 @@ impl Mirror {
         }
         drop(session);
         if config.moves_queues {
-            let queues = move_queues_to_cluster(&self.engine, &config, &self.id, &|jobs, letters| {
-                if 0 < letters {
-                    self.mark_progress();
-                    self.update_stats(|stats| stats.dead_letters_migrated += letters);
-                }
-                self.on_jobs_moved(jobs)
-            })?;
+            let on_moved = |jobs, letters| self.on_jobs_moved(jobs, letters);
+            let queues = move_queues_to_cluster(&self.engine, &config, &self.id, &on_moved)?;
             self.update_stats(|stats| stats.topics += queues);
         }
         if self.config.groups && !source.partitions.is_empty() {
@@ -508,11 +511,14 @@ impl Mirror {
         MirrorConfig { moves_queues: self.config.groups && mode == RunMode::Once, ..self.config.clone() }
     }
 
-    /// Counts migrated jobs, and returns whether to continue.
-    fn on_jobs_moved(&self, count: u64) -> bool {
-        if 0 < count {
+    /// Counts migrated jobs and dead letters, and returns whether to continue.
+    fn on_jobs_moved(&self, jobs: u64, letters: u64) -> bool {
+        if 0 < jobs + letters {
             self.mark_progress();
-            self.update_stats(|stats| stats.handed_over += count);
+            self.update_stats(|stats| {
+                stats.handed_over += jobs;
+                stats.dead_letters_migrated += letters;
+            });
         }
         self.should_continue()
     }
@@ -714,10 +720,11 @@ impl Mirror {
             return Err(ClusterFailure::Permanent(error));
         }
         if mode == RunMode::Once && self.config.groups && self.should_continue() {
-            move_queues_from_cluster(&self.engine, &config, &self.id, &inbound.queues, &|count| {
-                self.on_jobs_moved(count)
-            })?;
-            self.update_stats(|stats| stats.topics += inbound.queues.len() as u64);
+            let on_moved = |jobs, letters| self.on_jobs_moved(jobs, letters);
+            move_queues_from_cluster(&self.engine, &config, &self.id, &inbound, &on_moved)?;
+            let requested = inbound.letter_sources.iter().filter(|source| source.is_requested);
+            let topics: HashSet<_> = requested.map(|source| &source.topic).chain(&inbound.queues).collect();
+            self.update_stats(|stats| stats.topics += topics.len() as u64);
             let groups = groups::translate_group_offsets_from_cluster(&self.engine, &self.config, &inbound)?;
             self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.translated, groups.already_ahead));
         }

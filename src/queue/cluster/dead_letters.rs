@@ -32,6 +32,41 @@ impl ClusterQueue {
         Ok(letters)
     }
 
+    /// Returns the name of the topic that the workers write dead letters to.
+    pub(crate) fn dead_letter_topic(&self) -> Result<String> {
+        let reader = QueueReader::for_dead_letters(self)?;
+        Ok(reader.map_or_else(|| format!("dlq.{}", self.topics.jobs), |reader| reader.dead_letter_topic()))
+    }
+
+    /// Visits the unhandled letters for a migration. One that has only a position gets its job, if that still exists. Returns the
+    /// start offset that each partition of their topic has afterwards.
+    pub(crate) fn export_dead_letters(
+        &self,
+        visit: &mut dyn FnMut(PartitionId, DeadLetter) -> Result<()>,
+    ) -> Result<Vec<(PartitionId, Offset)>> {
+        let mut reader = None;
+        self.for_each_letter(None, |id, mut dead| {
+            if !dead.contains_original_record() {
+                match self.read_original(&mut reader, &dead) {
+                    Ok(Some(job)) => {
+                        let count = dead.delivery_count.try_into().unwrap_or(i16::MAX);
+                        let whole = job.dead_letter(&dead.group, dead.letter.partition.topic(), count, &dead.message);
+                        dead.letter.key = whole.key;
+                        dead.letter.value = whole.value;
+                        dead.letter.headers = whole.headers;
+                    }
+                    Err(error) if !error.is_corrupt_record() => return Err(error),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+            visit(id, dead).map(ControlFlow::Continue)
+        })?;
+        let name = self.dead_letter_topic()?;
+        let Some(topic) = none_if_unknown(self.transport.describe(&name))? else { return Ok(Vec::new()) };
+        let starts = self.transport.list_offsets(&partitions_of(&name, topic.partitions), Boundary::Start)?;
+        Ok((0..).map(|number| PartitionId { tag: topic.tag, number }).zip(starts).collect())
+    }
+
     pub(crate) fn redrive(&self, filter: &dyn Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let ClusterQueue { topics, transport } = self;
         let target = to.unwrap_or(&topics.jobs);

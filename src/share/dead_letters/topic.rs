@@ -23,7 +23,7 @@ fn dead_letter_settings() -> TopicConfig {
 }
 
 /// Returns the dead-letter topic `name`, and creates it if it does not exist.
-pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
+pub(crate) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
     let reserve = topics.disk_space_reserve();
     let topic = match topics.find(name)? {

@@ -1,5 +1,6 @@
 //! Migrations of a queue between a directory and a cluster.
 
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -30,6 +31,10 @@ pub(super) const CHECKS: &[Check<str>] = &[
     ("triaged", letter_in_the_topic_of_another_queue_moves_once),
     ("early", running_workers_adopt_the_migrated_settings),
     ("old", migration_keeps_jobs_from_the_retention_of_the_target),
+    ("open-letters", migration_from_a_cluster_moves_only_open_dead_letters),
+    ("repeated-letters", repeated_migration_from_a_cluster_revives_no_dead_letter),
+    ("named-letters", migration_from_a_cluster_finds_dead_letters_in_a_named_topic),
+    ("large-letter", migration_from_a_cluster_adds_the_job_to_a_letter_that_has_only_its_position),
 ];
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -341,6 +346,102 @@ fn migration_keeps_jobs_from_the_retention_of_the_target(address: &str, name: &s
     assert_eq!((&*job.text(), job.timestamp()), ("old", 1000));
 }
 
+/// Pushes a job for each name, and rejects it with that name as the reason.
+fn reject_all(queue: &Queue, names: &[&str]) {
+    for name in names {
+        queue.push(*name).unwrap().wait().unwrap();
+        take(queue).reject(name).wait().unwrap();
+    }
+    queue.close(Duration::ZERO).unwrap();
+}
+
+/// Migrates the topics that match `pattern` to `dir` with the command, and returns the reasons of the local dead letters of `queue`.
+fn letters_after_migration(dir: &Path, address: &str, pattern: &str, queue: &str) -> Vec<String> {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+    command.arg("-d").arg(dir).args(["mirror", "--from", address, "--once", "--groups", "--topics", pattern]);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    Broker::open(dir).unwrap().dead_letters(queue).unwrap().into_iter().map(|dead| dead.message).collect()
+}
+
+fn migration_from_a_cluster_moves_only_open_dead_letters(address: &str, name: &str) {
+    let cluster = Cluster::connect(address).unwrap();
+    reject_all(&cluster.queue(name).unwrap(), &["discarded", "open", "redriven"]);
+    cluster.discard(name, |dead| dead.message == "discarded").unwrap();
+    cluster.redrive(name, |dead| dead.message == "redriven", None).unwrap();
+    for pattern in [name.to_owned(), format!("(dlq.)?{name}"), format!("dlq.{name}")] {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(letters_after_migration(dir.path(), address, &pattern, name), ["open"], "{pattern}");
+        if pattern == name {
+            let broker = Broker::open(dir.path()).unwrap();
+            assert_eq!(broker.redrive(name, |_| true, None).unwrap().sent, 1);
+            assert_eq!(run_all(&broker.queue(name).unwrap()), ["open 1", "redriven 1"]);
+        }
+    }
+}
+
+fn repeated_migration_from_a_cluster_revives_no_dead_letter(address: &str, name: &str) {
+    let cluster = Cluster::connect(address).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let migrate = || letters_after_migration(dir.path(), address, name, name);
+    reject_all(&cluster.queue(name).unwrap(), &["here", "there", "open"]);
+    assert_eq!(migrate(), ["here", "there", "open"]);
+
+    // Without the mirror's group, the directory is as an interruption before the first checkpoint leaves it.
+    let broker = Broker::open(dir.path()).unwrap();
+    for listing in broker.groups().iter().filter(|listing| listing.group.starts_with("thalweg-mirror-")) {
+        broker.delete_group(&listing.group).unwrap();
+    }
+    broker.close().unwrap();
+    assert_eq!(migrate(), ["here", "there", "open"]);
+
+    Broker::open(dir.path()).unwrap().discard(name, |dead| dead.message == "here").unwrap();
+    cluster.discard(name, |dead| dead.message == "there").unwrap();
+    reject_all(&cluster.queue(name).unwrap(), &["later"]);
+    assert_eq!(migrate(), ["open", "later"]);
+}
+
+fn migration_from_a_cluster_finds_dead_letters_in_a_named_topic(address: &str, name: &str) {
+    let cluster = Cluster::connect(address).unwrap();
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name(format!("{name}-failed"));
+    reject_all(&cluster.queue_with(name, QueueConfig::new().group(group)).unwrap(), &["discarded", "open"]);
+    cluster.discard(name, |dead| dead.message == "discarded").unwrap();
+    for pattern in [name.to_owned(), format!("{name}.*")] {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(letters_after_migration(dir.path(), address, &pattern, name), ["open"], "{pattern}");
+    }
+}
+
+fn migration_from_a_cluster_adds_the_job_to_a_letter_that_has_only_its_position(address: &str, name: &str) {
+    let cluster = Cluster::connect(address).unwrap();
+    let small = TopicConfig::new().retention(None).max_message_bytes(5000);
+    cluster.create_topic(&format!("dlq.{name}"), 1, small).unwrap();
+    let queue = cluster.queue(name).unwrap();
+    queue.job(noise(50_000)).push().wait().unwrap();
+    take(&queue).reject("large").wait().unwrap();
+    queue.close(Duration::ZERO).unwrap();
+    assert_eq!(cluster.dead_letters(name).unwrap()[0].letter.value, None);
+
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(letters_after_migration(dir.path(), address, name, name), ["large"]);
+    let letters = Broker::open(dir.path()).unwrap().dead_letters(name).unwrap();
+    assert_eq!(letters[0].letter.value.as_ref().map(Vec::len), Some(noise(50_000).len()));
+}
+
+#[test]
+fn migration_from_a_cluster_warns_if_dead_letters_move_as_jobs() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    cluster.queue("dlq.q").unwrap();
+    reject_all(&cluster.queue("q").unwrap(), &["open"]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+    command.arg("-d").arg(dir.path()).args(["mirror", "--from", &server.bootstrap_servers(), "--once", "--groups"]);
+    let errors = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(errors.contains("move only as the unfinished jobs of queue dlq.q"), "{errors}");
+    assert_eq!(Broker::open(dir.path()).unwrap().dead_letters("q").unwrap().len(), 1);
+}
+
 #[test]
 fn preview_lists_what_a_cluster_will_not_honour() {
     let dir = tempfile::tempdir().unwrap();
@@ -389,5 +490,5 @@ fn preview_lists_what_a_cluster_will_not_honour() {
     broker.close().unwrap();
     let server = thalweg::testing::server().unwrap();
     let [_, said] = run(&["--to", &server.bootstrap_servers(), "--once", "--groups"]);
-    assert!(live.iter().all(|notice| said.contains(&notice.to_string())), "{said}");
+    assert!(live.iter().all(|notice| said.matches(&notice.to_string()).count() == 1), "{said}");
 }
