@@ -32,7 +32,10 @@ pub use crate::ipc_broker::OwnerKind;
 pub use crate::log::{Cut, DamagedFile, PartitionRecovery, PossibleLoss};
 pub use crate::schedule::ScheduleStats;
 pub use crate::sys::{SyncMethod, SyncStats};
-pub use crate::topic::{BackupReport, CompactionStats, FailedCompaction, RecoveryReport, TopicDescription};
+pub use crate::topic::{
+    BackupReport, CompactionStats, FailedCompaction, MissedRecords, RecoveryReport, TopicDescription,
+};
+pub use crate::types::MissCause;
 
 /// The older name of [`BackupReport`].
 #[doc(hidden)]

@@ -6,12 +6,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 mod clock_reading;
 mod consumed_record;
+mod miss_cause;
 #[cfg(any(test, feature = "simulation"))]
 mod seeded_random;
 mod zeros;
 
 pub(crate) use clock_reading::ClockReading;
 pub use consumed_record::{ConsumedRecord, RecordPart};
+pub use miss_cause::MissCause;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use seeded_random::SeededRandom;
 pub(crate) use zeros::resize_with_zeros;

@@ -6,6 +6,7 @@ mod directory;
 mod failure;
 mod hint;
 mod logging;
+mod misses;
 mod numbers;
 mod output;
 mod position;

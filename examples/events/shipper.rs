@@ -75,7 +75,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let config = BrokerConfig::new().store_max_bytes(Some(1 << 20)).store_full_policy(StoreFullPolicy::Block);
     let broker = Broker::open_with(dir.path(), config)?;
-    broker.create_topic_if_missing("lines", 1, TopicConfig::new())?;
+    // The default retention would delete unshipped lines after an outage of seven days.
+    broker.create_topic_if_missing("lines", 1, TopicConfig::new().retention(None))?;
 
     let mut sink = Sink::default();
     thread::scope(|scope| -> Result<(), Box<dyn Error>> {

@@ -44,6 +44,8 @@ pub(crate) struct Engine {
     pub(crate) config: BrokerConfig,
     pub(crate) producer_ids: ProducerIds,
     pub(super) schemas: Mutex<SchemaCache>,
+    /// Held while deletions are compared with the readers, so that no caller sees the counts in between.
+    pub(super) deletion_check: Mutex<()>,
     /// Number of consumers created so far, used to generate their client ids.
     pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.

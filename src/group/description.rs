@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::client_types::OffsetAndMetadata;
+use crate::topic::is_engine_group;
 use crate::types::{Offset, TopicPartition};
 
 /// A group's entry in the result of [`Broker::groups`](crate::Broker::groups).
@@ -98,6 +99,14 @@ pub struct GroupOffset {
     pub deleted_unread: u64,
 }
 
+impl GroupListing {
+    /// Returns whether the engine itself uses this consumer group, for the progress of its schedule or of a mirror. The offsets of
+    /// such a group say nothing about the application's backlog.
+    pub fn is_internal(&self) -> bool {
+        is_engine_group(&self.group)
+    }
+}
+
 impl GroupOffset {
     /// Returns the number of offsets from the committed offset to the end. This includes gaps left by compaction, but
     /// not deleted records at the start of the log. `None` if there is no committed offset, or if the end is unknown.
@@ -114,8 +123,10 @@ impl GroupOffset {
 
 impl GroupDescription {
     /// Returns each topic with the sum of its [unread](GroupOffset::unread) offsets. It leaves out partitions whose end is unknown.
+    /// An [internal](GroupListing::is_internal) group has no lag.
     pub fn lag_by_topic(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()).filter_map(|of_topic| {
+        let offsets = if self.listing.is_internal() { &[] } else { self.offsets.as_slice() };
+        offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()).filter_map(|of_topic| {
             let lag = of_topic.iter().filter_map(GroupOffset::unread).map(i64::unsigned_abs).sum();
             Some((of_topic.first()?.partition.topic(), lag))
         })

@@ -19,7 +19,7 @@ use crate::share::{
 use crate::sync::Arc;
 use crate::sys::FileId;
 use crate::topic::{BackupReport, TopicDescription};
-use crate::types::{ConsumedRecord, Durability, RecordPart, TopicPartition};
+use crate::types::{ConsumedRecord, Durability, MissCause, RecordPart, TopicPartition};
 
 /// Settings, as keys and values.
 pub(crate) type Properties = Vec<(String, String)>;
@@ -101,6 +101,28 @@ impl Wire for TopicPartition {
 
     fn decode(input: &mut Decoder<'_>) -> Result<Self, Malformed> {
         Ok(TopicPartition::new(input.str()?, input.read()?))
+    }
+}
+
+impl Wire for std::ops::Range<i64> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        (self.start, self.end).encode(out);
+    }
+
+    fn decode(input: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        Ok(input.read()?..input.read()?)
+    }
+}
+
+/// Sent by its name, so that a later release can add causes.
+impl Wire for MissCause {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.name().to_owned().encode(out);
+    }
+
+    fn decode(input: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        let name: String = input.read()?;
+        Ok(MissCause::ALL.into_iter().find(|cause| cause.name() == name).unwrap_or(MissCause::Unknown))
     }
 }
 

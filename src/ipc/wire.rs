@@ -93,17 +93,17 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Implements [`Wire`] for a struct, with the given order of fields.
+/// Implements [`Wire`] for a struct, with the given order of fields. Fields after a semicolon are not sent, and get their default.
 macro_rules! wire_struct {
-    ($($type:ident { $($field:ident),* $(,)? })*) => {$(
+    ($($type:ident { $($field:ident),* $(,)? $(; $($unsent:ident),*)? })*) => {$(
         impl $crate::ipc::Wire for $type {
             fn encode(&self, _out: &mut Vec<u8>) {
-                let $type { $($field),* } = self;
+                let $type { $($field,)* $($($unsent: _),*)? } = self;
                 $($crate::ipc::Wire::encode($field, _out);)*
             }
 
             fn decode(_input: &mut $crate::ipc::Decoder<'_>) -> std::result::Result<Self, $crate::primitive::Malformed> {
-                Ok($type { $($field: _input.read()?),* })
+                Ok($type { $($field: _input.read()?,)* $($($unsent: Default::default()),*)? })
             }
         }
     )*};

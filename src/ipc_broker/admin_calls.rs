@@ -11,7 +11,7 @@ use crate::group::{GroupDescription, GroupListing};
 use crate::ipc::{Properties, calls, wire_enum, wire_struct, with_borrowed_properties};
 use crate::schedule::ScheduledId;
 use crate::share::ShareRecordDescription;
-use crate::topic::{BackupReport, TopicDescription};
+use crate::topic::{BackupReport, MissedRecords, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 type Offsets = Vec<(TopicPartition, Offset)>;
@@ -30,7 +30,7 @@ calls! {
     64 AtMostOnce DeleteTopic { name: String } -> () = |broker: &Broker| broker.delete_topic(&name);
     49 AtMostOnce DeleteQueue { name: String } -> () = |broker: &Broker| broker.delete_queue(&name);
     65 AtMostOnce DeleteRecords { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
-        broker.partition(&partition)?.delete_records(before)
+        broker.partition(&partition)?.delete_records(before).inspect(|_| broker.engine().report_missed_records())
     };
     66 Idempotent ListGroups {} -> Vec<GroupListing> = |broker: &Broker| broker.try_groups();
     67 Idempotent DescribeGroup { group: String } -> GroupDescription = |broker: &Broker| broker.group(&group);
@@ -73,6 +73,12 @@ calls! {
     114 AtMostOnce TakeOverReplica { timeout: Duration } -> () = |broker: &Broker| broker.replica()?.take_over(timeout);
     115 Idempotent GetReplicaStats {} -> Option<ReplicaStats> = |broker: &Broker| Ok(broker.replica().ok().map(|it| it.stats()));
     116 Idempotent GetStats {} -> BrokerStats = |broker: &Broker| broker.engine().check_open().map(|()| broker.stats());
+    121 Idempotent GetMissedRecords {} -> (u64, Vec<MissedRecords>) = |broker: &Broker| {
+        broker.engine().check_open().map(|()| broker.engine().topics.layout().miss_reporter.counts())
+    };
+    122 AtMostOnce DeleteRecordsOnce { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
+        broker.engine().delete_records_once(&*broker.partition(&partition)?, before)
+    };
     5 Idempotent IsBorrowed {} -> bool = |broker: &Broker| Ok(broker.engine().config.is_borrowing());
 }
 

@@ -311,6 +311,18 @@ impl Connection {
         self.administer(DeleteRecords { partition: partition.clone(), before })
     }
 
+    /// Deletes records like [`delete_records`](Connection::delete_records), but does not mark the partition as a
+    /// [spool](crate::manual::retention#a-spool). This is the call for an operator's tool.
+    pub fn delete_records_once(&self, partition: &TopicPartition, before: Offset) -> Result<Offset> {
+        match self.administer(DeleteRecordsOnce { partition: partition.clone(), before }) {
+            // An owner that lacks the call marks no spools.
+            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => {
+                self.delete_records(partition, before)
+            }
+            deleted => deleted,
+        }
+    }
+
     /// See [`Broker::groups`].
     pub fn groups(&self) -> Result<Vec<GroupListing>> {
         self.administer(ListGroups {})
@@ -432,9 +444,16 @@ impl Connection {
     }
 
     /// See [`Broker::stats`]. An owner of release 0.1.3 or earlier answers with
-    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion).
+    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion), and one of release 0.1.6 or earlier counts no missed records.
     pub fn stats(&self) -> Result<BrokerStats> {
-        self.administer(GetStats {})
+        let stats = self.administer(GetStats {})?;
+        match self.administer(GetMissedRecords {}) {
+            Ok((missed_record_count, missed_records)) => {
+                Ok(BrokerStats { missed_record_count, missed_records, ..stats })
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => Ok(stats),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.

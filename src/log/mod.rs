@@ -106,5 +106,6 @@ pub(crate) use recovery::torn_write::{
     SECTOR_BYTES, declared_batch_size, is_blank, is_explained_by_power_cut, is_noise,
 };
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
+pub(crate) use retention::history::DeletedRecords;
 pub(crate) use retention::usage::DiskUsage;
 pub(crate) use writer::{AppendInfo, FollowingBatches};

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::builder::TRACEPARENT_HEADER;
+use super::dead_letters::DeadLetter;
 use crate::consumer::ConsumerRecord;
 use crate::error::Result;
 use crate::jobs::application_headers;
@@ -81,6 +82,12 @@ impl JobRecord {
     /// Returns the W3C trace context in the header `traceparent`, if the job was pushed with one.
     pub fn traceparent(&self) -> Option<&str> {
         str::from_utf8(self.headers().get(TRACEPARENT_HEADER)?.value()?).ok()
+    }
+
+    /// Returns the job as a [dead letter](crate::manual::queue#dead-letters), for a worker of the queue `dlq.<queue>`. The letter
+    /// has the original job's id and the reason of its last failure. Returns `None` for any other job.
+    pub fn dead_letter(&self) -> Option<DeadLetter> {
+        DeadLetter::new(self.to_stored())
     }
 
     /// Returns an owned copy of the record, for example for

@@ -31,10 +31,10 @@ use crate::log::Records;
 use crate::record::{BatchBuilder, BatchStamp, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, LeafMutex, LockRank, Mutex, OnceLock, Ordering, Ranked, RwLock, Weak};
 use crate::topic::{
-    Availability, FetchOptions, InternalTopic, OFFSETS_TOPIC, Partition, PendingWrite, SCHEDULE_PARTITIONS,
+    Availability, FetchOptions, InternalTopic, Miss, OFFSETS_TOPIC, Partition, PendingWrite, SCHEDULE_PARTITIONS,
     SCHEDULE_TOPIC, Topic, Topics, partition_for_group,
 };
-use crate::types::{Durability, Offset, Timestamp, TopicPartition, duration_from_millis};
+use crate::types::{Durability, MissCause, Offset, Timestamp, TopicPartition, duration_from_millis};
 use crate::wait::{Timer, TimerTask, WakeDeferringMutex};
 
 /// Stores scheduled records, and appends each to its topic when it is due.
@@ -546,7 +546,8 @@ impl Schedule {
         };
         self.observer().map_or(Ok(()), |observer| observer.on_records_lost(slot))?;
         self.counts.lock().unreadable += 1;
-        tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
+        let miss = Miss::new(slot.name(), None, *offset..offset + 1, MissCause::Corruption);
+        slot.miss_reporter().report(Miss { error: Some(&error), ..miss });
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
 

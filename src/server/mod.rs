@@ -20,6 +20,9 @@
 //! while the old one is still open keeps its records too. A repeated `ShareFetch` or `ShareAcknowledge` within a session gets
 //! `INVALID_SHARE_SESSION_EPOCH` and has no effect. In a queue, a release counts as a failure, so the job waits for its backoff.
 //!
+//! For transactional librdkafka producers, set `metadata.recovery.strategy=none`. Otherwise, after a server restart, version 2.16 can
+//! block in `send_offsets_to_transaction` waiting for a connection that it has already dropped.
+//!
 //! # Credentials and certificates
 //!
 //! Both versions of `SaslHandshake` work. After version 0, a wrong password closes the connection without an error code.

@@ -45,6 +45,7 @@ mod member;
 mod partition;
 mod queue;
 mod read_only;
+mod readers;
 mod retention;
 mod run_map;
 mod settings;

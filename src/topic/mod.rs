@@ -18,6 +18,7 @@ mod deferred_append;
 mod directory;
 mod fetch;
 mod internal;
+mod missed_records;
 mod near_names;
 mod partition;
 #[expect(clippy::module_inception, reason = "the file is named after its main type")]
@@ -61,6 +62,8 @@ pub use fetch::future::FetchFuture;
 pub use fetch::options::FetchOptions;
 pub(crate) use fetch::read_ahead::ReadAhead;
 pub(crate) use internal::{ALL_PARTITIONS, InternalTopic, RecoveredEnds, Replay, partition_for_group, replay};
+pub(crate) use missed_records::Miss;
+pub use missed_records::MissedRecords;
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;
 pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
@@ -70,8 +73,9 @@ pub(crate) use topic::{Topic, unknown_partition_error};
 #[cfg(feature = "server")]
 pub(crate) use topic_map::TopicTotals;
 pub(crate) use topic_name::{
-    GROUP_CONFIGS_TOPIC, JOBS_TOPIC, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
-    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config, is_internal, is_kafka_internal_topic,
+    GROUP_CONFIGS_TOPIC, JOBS_TOPIC, MIRROR_PREFIX, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
+    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config, is_engine_group, is_internal,
+    is_kafka_internal_topic,
 };
 pub use topics::MAX_PARTITIONS;
 pub(crate) use topics::Topics;

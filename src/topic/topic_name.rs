@@ -35,6 +35,14 @@ pub(crate) const SCHEDULE_TOPIC: &str = "__schedule";
 /// Number of partitions of the schedule topic. Records are assigned to them by the hour in which they are due.
 pub(crate) const SCHEDULE_PARTITIONS: i32 = 256;
 
+/// The name prefix of the groups and topics that mirrors create for themselves.
+pub(crate) const MIRROR_PREFIX: &str = "thalweg-mirror-";
+
+/// Returns whether the engine itself stores progress in the offsets of this group. The schedule's group has the name of its topic.
+pub(crate) fn is_engine_group(group: &str) -> bool {
+    group == SCHEDULE_TOPIC || group.starts_with(MIRROR_PREFIX)
+}
+
 /// Returns whether this is an internal topic, which only the broker writes to.
 pub(crate) fn is_internal(topic: &str) -> bool {
     stores_broker_state(topic) || topic == SCHEDULE_TOPIC

@@ -25,6 +25,8 @@ mod executor;
 mod fetch;
 mod groups;
 mod jobs;
+mod log_capture;
+mod missed_records;
 mod producer;
 mod queue;
 mod recovery;

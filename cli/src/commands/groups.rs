@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use thalweg::admin::{GroupDescription, OffsetReset};
+use thalweg::admin::{GroupDescription, GroupListing, OffsetReset};
 use thalweg::{Connection, ErrorKind, Offset, ReadOnlyBroker, Timestamp, TopicPartition};
 
 use super::topics::select_partitions;
@@ -97,9 +97,8 @@ impl GroupSelection {
             return Ok(vec![name.clone()]);
         }
         // The groups of queues have no offsets, and the broker keeps the progress of its schedule and its mirror in groups.
-        let is_internal = |name: &str| name.starts_with("__") || name.starts_with("thalweg-mirror-");
-        let groups =
-            broker.groups()?.into_iter().filter(|group| group.protocol_type != "share" && !is_internal(&group.group));
+        let is_internal = |group: &GroupListing| group.is_internal() || group.group.starts_with("__");
+        let groups = broker.groups()?.into_iter().filter(|group| group.protocol_type != "share" && !is_internal(group));
         Ok(groups.map(|group| group.group).collect())
     }
 }

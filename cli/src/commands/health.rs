@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 use thalweg::admin::OwnerKind;
 use thalweg::queue::{Wait, WaitReason};
 use thalweg::replica::ReplicaState;
@@ -15,6 +15,7 @@ use crate::cli::GlobalOptions;
 use crate::directory::connect;
 use crate::failure::{Result, failed};
 use crate::hint::hint;
+use crate::misses::{Misses, describe_miss};
 use crate::numbers::MetricsSnapshot;
 use crate::output::notice;
 use crate::replica_status::ReplicaStatus;
@@ -30,6 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Exit with 0 only if the application is running and all its partitions are open
 ///
 /// With --wait, the check is repeated until it passes, for example after starting the service. It takes no lock.
+/// Records that the application has missed are printed as warnings, and do not change the exit code.
 #[derive(Args, Debug)]
 pub(crate) struct Health {
     /// How long the application may take to answer
@@ -54,45 +56,81 @@ impl Health {
         let mut out = common.output();
         // A closed pipe must not make a failed check exit with 0.
         let _ = match &checked {
-            Ok(None) => out.report(&json!({"healthy": true}), HEALTHY),
-            Ok(Some(replica)) => {
-                let object = json!({"healthy": true, "warning": replica.problem(), "replica": replica.to_json()});
-                out.report(&object, format!("{HEALTHY}; {replica}"))
-            }
+            Ok(running) => out.report(&running.to_json(), running.to_text()),
             Err(reason) => out.json(&json!({"healthy": false, "reason": reason})),
         };
         let _ = out.flush();
-        // The exit code stays 0 without --max-replica-lag, because a probe would restart the application for ever.
-        if checked.iter().flatten().any(|replica| replica.problem().is_some()) {
-            notice(format!("warning: the replica does not protect the data; {} shows why", hint("replica status")));
-        }
-        checked.map(drop).or_else(failed)
+        checked.map(|running| running.print_warnings()).or_else(failed)
     }
 
-    fn check_within_timeout(&self, path: &Path) -> Result<Option<ReplicaStatus>, String> {
+    fn check_within_timeout(&self, path: &Path) -> Result<Running, String> {
         let (path, max_job_wait, (sender, result)) = (path.to_owned(), self.max_job_wait, mpsc::channel());
         std::thread::Builder::new()
             .spawn(move || sender.send(check(&path, max_job_wait)))
             .map_err(|error| error.to_string())?;
-        let replica = result
+        let running = result
             .recv_timeout(self.timeout)
             .map_err(|_| format!("the application has not answered within {:?}", self.timeout))??;
-        match (self.max_replica_lag, &replica) {
+        match (self.max_replica_lag, &running.replica) {
             (Some(_), None) => Err("the application runs without a replica".to_owned()),
             (Some(limit), Some(it)) if it.0.state == ReplicaState::Fenced || limit < it.0.lag => Err(it.to_string()),
-            _ => Ok(replica),
+            _ => Ok(running),
         }
     }
 }
 
-fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Option<ReplicaStatus>, String> {
+/// The state of an application that has passed the check.
+struct Running {
+    replica: Option<ReplicaStatus>,
+    misses: Misses,
+}
+
+impl Running {
+    fn to_json(&self) -> Value {
+        let mut object = json!({"healthy": true});
+        if let Some(replica) = &self.replica {
+            object["warning"] = json!(replica.problem());
+            object["replica"] = replica.to_json();
+        }
+        if 0 < self.misses.count {
+            object["missed_record_count"] = json!(self.misses.count);
+            object["missed_records"] = self.misses.to_json();
+        }
+        object
+    }
+
+    fn to_text(&self) -> String {
+        let mut parts = vec![HEALTHY.to_owned()];
+        parts.extend(self.replica.as_ref().map(ToString::to_string));
+        if 0 < self.misses.count {
+            parts.push(self.misses.summary());
+        }
+        parts.join("; ")
+    }
+
+    /// These problems leave the exit code at 0, because a probe would restart the application for ever.
+    fn print_warnings(&self) {
+        if self.replica.as_ref().is_some_and(|replica| replica.problem().is_some()) {
+            notice(format!("warning: the replica does not protect the data; {} shows why", hint("replica status")));
+        }
+        for missed in self.misses.details.iter().take(PROBLEMS_MAX) {
+            notice(format!("warning: {}", describe_miss(missed)));
+        }
+        if PROBLEMS_MAX < self.misses.details.len() {
+            notice(format!("warning: {} lists the other missed records", hint("stats")));
+        }
+    }
+}
+
+fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Running, String> {
     let ask = || {
         let connection = connect(path, Duration::ZERO)?;
         // In this order, the metrics are of an owner that came no later than the one that says what it is.
         let (metrics, replica) = (MetricsSnapshot::from_connection(&connection)?, ReplicaStatus::of(&connection)?);
-        Ok::<_, thalweg::Error>((metrics, replica, connection.owner_kind()?, connection))
+        let running = Running { replica, misses: Misses::of(&connection, &metrics)? };
+        Ok::<_, thalweg::Error>((metrics, running, connection.owner_kind()?, connection))
     };
-    let (metrics, replica, kind, connection) = ask().map_err(|error| error.to_string())?;
+    let (metrics, running, kind, connection) = ask().map_err(|error| error.to_string())?;
     if kind == OwnerKind::Tool || !metrics.is_from_running_broker {
         return Err("the application is not running; a command has the directory open".to_owned());
     }
@@ -103,7 +141,7 @@ fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Option<ReplicaSt
     let problems: Vec<_> =
         problems.chain(unreadable.take(PROBLEMS_MAX).map(|name| format!("the unreadable {name}"))).collect();
     match problems.is_empty() {
-        true => max_job_wait.map_or(Ok(()), |limit| check_waits(&connection, limit)).map(|()| replica),
+        true => max_job_wait.map_or(Ok(()), |limit| check_waits(&connection, limit)).map(|()| running),
         false => {
             Err(format!("the application is running with {}; {} shows the cause", problems.join(", "), hint("verify")))
         }

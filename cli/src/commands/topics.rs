@@ -312,7 +312,7 @@ fn delete_records(
         rows.push((
             partition.name(),
             old,
-            writer.map_or(Ok(planned), |writer| writer.delete_records(partition.name(), planned))?,
+            writer.map_or(Ok(planned), |writer| writer.delete_records_once(partition.name(), planned))?,
         ));
         Ok(())
     });

@@ -87,3 +87,25 @@ fn pages_link_the_topics_of_a_queue_to_it_and_name_the_directory_in_hints() {
     let hint = format!("thalweg -d {} queue push mails hello", dir.path().display());
     assert!(ui.page("/queues/mails").contains(&hint));
 }
+
+#[test]
+#[cfg(unix)]
+fn pages_and_health_show_missed_records_as_text() {
+    let (dir, broker) = application();
+    super::fill_orders(&broker, 10);
+    let partition = TopicPartition::new("orders", 0);
+    broker.alter_group_offsets("<b>billing", &[(partition.clone(), 1.into())]).unwrap();
+    broker.partition(&partition).unwrap().delete_records(7).unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    for path in ["/", "/topics/orders", "/groups/%3Cb%3Ebilling"] {
+        let page = ui.page_with(path, "The application has missed 6 records");
+        assert!(page.contains("offsets 1 to 6 of orders-0") && !page.contains("<b>"), "{page}");
+    }
+
+    let mut health = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+    let output = health.arg("-d").arg(dir.path()).args(["--json", "health"]).output().unwrap();
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(output.status.success() && report["healthy"] == true && report["missed_record_count"] == 6, "{output:?}");
+    assert_eq!(report["missed_records"][0]["cause"], "delete_records");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("offsets 1 to 6 of orders-0"), "{output:?}");
+}

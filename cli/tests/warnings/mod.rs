@@ -48,3 +48,15 @@ fn possible_loss_is_reported_once() {
     let errors = String::from_utf8(dir.run_with(&["produce", "t"], b"").stderr).unwrap();
     assert_eq!(errors.matches("possible loss").count(), 1, "{errors}");
 }
+
+#[test]
+fn group_that_continues_after_deleted_records_is_told() {
+    let dir = Directory::new();
+    dir.text(&["produce", "t"], b"a\nb\nc\nd\n");
+    dir.text(&["consume", "t", "--group", "g", "-n", "1"], b"");
+    let errors = |arguments| String::from_utf8(dir.run_with(arguments, b"").stderr).unwrap();
+    let deletion = errors(&["topics", "delete-records", "t", "--before", "3", "--execute"]);
+    assert!(deletion.contains("2 records were deleted before the group had read them"), "{deletion}");
+    let reading = errors(&["consume", "t", "--group", "g"]);
+    assert!(reading.contains("skipped offsets 1 to 2 of t-0"), "{reading}");
+}

@@ -109,7 +109,9 @@ impl Broker {
     ///
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), or the error from reading the group's records.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
-        self.engine_if_open()?.coordinator.describe(group)
+        let engine = self.engine_if_open()?;
+        engine.report_missed_records();
+        engine.coordinator.describe(group)
     }
 
     /// Resets the offsets of a group that has no members, and returns the new offsets in the order of `partitions`.

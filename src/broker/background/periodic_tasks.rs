@@ -107,6 +107,7 @@ impl PeriodicTasks {
         }
         if self.topics.flusher().cleaner_signal.take_space_request() || due.directory_check {
             self.panic_counter().catch("space reclamation", || self.topics.reclaim_in_background());
+            self.panic_counter().catch("reporting missed records", || self.engine.report_missed_records());
         }
         self.run_tasks(due, None);
         // Also run `expire_offsets` right after the wall clock jumps, because that call rewrites existing offset
@@ -125,7 +126,7 @@ impl PeriodicTasks {
         if due.retention {
             self.panic_counter().catch("retention enforcement", || {
                 let _ = self.topics.enforce_retention_until(deadline);
-                self.engine.coordinator.report_records_deleted_before_consumed();
+                self.engine.report_missed_records();
                 self.engine.delete_remains_of_queues();
             });
         }

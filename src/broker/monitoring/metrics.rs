@@ -12,7 +12,7 @@ use crate::collections::SortedSet;
 use crate::error::ErrorKind;
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::log::{Log, LogCounts};
-use crate::topic::RecoveryReport;
+use crate::topic::{MissedRecords, RecoveryReport};
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,6 +181,22 @@ impl MetricCollector {
             "thalweg_background_panics_total",
             "Panics on background threads, each of which is a bug in thalweg",
             stats.background_panics,
+        );
+        self.counter(
+            "thalweg_missed_records_total",
+            "Records that were deleted or skipped before the application had finished with them",
+            stats.missed_record_count,
+        );
+        let sample = |missed: MissedRecords| {
+            let labels = vec![missed.topic, missed.group.unwrap_or_default(), missed.cause.name().to_owned()];
+            (labels, missed.count as f64)
+        };
+        self.add(
+            "thalweg_topic_missed_records_total",
+            MetricKind::Counter,
+            &["topic", "group", "cause"],
+            "Those records by topic, by the group that has missed them, and by the responsible setting",
+            stats.missed_records.into_iter().map(sample).collect(),
         );
     }
 

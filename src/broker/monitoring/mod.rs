@@ -6,6 +6,7 @@
 //! The only file is the metrics file, which is never synced. A crash can leave a stale one, which the next open removes.
 
 mod metrics;
+mod misses;
 pub(super) mod publisher;
 #[cfg(feature = "metrics")]
 mod recorder;

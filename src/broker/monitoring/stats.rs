@@ -7,7 +7,7 @@ use crate::broker::{Broker, Engine, ReplicaStats};
 use crate::ipc::{wire_enum, wire_struct};
 use crate::schedule::ScheduleStats;
 use crate::sys::{SyncMethod, SyncStats};
-use crate::topic::{CompactionStats, FailedCompaction};
+use crate::topic::{CompactionStats, FailedCompaction, MissedRecords};
 
 /// A snapshot of a broker's contents and resource usage. `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +30,10 @@ pub struct BrokerStats {
     pub bytes_max: Option<u64>,
     /// Bytes of deleted segments that fetched records, or a [`Partition`](crate::Partition) of a deleted topic, still refer to.
     /// The disk space is freed when the last reference is dropped. These bytes are not included in `bytes`.
+    ///
+    /// The buffers of idle consumers and workers release their references within a second, and an idle
+    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker) within five seconds and 5 ms per partition. A Kafka client that does not read its
+    /// response keeps them for at most `socket.transfer.timeout.ms`. A backup keeps one until it has copied the segment.
     pub pinned_bytes: u64,
     /// Wall-clock time since the oldest pinned segment was deleted, or `None` if no segment is pinned.
     pub oldest_pin: Option<Duration>,
@@ -57,14 +61,21 @@ pub struct BrokerStats {
     pub background_panics: u64,
     /// The progress of the [replica](crate::manual::replica), if there is one.
     pub replica: Option<ReplicaStats>,
+    /// Number of records that were [deleted or skipped](crate::manual::retention#when-records-are-missed) before the application
+    /// had finished with them, since the broker was opened. A record counts once for each reader that has missed it.
+    pub missed_record_count: u64,
+    /// Those records by topic, group and cause, in that order. The list has the 1,000 combinations that occurred last.
+    pub missed_records: Vec<MissedRecords>,
 }
 
 // A further field needs a new call, because released clients decode exactly these.
 wire_struct! {
     BrokerStats {
         topics, partitions, read_only_partitions, segments, bytes, appended_bytes, bytes_max, pinned_bytes, oldest_pin, mapped_segments,
-        open_files, positions_above_log_end, compaction, schedule, sync_method, syncs, background_panics, replica
+        open_files, positions_above_log_end, compaction, schedule, sync_method, syncs, background_panics, replica;
+        missed_record_count, missed_records
     }
+    MissedRecords { topic, group, cause, count, last_at, last_partition, last_offsets }
     CompactionStats { runs, last_run, bytes_read, bytes_written, bytes_removed, records_removed, current, failed }
     FailedCompaction { partition, reason, uncleanable_bytes, tries }
     ScheduleStats { sent, without_topic, refused, put_off, unreadable }
@@ -84,6 +95,8 @@ impl Broker {
 
 impl Engine {
     pub(in crate::broker) fn stats(&self) -> BrokerStats {
+        self.report_missed_records();
+        let (missed_record_count, missed_records) = self.topics.layout().miss_reporter.counts();
         let usage = self.topics.disk_usage();
         let pinned = usage.deleted_space_in_use(self.clock.now());
         let mut stats = BrokerStats {
@@ -101,6 +114,8 @@ impl Engine {
                 + self.timer.panics.count()
                 + self.linger_timer.panics.count(),
             replica: self.replica.get().map(|replica| replica.stats()),
+            missed_record_count,
+            missed_records,
             ..BrokerStats::default()
         };
         let unreadable = self.topics.unreadable().len();
@@ -148,6 +163,9 @@ impl fmt::Display for BrokerStats {
         let lost = self.schedule.without_topic + self.schedule.refused;
         if lost > 0 {
             write!(f, ", {lost} scheduled records lost")?;
+        }
+        if self.missed_record_count > 0 {
+            write!(f, ", {} records missed", self.missed_record_count)?;
         }
         if let Some(oldest) = self.oldest_pin {
             write!(

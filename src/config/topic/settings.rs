@@ -275,7 +275,8 @@ settings! {
         /// keeps records forever. Default 604800000 (7 days), range 0 and up, or -1 for `None`.
         ///
         /// Age is measured by record timestamps, so a timestamp in the future keeps its segment and all later ones. The broker
-        /// deletes whole segments and checks every five minutes, so records stay somewhat longer than this.
+        /// deletes whole segments and checks every five minutes, so a record outlives the limit by an eighth, plus two checks. In a
+        /// quiet partition it can stay twice as long.
         ///
         /// After the [wall clock jumps](crate::manual::engine#when-the-clock-is-set), the broker logs a warning and pauses
         /// expiry for a day, also across restarts. If the clock jumps every day, only
@@ -293,6 +294,9 @@ settings! {
 
         /// `retention.bytes`: with `cleanup.policy=delete`, the oldest segments of a partition are deleted as long as the rest
         /// is at least this large. `None` means no limit. Default `None` (-1), range 0 and up.
+        ///
+        /// A partition stays within about 1.3 times the limit, or 1 MiB and three batches above it if that is more. Writers wait for
+        /// retention rather than exceed that.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -355,6 +359,8 @@ settings! {
         ///
         /// Shorter: replaced and deleted records disappear sooner, but large logs are rewritten for few records. Longer: in a
         /// topic that rarely changes, they stay for up to twice `segment.ms`.
+        ///
+        /// For a tombstone, `delete.retention.ms` adds to this time. The checks add about a minute, or up to five in programs that run briefly.
         ///
         /// ```
         /// # use std::time::Duration;

@@ -31,7 +31,6 @@ impl GroupCoordinator {
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
-        self.report_records_deleted_before_consumed();
         self.describe_with_log_offsets(name, &self.topic_names()).ok_or_else(|| Error::unknown_group(name))
     }
 
@@ -52,7 +51,6 @@ impl GroupCoordinator {
     /// Describes the loaded groups except share groups. The lock is taken separately for each group, so that describing
     /// thousands of groups does not block members.
     pub(crate) fn describe_loaded(&self) -> Vec<GroupDescription> {
-        self.report_records_deleted_before_consumed();
         let names = self.topic_names();
         let mut groups = self.list_loaded();
         groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);

@@ -16,11 +16,9 @@ use crate::client_types::TopicPattern;
 use crate::error::Result;
 use crate::group::GroupDescription;
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition};
+pub(super) use crate::topic::MIRROR_PREFIX;
+use crate::topic::{ConsumerReadPosition, FetchOptions, Partition};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
-
-/// The name prefix of the groups and topics that mirrors create for themselves.
-pub(super) const MIRROR_PREFIX: &str = "thalweg-mirror-";
 
 /// Interval at which unchanged positions are committed again, so that the group's offsets do not expire.
 const RECOMMIT_INTERVAL: Duration = Duration::from_secs(600);
@@ -47,6 +45,8 @@ struct MirrorPosition {
     is_offset_guessed: bool,
     /// Which records the target does not keep. It is committed as the metadata of `offset`.
     expiry: ExpiryCheck,
+    /// Shows `offset` to the partition before it is committed, so that the deletion of replicated records is not reported.
+    read_position: Arc<ConsumerReadPosition>,
 }
 
 impl MirrorPosition {
@@ -58,7 +58,7 @@ impl MirrorPosition {
 /// The positions of a running mirror in all of its partitions.
 #[derive(Debug)]
 pub(super) struct ReplicationBacklog {
-    group: String,
+    group: Arc<str>,
     positions: HashMap<TopicPartition, MirrorPosition>,
     /// When the positions were last committed, or `None` if one has changed since.
     last_committed_at: Option<Instant>,
@@ -69,7 +69,7 @@ impl ReplicationBacklog {
     /// the same id by default.
     pub(super) fn new(config: &MirrorConfig, id: &str) -> Self {
         ReplicationBacklog {
-            group: format!("{MIRROR_PREFIX}{id}@{}", config.address()),
+            group: format!("{MIRROR_PREFIX}{id}@{}", config.address()).into(),
             positions: HashMap::new(),
             last_committed_at: None,
         }
@@ -104,7 +104,8 @@ impl ReplicationBacklog {
                 };
                 let expiry = committed.get(partition.name()).and_then(|entry| ExpiryCheck::decode(entry.metadata()));
                 let expiry = expiry.unwrap_or_default();
-                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed, expiry }
+                let read_position = partition.register_consumer_position(&self.group);
+                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed, expiry, read_position }
             });
             self.positions.insert(partition.name().clone(), position);
         }
@@ -114,7 +115,14 @@ impl ReplicationBacklog {
     /// Updates the positions to the offsets that a session has replicated.
     pub(super) fn update_positions(&mut self, source: &MirrorSource) {
         for (name, part) in &source.partitions {
+            let read_position = match self.positions.get(name) {
+                Some(known) if Arc::ptr_eq(&known.partition, &part.partition) => Arc::clone(&known.read_position),
+                _ => part.partition.register_consumer_position(&self.group),
+            };
+            part.partition.record_offsets_deleted_unread(); // the position may have skipped them
+            read_position.set(part.replicated_end_offset);
             let position = MirrorPosition {
+                read_position,
                 partition: Arc::clone(&part.partition),
                 offset: part.replicated_end_offset,
                 is_offset_guessed: false,

@@ -181,6 +181,10 @@ impl ExpiryCheck {
     ) -> Result<()> {
         let Some(limits) = self.limits else { return Ok(()) };
         let start = partition.log_start()?;
+        if let Some(expiring) = &self.expiring {
+            // The local log had the only copy of these, although the mirror's group has passed them.
+            partition.report_evicted(expiring.offsets.clone());
+        }
         self.expiring.take_if(|expiring| expiring.offsets.end <= start);
         if let Some(expiring) = &mut self.expiring {
             expiring.offsets.start = expiring.offsets.start.max(start);

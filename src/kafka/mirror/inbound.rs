@@ -34,8 +34,8 @@ use crate::log::Records;
 use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, Topic, none_if_unknown};
-use crate::types::{ConsumedRecord, Durability, Offset, Timestamp, TopicPartition};
+use crate::topic::{FetchOptions, Miss, Partition, Topic, none_if_unknown};
+use crate::types::{ConsumedRecord, Durability, MissCause, Offset, Timestamp, TopicPartition};
 
 /// The record header that holds the next offset to read on the cluster.
 pub(super) const RESUME_OFFSET_HEADER: &str = "thalweg.mirror.next";
@@ -244,6 +244,7 @@ impl<'a> InboundSession<'a> {
             return Err(ClusterFailure::Permanent(Error::illegal_state(text).in_partition(partition.name())));
         }
         self.offsets_deleted_before_copy += (start - known).max(0).unsigned_abs();
+        partition.miss_reporter().report(Miss::new(remote, None, known..start, MissCause::DeletedOnCluster));
         Ok(known.max(start))
     }
 

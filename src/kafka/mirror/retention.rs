@@ -49,7 +49,7 @@ pub(super) fn delete_replicated_records(
             }
         }
         if start < before {
-            part.partition.delete_records(before)?;
+            part.partition.delete_records_once(before)?;
         }
     }
     Ok(blocking_groups.into_iter().cloned().collect())

@@ -290,6 +290,7 @@ impl MirrorSource {
         }
         let accounted = backlog.first_offset_still_to_replicate(partition, stored.map(|(checkpoint, _)| checkpoint));
         self.offsets_deleted_before_replication += (start - accounted).max(0).unsigned_abs();
+        partition.report_reset_position(Some(backlog.group()), accounted..start);
         let stop_offset = partition.last_stable_offset()?;
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;

@@ -3,8 +3,9 @@
 //! | module | content |
 //! |---|---|
 //! | [`delete_segments`] | deletion by age, by size and on request |
-//! | [`deleted_ranges`] | the offsets that were deleted recently, for detecting the loss of unread records |
+//! | [`history`] | what was deleted and why, for detecting the loss of unread records |
 //! | [`segment_size`] | how early a segment rolls, so that limits can be kept |
+//! | [`spool`] | the mark of a log whose records the application deletes itself |
 //! | [`usage`] | the total size of the logs in a data directory, and its limit |
 //! | [`workspace`] | the disk space that a queue reserves, so that it can be drained on a full disk |
 //!
@@ -18,7 +19,8 @@
 //! The log starts at either the old or the new log start offset. The next open deletes any segment files that remain below it.
 
 pub(super) mod delete_segments;
-mod deleted_ranges;
+pub(super) mod history;
 mod segment_size;
+mod spool;
 pub(super) mod usage;
 mod workspace;

@@ -1,14 +1,12 @@
 //! The total size of the logs in a data directory, and its limit.
 
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::deleted_ranges::DeletedRanges;
-use crate::collections::HashMap;
+use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
-use crate::types::{Offset, Timestamp, TopicPartition, duration_from_millis};
+use crate::types::{Timestamp, TopicPartition, duration_from_millis};
 
 /// The total size of all logs in a data directory, shared by those logs.
 ///
@@ -50,7 +48,8 @@ pub(crate) struct DiskUsage {
     /// instead.
     has_rejected_append: AtomicBool,
     deleted_segments_in_use: Mutex<Vec<DeletedSegmentInUse>>,
-    deletions: DeletedRanges,
+    /// The partitions whose deletions have not been compared with their readers yet.
+    unchecked_partitions: Mutex<SortedSet<TopicPartition>>,
     /// An upper bound on the time that retention and compaction use as "now" when they compute the age of records. It
     /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
     /// compaction. A stale value only delays expiry.
@@ -264,16 +263,19 @@ impl DiskUsage {
         }
     }
 
-    /// Records that the offsets `deleted` were deleted from the start of a log.
-    pub(in crate::log) fn record_deleted(&self, partition: &TopicPartition, deleted: Range<Offset>) {
+    /// Records that the start of a log has advanced.
+    pub(in crate::log) fn record_deletion(&self) {
         self.deletion_count.fetch_add(1, Ordering::Relaxed);
-        self.deletions.record(partition, deleted);
     }
 
-    /// Returns the offsets that were deleted from the start of each log since the last call. The caller compares them
-    /// with the consumers' offsets to detect records that were deleted unread.
-    pub(crate) fn take_deleted_ranges(&self) -> HashMap<TopicPartition, Range<Offset>> {
-        self.deletions.take()
+    /// Records that the log of `partition` has deletions to compare with its readers.
+    pub(in crate::log) fn request_deletion_check(&self, partition: &TopicPartition) {
+        self.unchecked_partitions.lock().insert(partition.clone());
+    }
+
+    /// Returns the partitions for which a check was requested since the last call.
+    pub(crate) fn take_partitions_with_deletions(&self) -> SortedSet<TopicPartition> {
+        std::mem::take(&mut self.unchecked_partitions.lock())
     }
 
     /// Returns the size and age of the removed segments that readers still reference at `now`.

@@ -23,7 +23,8 @@ pub(super) fn list_groups(
         return Ok(message!(wire::ListGroupsResponseData { error_code }));
     }
     let sees_all = client.is_authorized(Operation::Describe, Resource::Cluster);
-    let groups = client.engine().groups().into_iter().filter_map(|group| {
+    // An exporter would show the progress of the schedule or of a mirror as lag.
+    let groups = client.engine().groups().into_iter().filter(|group| !group.is_internal()).filter_map(|group| {
         let (state, kind) = (group.state.to_string(), client.engine().coordinator.group_type(&group.group)?);
         let is_visible = sees_all || client.is_authorized(Operation::Describe, Resource::Group(&group.group));
         (is_visible && passes(&request.states_filter, &state) && passes(&request.types_filter, kind)).then(|| {

@@ -162,8 +162,8 @@ pub(super) fn delete_records(
                 let _ = pending_appends(&partition).map(|all| all.wait()); // a failed log reports its current offsets
                 match requested.offset {
                     ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
-                    -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
-                    before => Ok(partition.delete_records(before)?),
+                    -1 => Ok(client.engine().delete_records_once(&partition, partition.high_watermark()?)?),
+                    before => Ok(client.engine().delete_records_once(&partition, before)?),
                 }
             });
             message!(wire::DeleteRecordsPartitionResult {

@@ -22,11 +22,21 @@ fn dead_letter_settings() -> TopicConfig {
     config.retention_bytes(Some(0)).retention_share_hold(true).errors_deadletterqueue_group_enable(true)
 }
 
-/// Returns the dead-letter topic `name`, and creates it if it does not exist.
+/// Returns whether a topic would delete a dead letter once a worker has finished it, as one that was created as a queue does.
+fn deletes_finished_letters(config: &TopicConfig) -> bool {
+    config.get_retention_share_hold() && !config.get_errors_deadletterqueue_group_enable()
+}
+
+/// Returns the dead-letter topic `name`, and creates it if it does not exist. The topic's own settings then protect its letters, even
+/// if the group that has written them is deleted or unavailable.
 pub(crate) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
     let reserve = topics.disk_space_reserve();
     let topic = match topics.find(name)? {
+        Some(topic) if deletes_finished_letters(topic.config()) => {
+            let mark = |config: &TopicConfig| Ok(Some(config.clone().errors_deadletterqueue_group_enable(true)));
+            reserve.run_job_move_with_workspace(|| topics.alter_with(name, &mark), is_full)?
+        }
         Some(topic) => topic,
         None => {
             // Do not use `Topics::create` here. It can block until another topic change ends, and producers may be waiting

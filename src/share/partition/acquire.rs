@@ -15,7 +15,7 @@ use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::FetchOptions;
-use crate::types::Offset;
+use crate::types::{MissCause, Offset};
 
 /// The records of one delivery, which a member has acquired.
 #[derive(Debug)]
@@ -285,6 +285,7 @@ impl SharePartition {
                     self.group.release_poison_delivery_permit();
                 }
                 let change = state.in_flight.archive_planned(plan, first, last, rules.state_after_rejection());
+                self.report_exhausted(rules, first..last + 1);
                 return staged(None, Some(state.stage(change)));
             }
             let mut defer = |until| state.in_flight.defer_delivery(plan, first, key, until);
@@ -515,7 +516,7 @@ impl SharePartition {
         }
         let mut state = self.lock_state_if_open()?;
         if state.in_flight.is_plan_still_valid(plan) {
-            tracing::error!(group = &*self.group.name, "archiving a record that cannot be read: {error}");
+            self.report_dropped(std::iter::once(offset), MissCause::Corruption, &error);
             if state.in_flight.skip_records_missing_from_log(plan, &[(offset, offset)], offset + 1) {
                 self.wake_members_soon(&mut state);
             }

@@ -12,7 +12,7 @@ use crate::share::state::record::Update;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::PendingWrite;
-use crate::types::Offset;
+use crate::types::{MissCause, Offset};
 
 /// The number of runs in one state that a pass over all records visits under one lock.
 const RUNS_PER_LOCK: Cap<usize> = Cap::new(1024, 1);
@@ -221,12 +221,14 @@ impl SharePartition {
         let (mut state, unwritten) = self.lock_state_after_dead_letters(end)?;
         let (log_end, round) = (state.in_flight.end().max(end), Arc::clone(&state.next_write));
         let backlog = state.in_flight.backlog(log_end);
+        if let Some(error) = &unwritten {
+            let dead = state.in_flight.offsets_to_archive().take_while(|(offset, ..)| *offset < end);
+            let without_letter = dead.filter(|(.., has_letter)| !has_letter).map(|(offset, ..)| offset);
+            self.report_dropped(without_letter, MissCause::PurgeOnFullDisk, error);
+        }
         self.advance_start(&mut state, end);
         let count = backlog.abs_diff(state.in_flight.backlog(log_end));
         drop(state);
-        if let Some(error) = unwritten {
-            tracing::warn!("a purge also removes dead jobs whose letters cannot be written: {error}");
-        }
         self.group.delivery_watchers().wake_all();
         self.write_state_changes(&round).and_then(|_| self.sync_state()).map(|()| count)
     }

@@ -83,6 +83,7 @@ impl TimerTask for SharePartition {
         // Errors can be ignored here. A failed write stores the time of its retry, and the timer is rescheduled for
         // that time below.
         let _ = self.expire_locks(now).and_then(|()| self.write_dead_letters());
+        let _ = self.write_start_after_miss(); // a failure only repeats a warning
         let state = self.state.lock();
         let next = self.clamp_timer_deadline(self.next_timer_deadline(&state)?);
         self.timer_deadline.store(next, Ordering::Relaxed);

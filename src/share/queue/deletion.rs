@@ -31,7 +31,9 @@ impl ShareGroups {
         }
         let mut guard = has_group.then(|| self.existing_group(name)?.block_joins(false)).transpose()?;
         let shares = guard.iter().flat_map(|guard| guard.group.share_partitions()).collect::<Vec<_>>();
-        none_if_unknown(delete_topic(name))?;
+        if !self.holds_letters_of_other_queue(name)? {
+            none_if_unknown(delete_topic(name))?;
+        }
         guard.iter().for_each(|guard| guard.group.notify_available()); // nothing would wake its idle workers later
         shares.iter().for_each(|share| share.stop_dead_letter_writes());
         self.discard_dead_letters_of_deleted_queue(name)?;
@@ -100,6 +102,12 @@ impl ShareGroups {
         none_if_unknown(delete_topic(letters))?;
         let redrives = redrive_tracking_group_id(letters);
         self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose().map(drop)
+    }
+
+    /// Returns whether the topic of `queue` is a dead-letter topic with letters that nobody has redriven or discarded.
+    fn holds_letters_of_other_queue(&self, queue: &str) -> Result<bool> {
+        let Some(topic) = self.context.topics.find(queue)? else { return Ok(false) };
+        Ok(self.readers().is_dead_letter_topic(queue, topic.config()) && self.has_unhandled_letters(queue)?)
     }
 
     fn has_unhandled_letters(&self, letters: &str) -> Result<bool> {

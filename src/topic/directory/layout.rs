@@ -28,6 +28,7 @@ use crate::sys::{
 };
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
+use crate::topic::missed_records::MissReporter;
 use crate::topic::partition::{Partition, SharedDeletionObserver};
 use crate::topic::topic_name::{deleted_dir_name, stores_broker_state};
 use crate::types::{Offset, TopicPartition};
@@ -44,6 +45,7 @@ pub(crate) struct DirectoryLayout {
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
     pub(crate) deletion_observer: SharedDeletionObserver,
+    pub(crate) miss_reporter: Arc<MissReporter>,
     /// The end offsets of the journaled logs, for a read-only broker. It is empty after a replay of the journal.
     pub(crate) journaled_ends: Arc<JournaledEnds>,
     /// Whether new topic names must be valid on every supported operating system.
@@ -59,6 +61,7 @@ impl DirectoryLayout {
             open_files: Arc::clone(&journal.open_files),
             usage: Arc::clone(&journal.disk_usage),
             disk_space_reserve: Arc::clone(&journal.disk_space_reserve),
+            miss_reporter: Arc::new(MissReporter::new(&clock)),
             clock,
             flusher: Arc::new(Flusher::new(handles_max, journal)),
             fetch_limits: Arc::new(limits),

@@ -34,6 +34,10 @@ pub(crate) struct ConsumerReadPosition {
 }
 
 impl ConsumerReadPosition {
+    pub(crate) fn group(&self) -> &str {
+        &self.group
+    }
+
     /// Records that all offsets below `next_offset` were read or deliberately skipped.
     pub(crate) fn set(&self, next_offset: Offset) {
         self.next_offset.store(next_offset, Ordering::Relaxed);
@@ -88,7 +92,7 @@ impl ConsumerReadPositions {
     }
 
     /// Returns the read position of each group whose position is known.
-    fn positions_by_group(&self) -> HashMap<Arc<str>, Offset> {
+    pub(super) fn positions_by_group(&self) -> HashMap<Arc<str>, Offset> {
         let consumers = self.consumers.iter().filter_map(Weak::upgrade);
         let positions = consumers.map(|mark| (Arc::clone(&mark.group), mark.next_offset.load(Ordering::Relaxed)));
         positions.filter(|(_, next)| *next != Offset::MIN).collect()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Partition;
 use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
+use crate::collections::HashMap;
 use crate::error::Result;
 use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, OnceLock, Weak};
@@ -43,6 +44,11 @@ impl Partition {
     /// Records that were already fetched stay readable. The space of a deleted segment is freed when its last reader drops it. A
     /// partly deleted segment keeps its space until the rest of it is deleted.
     ///
+    /// The call marks the partition as a [spool](crate::manual::retention#a-spool), also for later processes. If retention or
+    /// `store.full.policy` then deletes one of the remaining records, the broker logs a warning and counts it. The mark is the file
+    /// `thalweg-spool` in the partition's directory. Delete it if the application stops deleting records. Backups do not carry it, and
+    /// neither the command nor a Kafka client creates it. To track a spool from its start, call `delete_records(0)`, which deletes nothing.
+    ///
     /// # Errors
     ///
     /// - [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) for an offset that is negative or above the high watermark.
@@ -50,6 +56,17 @@ impl Partition {
     /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
     /// - A disk error.
     pub fn delete_records(&self, before: Offset) -> Result<Offset> {
+        let log = self.log()?;
+        self.fail_if_topic_deleted(log.check_records_can_be_deleted(before))?;
+        // The share groups of a queue tell which of its records are finished.
+        if !is_internal(self.name().topic()) && !log.config().get_retention_share_hold() && self.has_directory() {
+            log.mark_as_spool();
+        }
+        self.delete_records_once(before)
+    }
+
+    /// Like [`delete_records`](Partition::delete_records), for an operator or a mirror. It does not mark the partition as a spool.
+    pub(crate) fn delete_records_once(&self, before: Offset) -> Result<Offset> {
         self.fail_if_topic_deleted(self.log()?.check_records_can_be_deleted(before))?;
         self.announce_deletion(before)?;
         let log_start = self.log()?.delete_records(before, self.clock.now());
@@ -113,6 +130,11 @@ impl Partition {
     pub(crate) fn record_offsets_deleted_unread(&self) {
         let log_start = self.log.as_ref().map_or(0, Log::log_start);
         self.consumer_positions.lock().record_offsets_deleted_unread(log_start);
+    }
+
+    /// Returns the first offset that each group with a consumer on this partition has not fetched.
+    pub(crate) fn read_positions(&self) -> HashMap<Arc<str>, Offset> {
+        self.consumer_positions.lock().positions_by_group()
     }
 
     /// Returns, for each group with a consumer on this partition, the offsets that were deleted before the group had

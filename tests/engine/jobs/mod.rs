@@ -26,4 +26,4 @@ mod typed;
 mod unavailable;
 mod unique;
 mod worker_faults;
-mod world;
+pub(crate) mod world;

@@ -127,7 +127,7 @@ fn worker_continues_after_a_panic_between_two_jobs() {
         runs.lock().unwrap().push(job.offset());
         if job.offset() == 0 { delete_two_jobs(&w) } else { _ = w.q.close(Duration::ZERO) }
     };
-    with_panic_at("before the share group was done", || w.q.work(1, handler).unwrap());
+    with_panic_at("before the group had read", || w.q.work(1, handler).unwrap());
     assert_eq!(runs.into_inner().unwrap(), [0, 2]);
 }
 
@@ -136,7 +136,7 @@ fn close_does_not_wait_for_an_acquisition_that_has_panicked() {
     let w = World::new();
     w.q.push_all(["job"; 3]).unwrap().wait().unwrap();
     delete_two_jobs(&w);
-    with_panic_at("before the share group was done", || _ = catch_unwind(AssertUnwindSafe(|| w.try_take())));
+    with_panic_at("before the group had read", || _ = catch_unwind(AssertUnwindSafe(|| w.try_take())));
     assert!(WakeCounter::new().poll(&mut Box::pin(w.q.close_async(HOUR))).is_ready());
 }
 

@@ -123,7 +123,7 @@ const SPARE: [char; 11] = ['.', '0', '1', '2', '3', '4', '5', '6', '7', '8', '9'
 
 /// Returns all metadata files under `dir`. Excludes segments, indexes, and files whose contents do not matter.
 fn metadata_files(dir: &Path) -> Vec<PathBuf> {
-    let others = [".log", "index", ".lock", ".kafka_cleanshutdown", ".reserve", ".settings"]; // every open replaces the last
+    let others = ["thalweg-spool", ".log", "index", ".lock", ".kafka_cleanshutdown", ".reserve", ".settings"]; // every open replaces the last
     let mut files = Vec::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {

@@ -24,7 +24,7 @@ macro_rules! features {
 features! {
     OF_LOGS: Transactions Fetches Polls Groups ScheduledRecords Suspends Compaction Retention Expiry DeletedRecords DeletedTopics
         Contention Followers RepeatedBatches ExpelledMembers FencedProducers Tombstones LargeRecords AlteredTopics AddedPartitions
-        StoreLimit;
+        StoreLimit Auditor Spool;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind

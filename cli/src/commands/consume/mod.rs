@@ -265,6 +265,12 @@ impl Consume {
                     Some(offset) => *offset,
                     None => cursor.resolve(self.from.unwrap_or(default))?,
                 };
+                if let Some(first) = committed.get(&partition).filter(|offset| **offset < start) {
+                    let last = start - 1;
+                    notice(format!(
+                        "skipped offsets {first} to {last} of {partition}, which were deleted before they were read"
+                    ));
+                }
                 // If corruption hides the true end of the log, the start could be wrong, or lie beyond the last readable record.
                 if start < cursor.offset && (self.follow || end < cursor.offset) {
                     cursor.partition().check_end()?;

@@ -81,8 +81,10 @@ impl Removal {
 
 fn other_readers(common: &GlobalOptions, queue: &str) -> Result<Vec<String>> {
     let reader = common.open_read_only()?;
-    let consumers =
-        reader.describe_groups()?.into_iter().filter(|group| group.lag_by_topic().any(|(topic, _)| topic == queue));
+    let consumers = reader
+        .describe_groups()?
+        .into_iter()
+        .filter(|group| group.offsets.iter().any(|it| it.partition.topic() == queue));
     let shares = reader.describe_share_groups()?.into_iter().filter(|group| group.topics().any(|it| it.topic == queue));
     let names = consumers.map(|group| group.listing.group).chain(shares.map(|group| group.listing.group));
     Ok(names.filter(|name| name != queue).collect())

@@ -9,6 +9,7 @@ use thalweg::admin::{GroupDescription, PossibleLoss, TopicDescription};
 use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
 
+use crate::misses::Misses;
 use crate::numbers::MetricsSnapshot;
 use crate::replica_status::ReplicaStatus;
 use crate::ui::http::{Refusal, Result};
@@ -27,6 +28,7 @@ pub(in crate::ui) struct Application {
     /// The summary of its recovery, followed by the findings.
     pub(in crate::ui) recovery: Vec<String>,
     pub(in crate::ui) replica: Option<ReplicaStatus>,
+    pub(in crate::ui) misses: Misses,
 }
 
 /// How much of the directory a snapshot covers. Only the first ones of a large, closed directory are incomplete.
@@ -142,8 +144,9 @@ impl Snapshot {
         let (started, jobs) = (Instant::now(), connection.browse_jobs());
         let recovery = summary_and_findings(&connection.recovery_report()?);
         let (process_id, replica) = (connection.owner_process_id().unwrap_or(0), ReplicaStatus::of(&connection)?);
-        let application = Application { process_id, connection, recovery, replica };
-        let metrics = MetricsSnapshot::from_connection(&application.connection)?;
+        let metrics = MetricsSnapshot::from_connection(&connection)?;
+        let misses = Misses::of(&connection, &metrics)?;
+        let application = Application { process_id, connection, recovery, replica, misses };
         if !metrics.is_from_running_broker {
             return Ok(None); // the connection has moved on to a command
         }
@@ -266,7 +269,7 @@ impl Snapshot {
         self.backlogs = self.queues.iter().filter_map(backlog).collect();
         let queues: HashSet<_> = self.queues.iter().map(|queue| queue.name.as_str()).collect();
         let is_internal = |name: &str, group: &GroupSummary| match group.members {
-            Some(_) => name.starts_with("__"),
+            Some(_) => name.starts_with("__") || name.starts_with("thalweg-mirror-"),
             None => name.starts_with("redrive.") || queues.contains(name),
         };
         self.groups.retain(|name, group| !is_internal(name, group));

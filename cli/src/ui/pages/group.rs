@@ -13,7 +13,7 @@ use crate::ui::urls::{self, Url};
 use crate::ui::view::chart;
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{command, count_of, name, number};
-use crate::ui::view::widgets::{ROWS_PER_PAGE, count, empty, heading, paginate, tile};
+use crate::ui::view::widgets::{ROWS_PER_PAGE, count, empty, heading, missed_records, paginate, tile};
 
 pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     let group = urls::group_name(request.name("group"));
@@ -47,6 +47,7 @@ fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members
     let levels = request.dashboard.directory.series(Subject::Group, group).levels_up_to(lag);
     html! {
         (heading(&[("Groups", Url::from_encoded_path("groups"))], group, extras))
+        (missed_records(&request.snapshot, |missed| missed.group.as_deref() == Some(group)))
         .charts.single {
             (chart::card("Lag", &lag.map_or("unknown".to_owned(), number), &levels))
             .stack { (tile("Members", number(members as u64), "")) (tile("Partitions", number(partitions as u64), "")) }

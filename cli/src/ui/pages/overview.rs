@@ -13,7 +13,7 @@ use crate::ui::urls::{self, Url};
 use crate::ui::view::chart::sparkline;
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{age, command, count_of, name, number, prose, rate};
-use crate::ui::view::widgets::{count, empty, heading, paginate, tile};
+use crate::ui::view::widgets::{count, empty, heading, missed_records, paginate, tile};
 use crate::units::bytes_text;
 
 /// The number of queues and of groups on the overview.
@@ -54,6 +54,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
             }
         }
         (problems(request))
+        (missed_records(snapshot, |_| true))
         @if let Some(problem) = replica.and_then(|replica| replica.problem()) {
             section.notice.error { strong { "The replica needs attention" } p.wrap { (prose(&problem)) } }
         }

@@ -5,13 +5,14 @@ use thalweg::ErrorKind;
 use thalweg::queue::{BrowsedJob, JobId, JobState, JobStatus, Priority, QueueSummary, RecurringJob, Wait, WaitReason};
 
 use super::dead_letters;
+use crate::queue_part::QueuePart;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::reasons::ReasonFilter;
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{age, command, name, number, prose, rate, relative_time, shortened};
-use crate::ui::view::widgets::{ROWS_PER_PAGE, empty, heading, paginate, tab, tile};
+use crate::ui::view::widgets::{ROWS_PER_PAGE, empty, heading, missed_records, paginate, tab, tile};
 use crate::ui::view::{chart, payload};
 use crate::units::age_text;
 
@@ -62,6 +63,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     };
     let body = html! {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
+        (missed_records(&request.snapshot, |missed| QueuePart::of_topic(&missed.topic, |name| name == queue.name).is_some()))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
         (wait_notice(request, &queue.name, None))
         .charts {

@@ -11,7 +11,7 @@ use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{command, count_of, name, number, prose, rate};
-use crate::ui::view::widgets::{count, empty, heading, paginate, tab, tile};
+use crate::ui::view::widgets::{count, empty, heading, missed_records, paginate, tab, tile};
 use crate::units::{bytes_text, time_text};
 
 /// How the records are chosen.
@@ -44,6 +44,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     };
     let body = html! {
         (heading(&[("Topics", Url::from_encoded_path("topics"))], topic.name(), extras))
+        (missed_records(&request.snapshot, |missed| missed.topic == topic.name()))
         .tiles {
             (tile("Size", summary.map_or("–".to_owned(), |summary| bytes_text(summary.bytes)), ""))
             (tile("Records written", summary.map_or("–".to_owned(), |summary| number(summary.appended)), ""))

@@ -1,10 +1,13 @@
-//! Headings, tiles, pagers and empty states.
+//! Headings, tiles, pagers, empty states and notices.
 
 use std::ops::Range;
 
 use maud::{Markup, Render, html};
+use thalweg::admin::MissedRecords;
 
-use super::text::{name, number};
+use super::text::{command, count_of, name, number, prose};
+use crate::misses::describe_miss;
+use crate::ui::directory::Snapshot;
 use crate::ui::http::{Request, Result};
 use crate::ui::urls::Url;
 
@@ -56,4 +59,21 @@ pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<
         }
     };
     Ok((rows, pager))
+}
+
+/// Lists the records that the running application has missed, as far as `is_shown` selects them.
+pub(in crate::ui) fn missed_records(snapshot: &Snapshot, is_shown: impl Fn(&MissedRecords) -> bool) -> Markup {
+    const ROWS_MAX: usize = 10;
+    let details = snapshot.application.iter().flat_map(|application| &application.misses.details);
+    let shown: Vec<_> = details.filter(|missed| is_shown(missed)).collect();
+    let total = shown.iter().map(|missed| missed.count).sum();
+    html! {
+        @if !shown.is_empty() {
+            section #missed.notice.warning {
+                strong { "The application has missed " (count_of(total, "record")) " since its start" }
+                ul { @for missed in shown.iter().take(ROWS_MAX) { li.wrap { (prose(&describe_miss(missed))) } } }
+                @if ROWS_MAX < shown.len() { p { code { (command("stats")) } " lists the others." } }
+            }
+        }
+    }
 }

@@ -110,6 +110,19 @@ fn mirror_counts_records_deleted_before_replication_as_lost() {
     assert_eq!(run_mirror_once(&broker, config_for(&cluster)).stats().lost, 2);
     assert_eq!(run_mirror_once(&broker, config_for(&cluster)).stats().lost, 0);
     assert_eq!(values(cluster.broker(), "t"), ["c"]);
+    assert_eq!(broker.stats().missed_record_count, 2);
+}
+
+#[test]
+fn records_that_a_mirror_has_replicated_and_deleted_are_not_missed() {
+    let (cluster, (dir, broker)) = (server().unwrap(), local());
+    for _ in 0..3 {
+        send_values(&broker, "t", &["a", "b"]);
+        run_mirror_once(&broker, config_for(&cluster));
+    }
+    assert_eq!(broker.partition(&first_partition("t")).unwrap().log_start().unwrap(), 6);
+    assert_eq!(broker.stats().missed_record_count, 0);
+    assert!(!dir.path().join("t-0/thalweg-spool").exists());
 }
 
 #[test]
@@ -331,6 +344,7 @@ fn mirror_metrics_count_evicted_unreplicated_records_as_lost() {
     mirror.run_once().unwrap();
     let stats = mirror.stats();
     assert!(0 < stats.lost && stats.lost + stats.records_mirrored() == 400, "{stats:?}");
+    assert_eq!(broker.stats().missed_record_count, stats.lost);
     let numbers = [("backlog", 0), ("failing", 0), ("lag_seconds", 0), ("lost_total", stats.lost)];
     let numbers = numbers.into_iter().chain([("handed_over_total", stats.records_mirrored())]);
     let lines: Vec<_> =

@@ -11,6 +11,7 @@ use super::Actors;
 use super::jobs::QUEUE;
 use super::readers::read_to_end;
 use crate::models::faults::Need;
+use crate::models::misses::check_misses_are_possible;
 use crate::models::read::Read;
 use crate::models::space::Waste;
 use crate::models::topics::{CHANGING, Place, STABLE, TOPICS, partition_name};
@@ -51,6 +52,7 @@ impl Actors<'_> {
                 process.models().jobs.check_progress(process.now());
             }
             if round % 8 == 4 {
+                check_misses_are_possible(&process.plan, &self.broker.stats().missed_records);
                 self.inspect_queue_space();
             }
             if round % 32 == 12 {

@@ -1,5 +1,6 @@
 //! The threads of the simulated application. They use only the public API.
 
+mod auditor;
 pub(crate) mod batches;
 mod consumers;
 pub(crate) mod faults;
@@ -88,6 +89,12 @@ impl<'a> Actors<'a> {
             spawn("pusher", 3, has_queue, Self::push_and_ask),
             spawn("flusher", 1, plan.has(Feature::Replica), Self::flush_replica),
             spawn("store", 1, plan.has(Feature::Replica) && plan.has(Feature::StoreFaults), Self::inject_store_faults),
+            spawn(
+                "auditor",
+                1,
+                plan.has_any(&[Feature::Retention, Feature::StoreLimit, Feature::Compaction]),
+                Self::audit_misses,
+            ),
             spawn("operator", 1, true, Self::operate),
             spawn("faults", 1, true, Self::inject_faults),
         ];

@@ -1,6 +1,7 @@
 //! The records and transactions of the first two topics: which must be in their logs, and which must not.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -162,7 +163,7 @@ impl Logs {
     }
 
     /// Records that a repair has dropped the records at `offsets`.
-    pub(crate) fn drop_records(&mut self, place: Place, offsets: &std::ops::Range<Offset>) {
+    pub(crate) fn drop_records(&mut self, place: Place, offsets: &Range<Offset>) {
         let is_dropped = |it: &&mut Record| it.sent.place == place && it.offset.is_some_and(|at| offsets.contains(&at));
         for record in self.records.iter_mut().filter(is_dropped) {
             (record.stored, record.written, record.absence) = (None, None, Some("a repair has dropped it"));
@@ -277,6 +278,29 @@ impl Logs {
         let is_below = |record: &Record| record.stored.is_some() && record.offset.is_some_and(|at| at < offset);
         let below = self.records_in(place).filter(|(_, it)| is_below(it) && self.maybe_deleted_before < it.sent.at);
         below.max_by_key(|(_, it)| it.offset).filter(|(_, it)| !self.may_be_removed(it)).map(|(number, _)| number)
+    }
+
+    /// Returns the bounds of a count of the records at `offsets`. It must include each committed one that the log has had, and may
+    /// include any offset up to the last record.
+    pub(super) fn count_records(&self, place: Place, offsets: Range<Offset>) -> RangeInclusive<u64> {
+        let mut least = 0;
+        let mut end = offsets.start;
+        for (_, record) in self.records_in(place) {
+            match record.offset {
+                Some(offset) if offsets.contains(&offset) => {
+                    let is_certain = record.stored.is_some() && self.is_committed(record, Moment::NEVER);
+                    least += u64::from(is_certain && !self.may_be_removed(record));
+                    end = end.max(offset + 1);
+                }
+                Some(_) => {}
+                None => end = end.max(offsets.end),
+            }
+        }
+        least..=end.abs_diff(offsets.start)
+    }
+
+    pub(super) fn may_have_tombstone_from(&self, place: Place, from: Offset) -> bool {
+        self.records_in(place).any(|(_, it)| it.sent.padding.is_none() && it.offset.is_none_or(|offset| from <= offset))
     }
 
     /// Returns an upper bound on the bytes that a log has ever had from `offset` on.

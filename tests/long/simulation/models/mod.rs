@@ -9,6 +9,7 @@ pub(crate) mod fetches;
 pub(crate) mod groups;
 pub(crate) mod jobs;
 pub(crate) mod logs;
+pub(crate) mod misses;
 pub(crate) mod read;
 pub(crate) mod register;
 pub(crate) mod replica;
