@@ -20,7 +20,9 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 const WARNINGS_MAX: usize = 1000;
 
 /// The beginnings of the library's warnings that the commands print in their own words.
-const REPORTED_BY_COMMANDS: [&str; 3] = [
+const REPORTED_BY_COMMANDS: [&str; 5] = [
+    "not migrated: ",
+    "cannot list what is not migrated: ",
     "a possible loss is on record in ",
     "the mirror failed and will retry: ",
     "the mirror is retrying a blocked partition: ",

@@ -12,7 +12,8 @@ use crate::queue::ClusterQueueSettings;
 use crate::record::Record;
 use crate::types::{Timestamp, duration_from_millis};
 
-/// The longest time that a record must have left when it arrives. See [`TopicLimits::required_lifetime`].
+/// The range of the time that a record must have left when it arrives. See [`TopicLimits::required_lifetime`].
+const REQUIRED_LIFETIME_MIN: Duration = Duration::from_secs(60);
 const REQUIRED_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// An estimate of what the record format adds to the key, the value and the headers of a record, in bytes.
@@ -129,9 +130,10 @@ impl TopicLimits {
         .flatten()
     }
 
-    /// Returns the time that a record must have left when it arrives: a day, or half of a retention below two days.
+    /// Returns the time that a record must have left when it arrives: a day, or half of a retention below two days, but at least a minute.
     pub(super) fn required_lifetime(&self) -> Duration {
-        self.retention.map_or(REQUIRED_LIFETIME_MAX, |retention| REQUIRED_LIFETIME_MAX.min(retention / 2))
+        let half = self.retention.map_or(Duration::MAX, |retention| retention / 2);
+        half.clamp(REQUIRED_LIFETIME_MIN, REQUIRED_LIFETIME_MAX)
     }
 
     /// Returns whether this topic can delete a record that a topic with the `other` limits keeps.
@@ -262,6 +264,8 @@ mod tests {
         assert!(!expires(10, 4));
         assert!(expires(10, 5));
         assert!(expires(0, 0));
+        let brief = TopicLimits { retention: Some(Duration::from_secs(10)), deletes: true, ..TopicLimits::default() };
+        assert!(brief.conflicts_with(TopicNeeds::of_copied_record(Duration::ZERO, 0, false)).next().is_some());
     }
 
     #[test]

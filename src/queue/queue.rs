@@ -232,6 +232,8 @@ impl QueueConfig {
     /// - A reset of the workers' group cannot repeat a deleted job.
     /// - An interrupted migration to the cluster can send a deleted job again when it resumes.
     ///
+    /// The workers read the jobs once more before they delete them. They stop with a warning at a dead letter of another queue.
+    ///
     /// The setting belongs to this handle, and the shortest time among a queue's workers applies. They need the permission `Delete` on
     /// the queue's topic and on its retry topic, and `Read` on its dead letters. Otherwise they log one warning, and keep working.
     #[cfg(feature = "kafka")]

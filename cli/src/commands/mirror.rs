@@ -105,6 +105,12 @@ impl Mirror {
             _ => error.into(),
         })?;
         let before = DirectorySnapshot::capture(&broker);
+        if self.groups && self.to.is_some() {
+            match broker.preview_migration(&config) {
+                Ok(notices) => notices.iter().for_each(|left| notice(format_args!("thalweg: not migrated: {left}"))),
+                Err(error) => notice(format_args!("thalweg: cannot list what is not migrated: {error}")),
+            }
+        }
         let mirror = broker.mirror(config)?;
         let mut notices = RetentionChangeReporter {
             broker: &broker,

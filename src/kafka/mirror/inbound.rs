@@ -163,7 +163,8 @@ impl<'a> InboundSession<'a> {
             }
             let mut topic = format!("dlq.{name}");
             let has_state = topics.contains_key(&*QueueTopics::of(name).state);
-            if !is_queue_migrated && !(has_state && pattern.matches(&topic)) {
+            let may_want_letters = has_state && pattern.matches(&topic);
+            if !is_queue_migrated && !may_want_letters {
                 continue;
             }
             if has_state {

@@ -126,11 +126,12 @@ struct LetterMover<'a> {
     /// The name of the queue in the local letters.
     queue: String,
     topic: Arc<Topic>,
-    /// The end of each checkpoint key. It identifies the local queue and topic, so that no checkpoint applies to new ones.
+    /// The end of each checkpoint key. It identifies the local queue and topic, so that no checkpoint applies to new ones, and the
+    /// queue on the cluster, because several can share a topic.
     key_suffix: String,
     /// The offset after the last moved letter, by checkpoint key.
     resume_offsets: HashMap<String, Offset>,
-    /// The open local letters that this migration has not written, such as the originals of a migration to the cluster.
+    /// The local letters, open or handled. They can come from another migration, or be the originals of a migration to the cluster.
     present: HashSet<LetterIdentity>,
     uncommitted: HashMap<TopicPartition, Offset>,
     unsynced_count: u64,
@@ -145,7 +146,7 @@ impl<'a> LetterMover<'a> {
             key_suffix = engine.topics.get(&queue)?.id().simple().to_string();
         }
         let topic = get_or_create_dead_letter_topic(&engine.topics, &source.local_topic(engine, config)?)?;
-        key_suffix += &topic.id().simple().to_string();
+        key_suffix += &format!("{}{:08x}", topic.id().simple(), crc32fast::hash(source.queue.as_bytes()));
         warn_of_conflicts(&topic);
 
         let checkpoints = read_checkpoints(engine, mirror_id)?;
@@ -153,15 +154,13 @@ impl<'a> LetterMover<'a> {
             checkpoints.into_iter().map(|(key, offset)| (key.topic().to_owned(), offset)).collect();
         let mut present = HashSet::new();
         for partition in topic.partitions() {
-            let next_unhandled = engine.share_groups.next_unhandled_offset_finder(partition)?;
             scan_records(partition, &|offset| offset, &mut |record| {
                 // An interruption can leave letters after the last checkpoint.
                 if let Some((key, offset)) = position_of(record) {
                     let resume_offset = resume_offsets.entry(key).or_default();
                     *resume_offset = (offset + 1).max(*resume_offset);
-                } else if next_unhandled(record.offset()) == record.offset()
-                    && let Some(dead) = DeadLetter::new(to_consumed_record(partition.name(), record))
-                {
+                }
+                if let Some(dead) = DeadLetter::new(to_consumed_record(partition.name(), record)) {
                     present.insert(LetterIdentity::of(&dead));
                 }
             })?;

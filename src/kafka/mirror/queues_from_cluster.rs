@@ -16,11 +16,11 @@ use crate::config::{IsolationLevel, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{NewJob, QueueView};
 use crate::kafka::{Cluster, ClusterConfig};
-use crate::queue::{Backlog, PartitionId, QueueConfig};
+use crate::queue::{Backlog, DeadLetter, PartitionId, QueueConfig};
 use crate::share::Priority;
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::{Offset, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 const JOBS_PER_CHECKPOINT: usize = 1000;
 
@@ -43,23 +43,19 @@ pub(super) fn move_queues_from_cluster(
     move_jobs(engine, config, id, &cluster, &inbound.letter_sources, &|count| on_moved(count, 0))?;
     // The letters move last, so that a job that dies meanwhile is not missed.
     for source in &inbound.letter_sources {
-        let is_queue = inbound.queues.contains(&source.topic);
-        if is_queue && source.local_topic(engine, config)? == config.target_topic(&source.topic) {
-            tracing::warn!(
-                "the dead letters of queue {} move only as the unfinished jobs of queue {}: open letters that its workers have \
-                 finished stay on the cluster, and handled ones that they have not finished are open again. To move exactly the \
-                 open letters, migrate to a new directory with a pattern that does not match that topic",
-                source.queue,
-                source.topic
-            );
-            continue;
-        }
         move_letters_from_cluster(engine, config, id, &cluster, source, &|count| on_moved(0, count))?;
-        if source.is_requested && !is_queue && source.topic != format!("dlq.{}", source.queue) {
+        if inbound.queues.contains(&source.topic) {
             tracing::warn!(
-                "topic {} is the dead-letter topic of a queue, so only the open dead letters of migrated queues move; any \
-                 other records stay on the cluster",
-                source.topic
+                "the workers of queue {} get all open dead letters of queue {} again",
+                source.topic,
+                source.queue
+            );
+        } else if source.is_requested {
+            tracing::warn!(
+                "topic {} is the dead-letter topic of queue {}, so only its open letters move; other records, and the offsets \
+                 of consumer groups in it, stay on the cluster",
+                source.topic,
+                source.queue
             );
         }
     }
@@ -112,10 +108,24 @@ fn move_jobs(
             write_checkpoints(engine, id, &synced.collect::<Result<_>>()?)?;
             if on_moved(count) { Ok(()) } else { Err(Error::closed()) }
         };
+        // If this queue receives the dead letters of others, those move as letters, and its workers get the open ones again.
+        let mut letter_origins = Vec::new();
+        for origin in queues.iter().filter(|origin| origin.topic == *source) {
+            if config.target_dead_letter_topic(&origin.queue, source) == name {
+                letter_origins.push(&origin.queue);
+            }
+        }
+        let is_letter = |record: &ConsumedRecord| {
+            !letter_origins.is_empty()
+                && DeadLetter::new(record.clone()).is_some_and(|dead| letter_origins.contains(&&dead.group))
+        };
         let (mut pushes, resume_at) = (Vec::new(), |source| stored.get(&key(source)).copied().unwrap_or(0));
         let read = Backlog::new(cluster.queue_named(source), Some(IsolationLevel::ReadCommitted)).for_each(
             resume_at,
             |source, offset, job| {
+                if is_letter(&job.record) {
+                    return Ok(());
+                }
                 let record = ProducerRecord::forward(&name, &job.record).without_job_headers();
                 let record = ProducerRecord { timestamp: None, ..record };
                 let due_at = job.due_at.filter(|at| engine.clock.now() < *at);

@@ -99,7 +99,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 ///
 /// | setting of the target | condition |
 /// |---|---|
-/// | `retention.ms` | on arrival, the record has at most a day left, or at most half of a retention below two days. With `message.timestamp.type=LogAppendTime`, the retention counts from the arrival |
+/// | `retention.ms` | on arrival, the record has at most a day left, at most half of a retention below two days, or at most a minute. With `message.timestamp.type=LogAppendTime`, the retention counts from the arrival |
 /// | `retention.bytes` | the record and the backlog after it exceed the limit. Their size is estimated without compression |
 /// | `cleanup.policy` with `compact` | the local topic is not compacted |
 ///
@@ -159,8 +159,9 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// | to a cluster | keep their ids, attempts and due times. [`Broker::preview_migration`] lists what is dropped, and the run logs it | move with their queues, unless they were redriven or discarded | the next run sends only the jobs that have not arrived |
 /// | to a directory | keep only their due times. Upgrade a queue of release 0.1.2 first, and use a directory without jobs | move with their queues, or if the pattern matches `dlq.<queue>`, unless they were redriven or discarded. With `--prefix`, those of a migrated queue go to `dlq.<prefix><queue>` | up to 1,000 jobs can run twice. No dead letter moves twice, and one that was handled on the cluster meanwhile is discarded in the directory |
 ///
-/// If a queue's dead-letter topic is itself a migrated queue, its letters move only as the unfinished jobs of that queue, and a migration
-/// from a cluster logs a warning. If the letters on a cluster are corrupt or may not be read, a migration whose pattern matches
+/// If a queue's dead-letter topic is itself a migrated queue, a migration from a cluster gives its workers all open letters again, and
+/// logs a warning. A letter that stayed behind in a migration to a cluster stays open in that directory, whatever happens to its copy.
+/// If the letters on a cluster are corrupt or may not be read, a migration whose pattern matches
 /// their topic fails, and any other logs a warning.
 ///
 /// A migration fails while an open transaction hides jobs. A repeated migration to a cluster moves only new jobs. It fails if the target's

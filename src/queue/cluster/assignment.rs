@@ -316,7 +316,17 @@ impl AssignedPartition {
         is_held: impl Fn(Position) -> bool,
     ) -> Result<()> {
         let lost = self.window.lost_offsets(is_held);
-        if let Some(loss) = Loss::unrecorded(reader.state(), id, lost.clone()) {
+        let mut unfinished = lost.clone();
+        if !lost.is_empty() {
+            // This member may have lost the partition without knowing, and its successor may have finished and deleted the jobs.
+            reader.catch_up()?;
+            let finished_below = reader.state().milestone(id).map_or(0, |milestone| milestone.offset);
+            for range in &mut unfinished {
+                range.start = range.start.max(finished_below);
+            }
+            unfinished.retain(|range| !range.is_empty());
+        }
+        if let Some(loss) = Loss::unrecorded(reader.state(), id, unfinished) {
             let queue = reader.queue();
             let message = loss.describe(queue, &self.name);
             if queue.topics.is_retry(&self.name) {

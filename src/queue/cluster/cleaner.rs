@@ -6,6 +6,7 @@
 //!
 //! A pass reads the commits from the cluster, so it does not depend on an assignment.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::backlog::{Backlog, PartitionBacklog};
@@ -16,8 +17,9 @@ use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
 use crate::error::{Error, Result};
+use crate::queue::DeadLetter;
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::types::{Offset, whole_millis};
+use crate::types::{Offset, TopicPartition, whole_millis};
 use crate::wait::{Completion, OneShot};
 
 /// The shortest time for which finished jobs are kept. A caller of `finished` must see the end of a job before its record is gone.
@@ -41,6 +43,7 @@ struct CleanerCore {
     /// Whether an error of each kind was logged. An outage must not use up the warning about a missing permission.
     has_logged_retriable: AtomicBool,
     has_logged_permanent: AtomicBool,
+    has_logged_letter: AtomicBool,
 }
 
 impl Cleaner {
@@ -50,6 +53,7 @@ impl Cleaner {
             keep_time: keep_time.max(KEEP_TIME_MIN),
             has_logged_retriable: AtomicBool::new(false),
             has_logged_permanent: AtomicBool::new(false),
+            has_logged_letter: AtomicBool::new(false),
         });
         Cleaner { shared, next_pass: SystemClock.instant(), pass_ended: None }
     }
@@ -140,6 +144,9 @@ impl CleanerCore {
                     before = before.min(*offset);
                 }
             }
+            if !self.queue.topics.is_retry(name) {
+                before = self.first_letter(reader, name, extent.start..before)?.unwrap_or(before);
+            }
             if extent.start < before {
                 deletions.push((name.clone(), before));
             }
@@ -149,5 +156,32 @@ impl CleanerCore {
         }
         reader.check_not_outdated()?; // the request names only the topic, and not its id
         self.queue.transport.delete_records(&deletions)
+    }
+
+    /// Returns the first of `offsets` that is a dead letter of another queue. Finishing such a job does not handle the letter, and only
+    /// the records show that a topic receives letters.
+    fn first_letter(
+        &self,
+        reader: &mut QueueReader,
+        partition: &TopicPartition,
+        offsets: Range<Offset>,
+    ) -> Result<Option<Offset>> {
+        let mut found = None;
+        reader.scan_whole(partition, offsets.clone(), |offset, record| {
+            if record.is_ok_and(|record| DeadLetter::new(record).is_some()) {
+                found = Some(offset);
+                return Ok(offsets.end);
+            }
+            Ok(offset + 1)
+        })?;
+        if let Some(offset) = found
+            && !self.has_logged_letter.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "finished jobs from offset {offset} of {partition} on keep their disk space, because they include dead letters; \
+                 do not set delete_finished_after for a queue of dead letters"
+            );
+        }
+        Ok(found)
     }
 }

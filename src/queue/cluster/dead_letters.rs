@@ -62,6 +62,7 @@ impl ClusterQueue {
             visit(id, dead).map(ControlFlow::Continue)
         })?;
         let name = self.dead_letter_topic()?;
+        self.check_no_transaction_hides_letters(&name)?;
         let Some(topic) = none_if_unknown(self.transport.describe(&name))? else { return Ok(Vec::new()) };
         let starts = self.transport.list_offsets(&partitions_of(&name, topic.partitions), Boundary::Start)?;
         Ok((0..).map(|number| PartitionId { tag: topic.tag, number }).zip(starts).collect())
@@ -124,16 +125,20 @@ impl ClusterQueue {
         Ok(original.map(|record| PortableJob::decode(&self.topics, record)))
     }
 
+    fn check_no_transaction_hides_letters(&self, topic: &str) -> Result<()> {
+        let Some(info) = none_if_unknown(self.transport.describe(topic))? else { return Ok(()) };
+        let partitions = partitions_of(topic, info.partitions);
+        let ends = self.transport.list_offsets(&partitions, Boundary::End)?;
+        let limits = self.transport.list_offsets(&partitions, Boundary::LastStable)?;
+        if limits.iter().zip(&ends).any(|(limit, end)| limit < end) {
+            return Err(cluster_error(format!("an open transaction hides dead letters in topic {topic}"), true));
+        }
+        Ok(())
+    }
+
     /// Returns the records that a redrive would read, because their unhandled letters have only a position.
     pub(super) fn originals_of_letters(&self, topic: &str) -> Result<Vec<(TopicPartition, Offset)>> {
-        if let Some(info) = none_if_unknown(self.transport.describe(topic))? {
-            let partitions = partitions_of(topic, info.partitions);
-            let ends = self.transport.list_offsets(&partitions, Boundary::End)?;
-            let limits = self.transport.list_offsets(&partitions, Boundary::LastStable)?;
-            if limits.iter().zip(&ends).any(|(limit, end)| limit < end) {
-                return Err(cluster_error(format!("an open transaction hides dead letters in topic {topic}"), true));
-            }
-        }
+        self.check_no_transaction_hides_letters(topic)?;
         let mut originals = Vec::new();
         self.for_each_letter(None, |_, dead| {
             if !dead.contains_original_record() && !reports_loss(&dead) {

@@ -429,17 +429,35 @@ fn migration_from_a_cluster_adds_the_job_to_a_letter_that_has_only_its_position(
 }
 
 #[test]
-fn migration_from_a_cluster_warns_if_dead_letters_move_as_jobs() {
+fn migration_from_a_cluster_moves_open_letters_whatever_their_worker_has_done() {
     let server = thalweg::testing::server().unwrap();
     let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
-    cluster.queue("dlq.q").unwrap();
-    reject_all(&cluster.queue("q").unwrap(), &["open"]);
+    let letters = cluster.queue("dlq.q").unwrap();
+    reject_all(&cluster.queue("q").unwrap(), &["seen", "discarded"]);
+    take(&letters).accept().wait().unwrap();
+    letters.push("plain job").unwrap().wait().unwrap();
+    letters.close(Duration::ZERO).unwrap();
+    cluster.discard("q", |dead| dead.message == "discarded").unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
-    command.arg("-d").arg(dir.path()).args(["mirror", "--from", &server.bootstrap_servers(), "--once", "--groups"]);
-    let errors = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(errors.contains("move only as the unfinished jobs of queue dlq.q"), "{errors}");
-    assert_eq!(Broker::open(dir.path()).unwrap().dead_letters("q").unwrap().len(), 1);
+    for _ in 0..2 {
+        assert_eq!(letters_after_migration(dir.path(), &server.bootstrap_servers(), ".*", "q"), ["seen"]);
+    }
+    assert_eq!(Broker::open(dir.path()).unwrap().queue("dlq.q").unwrap().len().unwrap(), 2);
+}
+
+#[test]
+fn migration_from_a_cluster_moves_the_letters_of_queues_that_share_a_topic() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    for name in ["a", "b"] {
+        let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("dlq.all");
+        reject_all(&cluster.queue_with(name, config().group(group)).unwrap(), &[name]);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    letters_after_migration(dir.path(), &server.bootstrap_servers(), "dlq\\..*", "all");
+    let broker = Broker::open(dir.path()).unwrap();
+    assert_eq!(broker.partition(&thalweg::TopicPartition::new("dlq.all", 0)).unwrap().log_end().unwrap(), 2);
+    assert!(broker.share_group("redrive.dlq.all").is_err(), "no letter was discarded");
 }
 
 #[test]

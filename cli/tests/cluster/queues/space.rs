@@ -21,6 +21,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const CHECKS: &[Check<Cluster>] = &[
     ("space", only_jobs_that_have_been_finished_for_the_period_are_deleted),
     ("space-letter", original_of_a_letter_without_a_copy_is_kept),
+    ("space-worker", dead_letters_that_a_worker_has_finished_are_kept),
     ("space-reset", jobs_that_a_reset_has_revived_are_kept),
 ];
 
@@ -79,6 +80,24 @@ fn run_pass(cluster: &Cluster, name: &str) {
     wait_until("a pass", || earlier < milestones(cluster, name).len());
     queue.close(Duration::ZERO).unwrap();
     drop(job);
+}
+
+fn dead_letters_that_a_worker_has_finished_are_kept(cluster: &Cluster, name: &str) {
+    let letters = format!("dlq.{name}");
+    finish_jobs(cluster, &letters, 1);
+    let queue = cluster.queue_with(name, config()).unwrap();
+    queue.push("fails").unwrap().wait().unwrap();
+    take(&queue).reject("no address").wait().unwrap();
+    queue.close(Duration::ZERO).unwrap();
+    let worker = cluster.queue_with(&letters, config()).unwrap();
+    take(&worker).accept().wait().unwrap();
+    worker.close(Duration::ZERO).unwrap();
+
+    run_pass(cluster, &letters);
+    let_period_pass(cluster, &letters);
+    run_pass(cluster, &letters);
+    assert_eq!(log_start(cluster, &letters), 1);
+    assert_eq!(cluster.dead_letters(name).unwrap().len(), 1);
 }
 
 fn finish_jobs(cluster: &Cluster, name: &str, count: usize) {

@@ -63,10 +63,10 @@ impl Cluster {
                 "the queue's topic keeps max.message.bytes={max_job_bytes} instead of {wanted}: change it on the cluster"
             );
         }
-        if let Some(dead_letters) = &settings.dead_letter_topic {
-            if let Some(config) = self.ensure_dead_letter_topic(dead_letters, max_job_bytes)? {
-                self.check_queue_topic(dead_letters, QueueTopicRole::DeadLetters, &config, max_job_bytes)?;
-            }
+        if let Some(dead_letters) = &settings.dead_letter_topic
+            && let Some(config) = self.ensure_dead_letter_topic(dead_letters, max_job_bytes)?
+        {
+            self.check_queue_topic(dead_letters, QueueTopicRole::DeadLetters, &config, max_job_bytes)?;
         }
 
         let retry_topic = RetryTopic::new(&queue);
