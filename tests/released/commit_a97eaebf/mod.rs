@@ -5,6 +5,7 @@
 
 #[path = "../commit_e2b94075/data.rs"]
 pub(crate) mod data;
+mod interrupted;
 #[path = "../commit_e2b94075/replica.rs"]
 mod replica;
 #[path = "../commit_b1bcdb67/retries.rs"]

@@ -1,5 +1,14 @@
 #!/usr/bin/env bash
-# Regenerates the archives of tests/fixtures/thalweg-a97eaebf/: builds the programs of commit b1bcdb67 in a copy of this release, and
-# runs them.
+# Regenerates the archives of tests/fixtures/thalweg-a97eaebf/: builds write.rs and the programs of commit b1bcdb67 in a copy of this
+# release, and runs them.
 #   write.sh [OUT_DIR]
-commit=a97eaebf exec "$(dirname "${BASH_SOURCE[0]}")/../commit_b1bcdb67/write.sh" "$@"
+set -euo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+commit=a97eaebf
+commit=$commit "$here/../commit_b1bcdb67/write.sh" "$@"
+
+write_fixtures() {
+    cp "$here/write.rs" examples/interrupted.rs &&
+        cargo run --locked --package thalweg --features simulation --example interrupted -- "$1"
+}
+source "$here/../regenerate.sh"
