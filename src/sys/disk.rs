@@ -224,13 +224,13 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns the kind of [writable map](DiskFile::map_for_writing) that can safely overwrite the file's bytes, if any.
-    fn write_map_kind(&self) -> Option<WriteMapKind> {
-        None
+    /// Returns whether a [writable map](DiskFile::map_for_writing) can safely overwrite the file's bytes.
+    fn supports_write_maps(&self) -> bool {
+        false
     }
 
     /// Maps `range` for writing. The range must already have been written, so that its blocks are allocated.
-    fn map_for_writing(&self, _range: Range<FilePos>, _kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
+    fn map_for_writing(&self, _range: Range<FilePos>) -> io::Result<Box<dyn WriteMap>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -251,16 +251,6 @@ pub(crate) trait WriteMap: fmt::Debug + Send + Sync {
     ///
     /// Returns false if the batch does not fit into the map, or if the data directory may no longer be modified.
     fn try_store_batch(&mut self, pos: FilePos, batch: &[u8]) -> bool;
-}
-
-/// How a [`WriteMap`] stores a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteMapKind {
-    /// The thread copies the batch. A refused batch has changed nothing.
-    Plain,
-    /// A system call copies the batch, because a store may need disk space. A part of a refused batch may have been stored, so
-    /// the caller must overwrite or truncate all of it.
-    Guarded,
 }
 
 /// The failure of [`DiskFile::write_parts_at`].

@@ -1,6 +1,6 @@
 //! Work that one call spreads over several threads: the files of many partitions, or a replica's requests.
 //!
-//! Each partition has its own files, so creating, writing or closing hundreds of them is mostly system calls that do not
+//! Each partition has its own files, so creating, syncing or closing hundreds of them is mostly system calls that do not
 //! depend on each other. The threads exist only for the duration of a call, which suits work of at least half a millisecond.
 
 use std::num::NonZero;
@@ -37,6 +37,11 @@ impl<'a, T: Sync> ParallelParts<'a, T> {
     /// Divides `items` among at most `threads_max` threads. A short list stays in one part.
     pub(crate) fn new(items: &'a [T], threads_max: usize) -> Self {
         ParallelParts { items, count: (items.len() / ITEMS_PER_THREAD_MIN).min(threads_max).max(1) }
+    }
+
+    /// Like [`new`](ParallelParts::new), for items that each wait for a device, so that a single one is worth a thread.
+    pub(crate) fn for_waits(items: &'a [T], threads_max: usize) -> Self {
+        ParallelParts { items, count: items.len().min(threads_max).max(1) }
     }
 
     /// Returns the number of parts, which is at least 1.

@@ -11,24 +11,15 @@ use crate::config::TopicConfig;
 use crate::log::Log;
 use crate::segment::SegmentWriter;
 use crate::sync::count_rare_path;
-use crate::sys::WriteMapKind;
 
 /// The size in bytes of the largest batch that is mapped. The other sizes here are multiples of it.
 const BATCH_BYTES_MAX: Cap<u64> = Cap::new(4 << 10, 256);
 
 impl Log {
-    /// Returns how many threads should share the appends of one commit to many logs like this one. Mapped appends are so short that
-    /// moving the logs' state to another processor's cache would take longer.
-    pub(crate) fn append_parallelism(&self) -> usize {
-        let is_mapped = self.writer.try_lock().is_some_and(|writer| writer.maps_journaled_appends);
-        if is_mapped { 1 } else { self.context.disk.parallelism() }
-    }
-
     /// Opens, keeps or closes the map before an append of `size` bytes. Returns whether the append may use it.
     pub(super) fn prepare_journaled_map(&self, writer: &mut LogWriter, config: &TopicConfig, size: u64) -> bool {
         let journaled_len = writer.segment_writer.as_ref().and_then(SegmentWriter::journaled_len);
         let (unsynced, is_small) = (journaled_len.map_or(0, u64::from), size <= BATCH_BYTES_MAX.get());
-        writer.maps_journaled_appends &= is_small && journaled_len.is_some();
         // A map pays for its system calls and its zeros only if the segment gets many appends between two syncs.
         if unsynced < 4 * BATCH_BYTES_MAX.get() {
             if 0 < writer.journaled_map_end {
@@ -55,11 +46,10 @@ impl Log {
         let LogWriter { active, segment_writer: Some(segment_writer), .. } = writer else { return };
         if end < to
             && !self.context.disk_space_reserve.is_disk_full()
-            && segment_writer.write_map_kind() == Some(WriteMapKind::Plain)
+            && segment_writer.supports_write_maps()
         {
-            let opened = active.open_write_map(segment_writer, to, WriteMapKind::Plain); // the write reports a full disk
+            let opened = active.open_write_map(segment_writer, to); // the write reports a full disk
             count_rare_path("journaled appends use a map", || opened.is_ok());
-            writer.maps_journaled_appends = opened.is_ok();
         }
     }
 }

@@ -55,8 +55,6 @@ pub(super) struct LogWriter {
     mapped_append_state: MappedAppendState,
     /// The file position from which the next journaled append opens a new writable map.
     journaled_map_end: u64,
-    /// Whether the last such map could be opened, and all batches since then were small and journaled.
-    maps_journaled_appends: bool,
     /// Whether the log is counted among those that this process has appended to.
     is_counted_as_written: bool,
     /// Whether appends fail with `Closed`. It is set at the close, or shortly before.
@@ -79,7 +77,6 @@ impl LogWriter {
             producers,
             mapped_append_state: MappedAppendState::default(),
             journaled_map_end: 0,
-            maps_journaled_appends: false,
             is_counted_as_written: false,
             rejects_appends: false,
             closed: false,

@@ -15,7 +15,7 @@ use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
 use crate::sys::space::reserve::{DiskSpaceReserve, is_disk_full_error};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sys::{WriteMap, WriteMapKind};
+use crate::sys::WriteMap;
 use crate::types::{FilePos, ReadMode};
 
 /// An append-only file, written with `pwrite` and read through a read-only map or with `pread`.
@@ -430,9 +430,9 @@ impl AppendFile {
         }
     }
 
-    /// Returns the kind of memory map through which the file system can safely append, if any.
-    pub(crate) fn write_map_kind(&self) -> Option<WriteMapKind> {
-        self.handle.get().ok()?.write_map_kind()
+    /// Returns whether the file system allows appends through a memory map.
+    pub(crate) fn supports_write_maps(&self) -> bool {
+        self.handle.get().is_ok_and(|file| file.supports_write_maps())
     }
 
     /// Returns the number of unsynced bytes if the journal makes the appends durable.
@@ -468,11 +468,11 @@ impl AppendFile {
     }
 
     /// Creates a writable memory map from the end of the appended bytes up to the position `to`, or the capacity. The
-    /// file must [support](AppendFile::write_map_kind) the `kind`.
+    /// file must [support](AppendFile::supports_write_maps) that.
     ///
     /// Do not access the map again after anything that can truncate the file: a failed `append_parts`, or a call to `preallocate`,
     /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
-    pub(crate) fn open_write_map(&self, to: u64, kind: WriteMapKind) -> io::Result<Box<dyn WriteMap>> {
+    pub(crate) fn open_write_map(&self, to: u64) -> io::Result<Box<dyn WriteMap>> {
         let mut tail = self.append_lock.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
         let to = to.min(u64::from(self.capacity()));
@@ -480,7 +480,7 @@ impl AppendFile {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         tail.write_zeros(&*file, end, to).inspect_err(|_| tail.write_map_len = 0)?; // the disk is probably almost full
-        file.map_for_writing(end as FilePos..to as FilePos, kind) // both are within the capacity
+        file.map_for_writing(end as FilePos..to as FilePos) // both are within the capacity
     }
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.

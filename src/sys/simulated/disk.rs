@@ -242,14 +242,12 @@ impl SimulatedDisk {
     /// fault makes it fail, and no hold blocks it.
     #[doc(hidden)]
     pub fn enable_write_maps(&self) {
-        self.state.lock().write_map_kind = Some(crate::sys::WriteMapKind::Plain);
+        self.state.lock().supports_write_maps = true;
     }
 
-    /// Lets the engine append through maps whose stores can fail halfway, as on XFS. Some of them do.
+    /// Does nothing. Earlier releases appended through maps on XFS, which this method simulated.
     #[doc(hidden)]
-    pub fn enable_guarded_write_maps(&self) {
-        self.state.lock().write_map_kind = Some(crate::sys::WriteMapKind::Guarded);
-    }
+    pub fn enable_guarded_write_maps(&self) {}
 
     /// Lets a broker divide the work on hundreds of partitions among up to `threads` threads, as it does on a real disk.
     /// The default is 1, because the order of the operations otherwise differs between runs.

@@ -1,7 +1,7 @@
 //! Syncing files to stable storage.
 //!
 //! - `sync_point` names every sync of the engine and states why it is needed.
-//! - `sync_many` syncs several files concurrently, through io_uring (`ring`, `ring_thread`) or worker threads (`sync_pool`).
+//! - `sync_many` syncs several files concurrently, through io_uring (`ring`, `ring_thread`) or scoped threads.
 //! - `sync_times` records how long syncs take.
 
 #[allow(unsafe_code, reason = "io_uring submissions use raw descriptors; see the SAFETY comment")]
@@ -23,5 +23,4 @@ mod ring;
 mod ring_thread;
 pub(super) mod sync_many;
 pub(super) mod sync_point;
-pub(super) mod sync_pool;
 pub(super) mod sync_times;

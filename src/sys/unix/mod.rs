@@ -11,7 +11,6 @@ mod file_system_sync;
 mod file_system_type;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "a map of a memory file; see the SAFETY comment")]
-mod guarded_map;
 mod held_directory;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment")]

@@ -89,12 +89,12 @@ fn map_is_not_used_after_a_failed_write() {
     scenario.check_every_cut(from, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
 }
 
-/// Appends in mode `Os` through guarded maps, some of whose stores fail halfway. The disk is full for a while, so that the write
-/// which replaces one of them fails too. Two records ask for a sync.
-fn life_of_a_guarded_map(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+/// Appends in mode `Os` through maps. The disk is full for a while, so that the next map and the write that replaces it both
+/// fail. Two records ask for a sync.
+fn life_of_an_unsynced_map(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     let mut scenario = Scenario::begin(skipped_sync);
     create_topic(&mut scenario, TopicConfig::new().durability(Durability::Os));
-    scenario.disk.enable_guarded_write_maps();
+    scenario.disk.enable_write_maps();
     let broker = scenario.open();
     let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
     let (from, mut stored, mut synced) = (scenario.now(), Vec::new(), Vec::new());
@@ -127,12 +127,12 @@ fn life_of_a_guarded_map(skipped_sync: Option<SyncPoint>) -> Result<(), String> 
 }
 
 #[test]
-fn guarded_appends_survive_every_power_cut() {
-    life_of_a_guarded_map(None).unwrap();
+fn unsynced_mapped_appends_survive_every_power_cut() {
+    life_of_an_unsynced_map(None).unwrap();
 }
 
 #[test]
-fn negative_control_guarded_appends_need_their_sync() {
-    let failure = life_of_a_guarded_map(Some(SyncPoint::Commit)).unwrap_err();
+fn negative_control_unsynced_mapped_appends_need_their_sync() {
+    let failure = life_of_an_unsynced_map(Some(SyncPoint::Commit)).unwrap_err();
     assert!(failure.ends_with("of 22 synced"), "{failure}");
 }

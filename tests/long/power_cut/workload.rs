@@ -82,8 +82,6 @@ impl Workload {
         let mut workload = Workload::begin(skipped_sync, dir, seed, kind);
         if seed % 4 >= 2 && skipped_sync.is_none() {
             workload.disk.enable_write_maps();
-        } else if seed % 8 >= 4 && skipped_sync.is_none() {
-            workload.disk.enable_guarded_write_maps();
         }
         // Half of the workloads use the journal. No negative control does, because it would hide a segment's missing sync.
         if seed % 2 == 1 && skipped_sync.is_none() {

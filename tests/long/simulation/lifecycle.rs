@@ -95,8 +95,6 @@ impl Machine {
         }
         if self.world.environment.plan.has_write_maps {
             self.disk.enable_write_maps();
-        } else if self.world.environment.plan.has_guarded_write_maps {
-            self.disk.enable_guarded_write_maps();
         }
         self.mount_store();
         let process = Process::new(&self.world, &self.disk, &self.store.0, &self.data);

@@ -66,7 +66,6 @@ pub(crate) struct Plan {
     /// Whether small batches are appended through memory maps, as on ext4.
     pub(crate) has_write_maps: bool,
     /// Whether they are otherwise appended through maps whose stores can fail, as on XFS.
-    pub(crate) has_guarded_write_maps: bool,
     pub(crate) sync_time: Duration,
     /// The settings of the broker that no model needs.
     broker: Vec<(&'static str, &'static str)>,
@@ -166,7 +165,6 @@ impl Plan {
             lowered_caps_eighths: pick(&[0, 4, 4, 8, 8]),
             has_small_background_sizes: one_in(2),
             has_write_maps: one_in(2),
-            has_guarded_write_maps: one_in(2),
             sync_time: millis(&[0, 1, 5]) / 5,
             broker: vec![
                 ("read.mode", pick(&["mmap", "pread"])),
