@@ -66,7 +66,7 @@ impl Health {
     fn check_within_timeout(&self, path: &Path) -> Result<Running, String> {
         let (path, max_job_wait, (sender, result)) = (path.to_owned(), self.max_job_wait, mpsc::channel());
         std::thread::Builder::new()
-            .spawn(move || sender.send(check(&path, max_job_wait)))
+            .spawn(move || drop(sender.send(check(&path, max_job_wait))))
             .map_err(|error| error.to_string())?;
         let running = result
             .recv_timeout(self.timeout)
