@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use crate::clock::{Clock, SystemClock};
 use crate::entries::CLEAN_SHUTDOWN;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::OnMissingFiles;
+use crate::log::{DeviceCheck, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, RunningMarker, read_up_to};
 use crate::topic::{DataDirectoryLock, JournalReplay, list_data_directory, replay_journals};
@@ -74,8 +74,15 @@ impl LockedDirectory {
 
     /// Replays the journals as an open does. The result of a preview names the files as they are on the real disk.
     pub(super) fn replay_journals(&self, on_missing_files: OnMissingFiles) -> Result<JournalReplay> {
-        let mut replay =
-            replay_journals(&self.disk, &self.path, &DiskSpaceReserve::default(), on_missing_files, SystemClock.now())?;
+        let check = DeviceCheck { disk: &*self.disk, files_per_sync: 1, is_cache_intact: false };
+        let mut replay = replay_journals(
+            &self.disk,
+            &self.path,
+            check,
+            &DiskSpaceReserve::default(),
+            on_missing_files,
+            SystemClock.now(),
+        )?;
         if let Some(preview) = &self.preview {
             for damaged in &mut replay.damaged {
                 damaged.file = preview.original_path(&damaged.file);

@@ -258,9 +258,9 @@ entry_kinds! {
         /// A copy of a segment, before it replaces the original. It has its own name so that an append need not wait for a
         /// checkpoint.
         SEGMENT_COPY_TEMP_FILE_NAME = ["thalweg-segment.tmp"]: sys, Opaque, Temporary, Omitted;
-        /// The same for a segment that a killed process has left, so that appends need not wait for its verification.
+        /// The same, from releases up to 0.1.6. The next open deletes it.
         UNVERIFIED_SEGMENT_TEMP_FILE_NAME = ["thalweg-inherited.tmp"]: log, Opaque, Temporary, Omitted;
-        /// Marks that a copy may have replaced a hard-linked segment without a sync. The next append syncs the directory and deletes it.
+        /// Releases up to 0.1.6 marked with it that a copy may have replaced a segment without a sync. The next open syncs the directory and deletes it.
         UNSHARING_MARKER_FILE_NAME = ["thalweg-unsharing.tmp"]: segment, Opaque, Temporary, Omitted;
         /// A segment that compaction is writing. The next open deletes it.
         ["<offset>.<extension>.cleaned"]: segment, Opaque, Replacement, Omitted;

@@ -17,18 +17,6 @@ impl Log {
         self.group_commit.has_threads_waiting_for_sync()
     }
 
-    /// Returns whether the log has data that an earlier process wrote before it was killed, and that has not yet been
-    /// verified to be on disk.
-    pub(crate) fn has_unverified_tail(&self) -> bool {
-        self.unverified_tail.is_verification_pending()
-    }
-
-    /// Returns whether another thread is verifying that the data written by an earlier, killed process is on disk. That
-    /// can take seconds.
-    pub(crate) fn is_verifying_tail(&self) -> bool {
-        self.unverified_tail.is_verifying()
-    }
-
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
     /// retention deletes nothing beyond that offset.
     pub(crate) fn record_share_group_progress(&self, unfinished: &UnfinishedJobOffsets) {

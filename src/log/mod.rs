@@ -86,7 +86,7 @@ pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use image::{CutSegment, LogMetadata, SegmentId, create_segment_copy};
 pub(crate) use journal::{
     JournalContent, JournalContext, JournalDirectory, JournalScope, JournaledLog, LogId, LogOwner, OnMissingFiles,
-    SharedJournal,
+    SharedJournal, replay_together,
 };
 pub(crate) use leader_epochs::LeaderEpochs;
 pub(crate) use log::{Log, LogContext};
@@ -95,12 +95,14 @@ pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot};
 pub(crate) use producer::state::ProducerBatch;
 pub(crate) use producer::txn_index::{TxnIndexEntry, txn_index_path};
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind, DamageLocation};
+pub(crate) use recovery::device_cache::DeviceCheck;
 pub use recovery::losses::PossibleLoss;
 pub(crate) use recovery::losses::{EMPTIED_LOG_MESSAGE, LossRecorder, append_loss_line};
 pub(crate) use recovery::missing_segments::MissingSegment;
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::{LastShutdown, take_empty_segments};
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
+pub(crate) use recovery::shared_syncs::SharedSyncs;
 pub(crate) use recovery::swap_files::{SwapRecoveryPlan, is_segment_swap_temp_file};
 pub(crate) use recovery::torn_write::{
     SECTOR_BYTES, declared_batch_size, is_blank, is_explained_by_power_cut, is_noise,

@@ -35,6 +35,7 @@ impl SegmentList {
 
     /// Returns the list after a roll to the new segment `active`.
     pub(super) fn with_new_active_segment(&self, active: Arc<Segment>) -> Self {
+        debug_assert!(self.log_end() <= active.base(), "segments must not overlap");
         let position = self.active_start_byte_position + i64::from(self.active.written_end().file_pos);
         SegmentList::with_active_byte_position(position, self.segments.clone(), active)
     }

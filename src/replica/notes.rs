@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use crate::entries::REPLICA_WRITER_TEMP;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_start, write_via_temporary};
+use crate::sys::{
+    Disk, DiskFile, SyncPoint, if_exists, is_shared_file_error, open_in_place, read_start, write_via_temporary,
+};
 
 /// The last byte is the version. A file of another version has no records.
 const MAGIC: &[u8] = b"thalwegN\x01";
@@ -26,15 +28,19 @@ pub(super) struct NoteFile {
 impl NoteFile {
     /// Returns the records in `path`, and the file if it can be continued. A missing file has no records.
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<(Vec<Bytes>, Option<Self>)> {
-        let Some(entry) = if_exists(disk.entry(path))? else { return Ok((Vec::new(), None)) };
-        let is_shared = 1 < entry.names; // an append would change a copy that was made with hard links
+        if if_exists(disk.entry(path))?.is_none() {
+            return Ok((Vec::new(), None));
+        }
         let bytes = Bytes::from(read_start(disk, path, u32::MAX.into())?);
         let (mut records, mut len, mut crc) = (Vec::new(), MAGIC.len(), 0);
         while let Some((record, next_crc)) = bytes.get(len..).and_then(|rest| parse_record(rest, crc)) {
             (len, crc) = (len + 8 + record.len(), next_crc);
             records.extend(bytes.starts_with(MAGIC).then(|| bytes.slice_ref(record)));
         }
-        let file = (!is_shared && !records.is_empty()).then(|| disk.open(path, OpenMode::Write)).transpose()?;
+        let file = match (!records.is_empty()).then(|| open_in_place(disk, path)).transpose() {
+            Err(error) if is_shared_file_error(&error) => None,
+            file => file?,
+        };
         Ok((records, file.map(|file| NoteFile { file, len: len as u64, crc })))
     }
 
@@ -42,9 +48,8 @@ impl NoteFile {
     pub(super) fn create(disk: &dyn Disk, path: &Path, record: &[u8]) -> io::Result<Self> {
         let (bytes, crc) = encode_record(record, 0);
         let (bytes, points) = ([MAGIC, &bytes].concat(), [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName]);
-        write_via_temporary(disk, REPLICA_WRITER_TEMP, path, &bytes, points)
-            .inspect_err(|_| _ = disk.remove_file(&path.with_file_name(REPLICA_WRITER_TEMP)))?;
-        Ok(NoteFile { file: disk.open(path, OpenMode::Write)?, len: bytes.len() as u64, crc })
+        write_via_temporary(disk, REPLICA_WRITER_TEMP, path, &bytes, points)?;
+        Ok(NoteFile { file: open_in_place(disk, path)?, len: bytes.len() as u64, crc })
     }
 
     pub(super) fn append(&mut self, record: &[u8]) -> io::Result<()> {

@@ -34,7 +34,6 @@
 mod end;
 mod entry_list;
 mod follower;
-mod header_scan;
 mod headers;
 mod index_files;
 mod indexes;
@@ -50,7 +49,6 @@ mod time_index;
 
 pub(crate) use end::SegmentEnd;
 pub(crate) use follower::SegmentFollower;
-pub(crate) use header_scan::{HeaderScan, scan_headers};
 pub(crate) use headers::{ReadFailure, treat_corruption_as_none};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};

@@ -12,7 +12,7 @@ use super::reader::{ReaderLivenessToken, SegmentReader};
 use super::segment::{Segment, SegmentContext};
 use crate::record::Batch;
 use crate::sync::{Arc, Ordering};
-use crate::sys::{DiskFile, DiskSpaceReserve, FileBytes, SyncPoint, create_temporary};
+use crate::sys::{DiskFile, DiskSpaceReserve, FileBytes, SyncPoint, create_file};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Bytes buffered for one write.
@@ -42,7 +42,7 @@ impl ReplacementSegment {
     /// Creates an empty replacement segment. Discards any file left by an earlier attempt.
     pub(crate) fn create(context: SegmentContext, reserve: &Arc<DiskSpaceReserve>) -> io::Result<Self> {
         let path = with_suffix(&context.log_path(), CLEANED_SUFFIX);
-        let file = reserve.retry_io_releasing_up_to_half(|| create_temporary(&*context.disk, &path))?;
+        let file = reserve.retry_io_releasing_up_to_half(|| create_file(&*context.disk, &path))?;
         let indexer = Indexer::new(context.index_interval);
         Ok(ReplacementSegment {
             context,

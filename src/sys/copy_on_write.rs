@@ -98,10 +98,6 @@ impl Disk for CopyOnWriteDisk {
         self.base.page_cache_identity(path)
     }
 
-    fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
-        self.base.is_on_mount_of_parent(dir)
-    }
-
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         match self.entry(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.replace(dir, Node::NewDirectory),

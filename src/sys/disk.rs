@@ -38,12 +38,6 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns whether `dir` is on the same mount as its parent, as opposed to being a mount point or a link to another
-    /// mount.
-    fn is_on_mount_of_parent(&self, _dir: &Path) -> bool {
-        true
-    }
-
     /// Returns the bytes that are free on the file system of `dir`, or `None` if that is unknown.
     fn free_bytes(&self, _dir: &Path) -> Option<u64> {
         None
@@ -145,6 +139,11 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
 
     /// Sets the modification time. The next write updates it again.
     fn set_modified(&self, at: Timestamp) -> io::Result<()>;
+
+    /// Sets the modification time to now, as a write does. Only a file that [supports maps](DiskFile::supports_write_maps) needs this.
+    fn touch(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Reads up to `buffer.len()` bytes at `pos`. The read is short only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize>;

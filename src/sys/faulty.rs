@@ -121,10 +121,6 @@ impl Disk for FaultyDisk {
         RealDisk::default().page_cache_identity(path)
     }
 
-    fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
-        RealDisk::default().is_on_mount_of_parent(dir)
-    }
-
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.count_mutation_or_fail()?;
         self.0.consume_inode(dir)?;

@@ -65,12 +65,10 @@ pub(crate) use file::pacer::IoPacer;
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::removal::remove_file_paced;
 pub(crate) use file::replace::{
-    copy_range, create_temporary, replace_via_temporary, replace_with_copy, rewrite_in_place, write_atomically,
-    write_redundant_copy, write_via_temporary,
+    ReplaceFailure, copy_range, create_file, is_shared_file_error, open_in_place, open_or_create, replace_file,
+    replace_with_copy, rewrite_in_place, unshare, write_atomically, write_redundant_copy, write_via_temporary,
 };
-pub(crate) use file::small_files::{
-    describe_unparsable_file, if_exists, open_or_create, read_head, read_into, read_start, read_up_to,
-};
+pub(crate) use file::small_files::{describe_unparsable_file, if_exists, read_head, read_into, read_start, read_up_to};
 pub(crate) use io_context::IoContext;
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::{ParallelParts, join, map_in_parallel};

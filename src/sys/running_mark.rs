@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use super::disk::{Disk, OpenMode};
 use crate::entries::RUNNING_MARKER_FILE;
 use crate::sync::{Arc, Mutex};
-use crate::sys::read_head;
+use crate::sys::{create_file, read_head};
 
 /// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl RunningMarker {
             return;
         }
         let path = dir.join(RUNNING_MARKER_FILE);
-        let written = disk.open(&path, OpenMode::Create).and_then(|file| match marker_content(&**disk, &path) {
+        let written = create_file(&**disk, &path).and_then(|file| match marker_content(&**disk, &path) {
             Some(text) => file.write_at(text.as_bytes(), 0),
             None => Err(io::ErrorKind::Unsupported.into()),
         });

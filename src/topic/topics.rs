@@ -46,6 +46,8 @@ pub(crate) struct Topics {
     /// Counts topic creations, alterations and deletions. It is incremented after each update of `by_name`. A stale
     /// value is harmless: it is the same as reading just before the update.
     topic_map_version: AtomicU64,
+    /// The bytes that had been appended to all logs at the last update of their modification times.
+    appended_bytes_at_touch: AtomicU64,
     /// The threads and tasks that are waiting for a topic to be created, altered or deleted.
     topic_change_waiters: Waiters,
 }
@@ -139,6 +141,7 @@ impl Topics {
             admin: WakeDeferringMutex::new(admin),
             on_demand_creation: WakeDeferringMutex::default(),
             topic_map_version: AtomicU64::new(0),
+            appended_bytes_at_touch: AtomicU64::new(0),
             topic_change_waiters: Waiters::default(),
         };
         topics.current_time_for_retention(); // passes it to the logs before anything can expire
@@ -352,14 +355,19 @@ impl Topics {
         self.pacer().tick();
     }
 
-    /// Returns the partitions with data that a killed process wrote and that may not have reached the device.
-    pub(crate) fn partitions_unsynced_after_process_kill(&self) -> Vec<Arc<Partition>> {
-        self.partitions_whose_log(&Log::has_unverified_tail)
-    }
-
-    /// Syncs the data that a killed process left unsynced in `partition`.
-    pub(crate) fn sync_data_left_by_killed_process(&self, partition: &Arc<Partition>) {
-        let _ = self.catch_partition_panic(partition, || partition.sync_data_left_by_killed_process()); // the partition's users get any error
+    /// Makes the modification times of the active segments reflect their mapped appends. Call it about once a second.
+    pub(crate) fn update_modification_times(&self) {
+        let appended_bytes = self.layout.usage.total_appended_bytes();
+        if self.appended_bytes_at_touch.swap(appended_bytes, Ordering::Relaxed) == appended_bytes {
+            return;
+        }
+        for topic in self.all() {
+            topic
+                .partitions
+                .iter()
+                .filter_map(|partition| partition.log().ok())
+                .for_each(Log::update_modification_time);
+        }
     }
 
     /// Removes from every partition the idempotent producers that have been idle for at least `idle_max`.

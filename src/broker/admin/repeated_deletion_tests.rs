@@ -33,7 +33,7 @@ fn open_after_power_cut(disk: &SimulatedDisk, data: &Path, after: &Path) -> Brok
 }
 
 #[test]
-fn share_state_deletion_fails_if_the_tombstone_of_a_killed_process_cannot_be_synced() {
+fn share_state_stays_deleted_although_a_killed_process_has_not_synced_its_tombstone() {
     let deletions: [fn(&Broker) -> Result<()>; 2] =
         [|broker| broker.delete_group("q"), |broker| broker.delete_share_group_offsets("q", "q")];
     for delete in deletions {
@@ -48,9 +48,10 @@ fn share_state_deletion_fails_if_the_tombstone_of_a_killed_process_cannot_be_syn
 
         let broker = disk.open_broker(dir.path(), config()).unwrap();
         assert_eq!(broker.share_group("q").unwrap().partitions.len(), 0);
-        broker.engine().topics.partition(&state).unwrap().fail("the device has failed");
-        let error = delete(&broker).unwrap_err();
-        assert!(error.to_string().contains("the device has failed"), "{error}");
+        delete(&broker).unwrap();
+        let after = tempfile::tempdir().unwrap();
+        let broker = open_after_power_cut(&disk, dir.path(), &after.path().join("data"));
+        assert_eq!(existing(broker.share_group("q")).map_or(0, |group| group.partitions.len()), 0);
     }
 }
 

@@ -20,9 +20,6 @@ impl Engine {
 
     fn flush_manually(&self) {
         let topics = &self.topics;
-        for partition in &topics.partitions_unsynced_after_process_kill() {
-            topics.sync_data_left_by_killed_process(partition);
-        }
         let flusher = topics.flusher();
         flusher.flush(&flusher.take_all());
         flusher.flush(&flusher.take_all()); // a completed flush can schedule another one for later appends
@@ -38,8 +35,8 @@ impl Engine {
 }
 
 impl Broker {
-    /// Does the work of the threads `thalweg-flush`, `thalweg-seal`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
-    /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
+    /// Does the work of the threads `thalweg-flush`, `thalweg-seal` and `thalweg-journal` on the calling thread: runs
+    /// all queued flushes without waiting for flush intervals. A flush syncs `os` topics
     /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_manually(&self) {
         self.engine().flush_manually();

@@ -99,6 +99,7 @@ impl PeriodicTasks {
             self.topics.check_directory_not_replaced();
             self.topics.flusher().journal.tick();
             self.topics.pace_write_back();
+            self.topics.update_modification_times();
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
             self.panic_counter().catch("share state pruning", || self.engine.share_groups.prune_superseded_state());

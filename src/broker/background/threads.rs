@@ -7,7 +7,6 @@
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
 //! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
 //!   and the timed work of groups, transactions and scheduled records. A spare one starts with the first task, and more while tasks are slow.
-//! - `thalweg-settle` syncs the data that a killed process left in the page cache, and then exits.
 //! - `thalweg-unmap` unmaps large memory maps that are no longer used.
 //! - `thalweg-metrics` publishes metrics, if they are enabled.
 //! - `thalweg-clean` runs the periodic tasks: it checks that the data directory has not been replaced, enforces
@@ -30,7 +29,7 @@ use crate::clock::Clock;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex};
 use crate::sys::OpenFiles;
-use crate::topic::{CleanerSignal, DirectoryLayout, Flusher, Topics};
+use crate::topic::{CleanerSignal, DirectoryLayout, Flusher};
 use crate::wait::Timer;
 
 /// How the broker's background work is run.
@@ -140,19 +139,6 @@ impl Threads {
     /// Runs the periodic tasks that a short life has missed. Without threads, their caller decides when they run.
     pub(in crate::broker) fn catch_up_before_close(&self, cause: CloseCause) {
         self.periodic_tasks.iter().for_each(|tasks| tasks.catch_up_before_close(cause));
-    }
-
-    /// Starts the thread `thalweg-settle`, which syncs data that a killed process left unsynced, if any partition has
-    /// such data.
-    pub(in crate::broker) fn start_post_crash_sync_thread(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
-        let partitions = topics.partitions_unsynced_after_process_kill();
-        if partitions.is_empty() {
-            return Ok(());
-        }
-        let topics = Arc::clone(topics);
-        self.spawn("thalweg-settle", move || {
-            partitions.iter().for_each(|partition| topics.sync_data_left_by_killed_process(partition))
-        })
     }
 
     /// Starts `thalweg-metrics`, which publishes the metrics every `interval`.

@@ -6,7 +6,7 @@ use super::metrics::{Metric, collect, to_text};
 use crate::broker::{Broker, Engine};
 use crate::entries::{METRICS, METRICS_TEMP};
 use crate::sync::Arc;
-use crate::sys::OpenMode;
+use crate::sys::create_file;
 use crate::topic::{DirectoryLayout, RecoveryReport};
 
 /// Collects and exports the broker's metrics on each call to `publish`.
@@ -54,7 +54,7 @@ impl Publisher {
     fn write(&self, metrics: &[Metric]) -> io::Result<()> {
         let DirectoryLayout { disk, dir, .. } = self.engine.topics.layout();
         let temp_path = dir.join(METRICS_TEMP);
-        disk.open(&temp_path, OpenMode::Create)?.write_at(to_text(metrics).as_bytes(), 0)?;
+        create_file(&**disk, &temp_path)?.write_at(to_text(metrics).as_bytes(), 0)?;
         disk.rename(&temp_path, &dir.join(METRICS))
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::log::{Checkpoint, LeaderEpochs, quarantine_file, quarantine_range};
 use crate::segment::{SegmentEnd, SegmentFile, segment_path};
-use crate::sys::{Disk, OpenMode, SyncPoint, if_exists, replace_with_copy};
+use crate::sys::{Disk, OpenMode, SyncPoint, create_file, if_exists, replace_with_copy};
 use crate::types::Offset;
 
 /// A log's directory, and the disk that it is on.
@@ -46,8 +46,7 @@ impl LogDir<'_> {
             self.quarantine_segment(segment_base, segment_len)?;
         }
         if u64::from(end.file_pos) < len {
-            replace_with_copy(self.disk, &path, u64::from(end.file_pos), SyncPoint::Repair)?;
-            self.disk.sync_dir(self.dir, SyncPoint::RepairName)?;
+            replace_with_copy(self.disk, &path, u64::from(end.file_pos), [SyncPoint::Repair, SyncPoint::RepairName])?;
         }
         self.remove_indexes(base)?;
         checkpoint.store(self.disk, self.dir)
@@ -66,7 +65,7 @@ impl LogDir<'_> {
             self.quarantine_segment(segment_base, segment_len)?;
         }
         let path = segment_path(self.dir, offset, SegmentFile::Log);
-        self.disk.open(&path, OpenMode::Create)?.sync(SyncPoint::Repair)?;
+        create_file(self.disk, &path)?.sync(SyncPoint::Repair)?;
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 

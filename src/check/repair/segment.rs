@@ -19,7 +19,7 @@ use crate::entries::SEGMENT_COPY_TEMP_FILE_NAME;
 use crate::log::{DamageClassifier, LeaderEpochs, is_explained_by_power_cut, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
-use crate::sys::{DiskFile, OpenMode, SyncPoint, copy_range};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, copy_range, replace_file};
 use crate::types::{FilePos, Offset};
 
 /// An unreadable range of a segment, which the repair replaces.
@@ -128,26 +128,25 @@ impl SegmentRepair {
     /// This needs free disk space for a copy of the segment. After an error, the log has either the old or the new
     /// file.
     pub(super) fn apply(&self, log: LogDir<'_>) -> io::Result<SegmentEnd> {
-        let (path, temp_path) =
-            (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_COPY_TEMP_FILE_NAME));
-        let prepare = || -> io::Result<SegmentEnd> {
-            let (old, new) = (log.disk.open(&path, OpenMode::Read)?, log.disk.open(&temp_path, OpenMode::Create)?);
-            let end = self.write(&*old, &*new, &LeaderEpochs::load(log.disk, log.dir)?.0)?;
-            new.sync(SyncPoint::Repair)?;
+        let path = segment_path(log.dir, self.base, SegmentFile::Log);
+        let mut end = SegmentEnd::start_of(self.base);
+        let mut write = |new: &dyn DiskFile| {
+            let old = log.disk.open(&path, OpenMode::Read)?;
+            end = self.write(&*old, new, &LeaderEpochs::load(log.disk, log.dir)?.0)?;
             for hole in self.unreadable_ranges.iter().filter(|hole| !hole.bytes.is_empty()) {
                 quarantine_range(log.disk, &*old, &path, u64::from(hole.bytes.start)..u64::from(hole.bytes.end))?;
             }
-            self.new_aborted_txn_index
-                .as_ref()
-                .map_or(Ok(()), |new_aborted_txn_index| new_aborted_txn_index.store(log, self.base))?;
-            Ok(end)
+            self.new_aborted_txn_index.as_ref().map_or(Ok(()), |index| index.store(log, self.base))
         };
-        let end = prepare().and_then(|end| log.disk.rename(&temp_path, &path).map(|()| end)).inspect_err(|_| {
-            let _ = log.disk.remove_file(&temp_path); // frees its space, since the disk may be full
-        })?;
-        // Make the rename durable before removing the indexes. If a crash brought the old segment back, the next repair
-        // would need its offset index to identify the intact batches.
-        log.disk.sync_dir(log.dir, SyncPoint::RepairName)?;
+        replace_file(
+            log.disk,
+            SEGMENT_COPY_TEMP_FILE_NAME,
+            &path,
+            [SyncPoint::Repair, SyncPoint::RepairName],
+            &mut write,
+        )?;
+        // The indexes go last. If a crash brought the old segment back, the next repair would need its offset index to identify
+        // the intact batches.
         log.remove_indexes(self.base)?;
         Ok(end)
     }

@@ -22,7 +22,7 @@ use super::cleaner::CleanerMemoryLimit;
 use super::offset_map::{KeyHasher, OffsetMap, OffsetMapSlot, SLOT_BYTES, encode_slot, key_hash_of_slot};
 use crate::cap::Cap;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
+use crate::sys::{Disk, DiskFile, create_file, free_bytes};
 use crate::types::Offset;
 
 /// Maximum number of hash buckets in the temporary key file. Raising this limit or `KEYS_PER_BLOCK_MAX` gains nothing.
@@ -74,7 +74,7 @@ impl SpilledKeys {
         // unevenly over the buckets.
         let keys_max = (offset_map_bytes_max / SLOT_BYTES / 3) as f64 * memory.load_factor * buckets as f64;
         let record_count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
-        let file = disk.open(path, OpenMode::Create)?;
+        let file = create_file(disk, path)?;
         disk.remove_file(path)?;
         Ok(SpilledKeys {
             file_bytes_max: free_bytes(file.as_file()).map_or(u64::MAX, |free| free / 2), // leaves space for concurrent appends

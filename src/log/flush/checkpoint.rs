@@ -54,8 +54,8 @@ use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskFile, OpenMode, SyncPoint, create_temporary, describe_unparsable_file, if_exists, read_head,
-    write_atomically, write_redundant_copy,
+    Disk, DiskFile, OpenMode, SyncPoint, create_file, describe_unparsable_file, if_exists, is_shared_file_error,
+    open_in_place, read_head, write_atomically, write_redundant_copy,
 };
 use crate::types::{FilePos, Offset};
 
@@ -121,7 +121,7 @@ impl Checkpoint {
     pub(super) fn stage(&self, disk: &dyn Disk, dir: &Path) -> io::Result<(StagedCheckpoint, Arc<dyn DiskFile>)> {
         let stored =
             StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? };
-        let file = create_temporary(disk, &dir.join(TEMP_FILE_NAME))?;
+        let file = create_file(disk, &dir.join(TEMP_FILE_NAME))?;
         file.write_at(stored.to_text(CheckpointFormat::Current).as_bytes(), 0)?;
         Ok((StagedCheckpoint { stored, keeps_replaced_file: false }, file))
     }
@@ -140,25 +140,41 @@ impl Checkpoint {
     /// Syncs the primary file, which holds `self`, if a killed process may have raised its log start offset without that sync. The
     /// redundant copy shows this, because it is updated only afterwards.
     pub(in crate::log) fn sync_unconfirmed_log_start(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let copy = || parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)).ok().flatten().flatten();
-        if self.log_start == 0 || copy().is_some_and(|copy| copy.checkpoint.log_start == self.log_start) {
+        let is_confirmed = || match parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)) {
+            ParsedFile::WellFormed(copy) => copy.checkpoint.log_start == self.log_start,
+            ParsedFile::Unreadable(_) | ParsedFile::Missing | ParsedFile::Damaged => false,
+        };
+        if self.log_start == 0 || is_confirmed() {
             return Ok(());
         }
         disk.open(&path(dir), OpenMode::Write)?.sync(SyncPoint::CheckpointInPlace)?;
         disk.sync_dir(dir, SyncPoint::RecoveredNames)
     }
 
+    /// Returns whether the primary file, which holds `self`, is known to be durable. The redundant copy is written only afterwards.
+    pub(in crate::log) fn is_confirmed_by_copy(&self, disk: &dyn Disk, dir: &Path) -> bool {
+        match parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)) {
+            ParsedFile::WellFormed(copy) => copy.checkpoint == *self,
+            ParsedFile::Missing => self.log_end == 0, // an empty log has no copy
+            ParsedFile::Unreadable(_) | ParsedFile::Damaged => false,
+        }
+    }
+
     /// Updates the redundant copy of the checkpoint from a valid primary file. Returns a report if the copy was
     /// damaged.
     pub(in crate::log) fn update_redundant_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        parse_file(disk, &path(dir)).ok().flatten().flatten()?.update_redundant_copy(disk, dir)
+        let ParsedFile::WellFormed(primary) = parse_file(disk, &path(dir)) else { return None };
+        primary.update_redundant_copy(disk, dir)
     }
 
     /// Like [`store`](Checkpoint::store), but overwrites the old file in place. That needs no new disk block, so
     /// records can be deleted even on a completely full disk. A power cut during the write leaves a detectably damaged
     /// checkpoint file, and the redundant copy is then used instead.
     pub(in crate::log) fn store_in_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let file = disk.open(&path(dir), OpenMode::Write)?;
+        let file = match open_in_place(disk, &path(dir)) {
+            Err(error) if is_shared_file_error(&error) => return Err(io::ErrorKind::StorageFull.into()),
+            opened => opened?,
+        };
         let len = file.len()?;
         // Choose the format of the existing file, so that its length does not change.
         let formats = [
@@ -313,10 +329,7 @@ impl StagedCheckpoint {
     /// otherwise be both the checkpoint and its copy after a crash.
     pub(super) fn update_redundant_copy(&self, disk: &dyn Disk, dir: &Path) {
         let replaced = dir.join(REPLACED_CHECKPOINT_FILE);
-        // The copy is overwritten in place, so it must not share its file with a hard-linked copy of the directory.
-        let is_reused = self.keeps_replaced_file
-            && disk.entry(&replaced).is_ok_and(|entry| entry.names == 1)
-            && disk.rename(&replaced, &dir.join(CHECKPOINT_COPY_FILE)).is_ok();
+        let is_reused = self.keeps_replaced_file && disk.rename(&replaced, &dir.join(CHECKPOINT_COPY_FILE)).is_ok();
         if !is_reused {
             self.remove_replaced_file(disk, dir);
         }
@@ -368,44 +381,44 @@ impl StoredCheckpoint {
     /// Updates the redundant copy of the checkpoint, and returns a report if the copy was damaged. A failed write is
     /// ignored, because the primary file is valid and the next checkpoint tries again.
     fn update_redundant_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        let (path, new) = (dir.join(CHECKPOINT_COPY_FILE), self.checkpoint);
-        let found = parse_file(disk, &path).ok().flatten();
-        let previous = found.as_ref().and_then(Option::as_ref);
-        if previous == Some(self) || (found.is_none() && new.log_end == 0) {
-            return None; // an empty log has nothing to lose
-        }
-        let damage = match previous {
-            Some(previous) => (previous.owning_partition.is_some()
-                && previous.owning_partition != self.owning_partition)
-                .then_some("this copy of the checkpoint belongs to another log"),
-            None => found.is_some().then(|| describe_unparsable_file(disk, &path)),
+        let path = dir.join(CHECKPOINT_COPY_FILE);
+        let new = self.checkpoint;
+        let (previous, damage) = match parse_file(disk, &path) {
+            ParsedFile::WellFormed(previous) if previous == *self => return None,
+            ParsedFile::WellFormed(previous) => {
+                let is_foreign =
+                    previous.owning_partition.is_some() && previous.owning_partition != self.owning_partition;
+                (Some(previous), is_foreign.then_some("this copy of the checkpoint belongs to another log"))
+            }
+            ParsedFile::Damaged => (None, Some(describe_unparsable_file(disk, &path))),
+            ParsedFile::Missing | ParsedFile::Unreadable(_) if new.log_end == 0 => return None, // an empty log has nothing to lose
+            ParsedFile::Missing | ParsedFile::Unreadable(_) => (None, None),
         };
-        let is_older =
-            |previous: Checkpoint| previous.log_start == new.log_start && previous.recovery_point <= new.recovery_point;
-        let _ =
-            write_redundant_copy(disk, &path, self.to_text(CheckpointFormat::Current).as_bytes()).and_then(|file| {
-                match previous {
-                    Some(previous)
-                        if is_older(previous.checkpoint) && previous.owning_partition == self.owning_partition =>
-                    {
-                        Ok(())
-                    }
-                    None if new.log_start == 0 => Ok(()),
-                    Some(_) => file.sync(SyncPoint::CheckpointInPlace),
-                    None => file
-                        .sync(SyncPoint::CheckpointInPlace)
-                        .and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName)),
-                }
-            });
+        let is_older = |previous: &StoredCheckpoint| {
+            previous.checkpoint.log_start == new.log_start
+                && previous.checkpoint.recovery_point <= new.recovery_point
+                && previous.owning_partition == self.owning_partition
+        };
+        let written = write_redundant_copy(disk, &path, self.to_text(CheckpointFormat::Current).as_bytes());
+        let _ = written.and_then(|file| match previous {
+            Some(previous) if is_older(&previous) => Ok(()),
+            None if new.log_start == 0 => Ok(()),
+            Some(_) => file.sync(SyncPoint::CheckpointInPlace),
+            None => {
+                file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
+            }
+        });
         damage.map(|damage| DamagedFile::new(path, format!("{damage}; the copy of the checkpoint was rewritten")))
     }
 
     /// Returns a corrected checkpoint if the redundant copy shows that records have been deleted or compacted since this one was
     /// written, as after an old file was put back. Recovery would otherwise report those records as lost.
     fn updated_from_newer_copy(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let copy = parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)).ok().flatten().flatten();
-        let Some(copy) = copy.filter(|copy| copy.owning_partition == self.owning_partition) else { return Ok(None) };
-        let (own, copy) = (self.checkpoint, copy.checkpoint);
+        let copy = match parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)) {
+            ParsedFile::WellFormed(copy) if copy.owning_partition == self.owning_partition => copy.checkpoint,
+            _ => return Ok(None), // without a usable copy, nothing speaks against the primary file
+        };
+        let own = self.checkpoint;
         // A crash during a truncation also leaves higher offsets in the copy, so the segments must confirm the deletion.
         let has_deleted = own.log_start < copy.log_start
             && first_segment_base_offset(disk, dir)?.is_some_and(|base| own.log_start < base);
@@ -424,11 +437,10 @@ impl StoredCheckpoint {
         dir: &Path,
     ) -> io::Result<bool> {
         for name in [CHECKPOINT_FILE, CHECKPOINT_COPY_FILE] {
-            if parse_file(disk, &dir.join(name))?
-                .flatten()
-                .is_some_and(|other| other.owning_partition != self.owning_partition)
-            {
-                return Ok(false);
+            match parse_file(disk, &dir.join(name)) {
+                ParsedFile::Unreadable(error) => return Err(error),
+                ParsedFile::WellFormed(other) if other.owning_partition != self.owning_partition => return Ok(false),
+                ParsedFile::WellFormed(_) | ParsedFile::Missing | ParsedFile::Damaged => {}
             }
         }
         Ok(OwningPartition::of_directory(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
@@ -518,8 +530,12 @@ fn path(dir: &Path) -> PathBuf {
 
 /// Reads the checkpoint file `name` and checks that it describes the log in `dir`.
 fn read_checkpoint_file(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<CheckpointFileState> {
-    let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(CheckpointFileState::Missing) };
-    let Some(stored) = parsed else { return Ok(CheckpointFileState::Damaged) };
+    let stored = match parse_file(disk, &dir.join(name)) {
+        ParsedFile::Unreadable(error) => return Err(error),
+        ParsedFile::Missing => return Ok(CheckpointFileState::Missing),
+        ParsedFile::Damaged => return Ok(CheckpointFileState::Damaged),
+        ParsedFile::WellFormed(stored) => stored,
+    };
     let is_own = match &stored.owning_partition {
         Some(owner) => owner.owns_directory(disk, dir)? || stored.is_copied_from_sibling_partition(owner, disk, dir)?,
         None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
@@ -527,10 +543,24 @@ fn read_checkpoint_file(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<C
     Ok(if is_own { CheckpointFileState::Valid(stored) } else { CheckpointFileState::Foreign })
 }
 
-/// Parses the checkpoint file at `path`. Returns `None` if it is missing, and `Some(None)` if it is damaged.
-fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<StoredCheckpoint>>> {
-    let content = if_exists(read_head(disk, path, 1024))?; // longer than any checkpoint file
-    Ok(content.map(|content| StoredCheckpoint::from_text(str::from_utf8(&content).ok()?)))
+/// What a checkpoint file holds, regardless of the log that it belongs to.
+enum ParsedFile {
+    Unreadable(io::Error),
+    Missing,
+    Damaged,
+    WellFormed(StoredCheckpoint),
+}
+
+fn parse_file(disk: &dyn Disk, path: &Path) -> ParsedFile {
+    const LEN_MAX: usize = 1024; // longer than any checkpoint file
+    match if_exists(read_head(disk, path, LEN_MAX)) {
+        Err(error) => ParsedFile::Unreadable(error),
+        Ok(None) => ParsedFile::Missing,
+        Ok(Some(content)) => {
+            let stored = str::from_utf8(&content).ok().and_then(StoredCheckpoint::from_text);
+            stored.map_or(ParsedFile::Damaged, ParsedFile::WellFormed)
+        }
+    }
 }
 
 #[cfg(test)]

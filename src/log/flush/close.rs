@@ -93,6 +93,8 @@ fn sync_snapshot_names(logs: Vec<(&Log, &mut Result<()>)>) {
 fn seal_in_parallel(logs: &[&Log]) {
     let Some(first) = logs.first() else { return };
     let (disk, open_files) = (&*first.context.disk, &first.context.open_files);
+    // A trimmed segment can match its checkpoint before it is synced, so a kill from now on must count as a crash.
+    open_files.running_marker.remove();
     let parts = ParallelParts::new(logs, open_files.max_threads_for_syncs(disk, logs.len()));
     parts.map(|logs| seal_together(disk, logs, open_files.max_files_per_sync() / parts.count()));
 }
@@ -149,7 +151,6 @@ impl<'a> ClosingLog<'a> {
         let (active, rolled) = view.segments().split_last()?;
         let position = RecoveryPointPosition { base: active.base(), end: active.written_end() };
         if log.check_not_failed().is_err()
-            || log.has_unverified_tail()
             || rolled.iter().any(|segment| !segment.is_sealed())
             || (*sealing == Some(position) && active.is_sealed())
         {

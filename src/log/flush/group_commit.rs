@@ -23,19 +23,14 @@ pub(in crate::log) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Creates the sync state of a log that is durable below offset `durable`.
-    pub(in crate::log) fn new(durable: Offset) -> Self {
-        GroupCommit {
-            durable_offset: AtomicI64::new(durable),
-            durable_end: Mutex::new(None),
-            groups: SyncGroups::default(),
-        }
-    }
-
     /// Creates the sync state of a log that is durable up to the end of its `active` segment.
     pub(in crate::log) fn durable_through(active: &Segment) -> Self {
         let end = active.written_end();
-        GroupCommit { durable_end: Mutex::new(Some((active.base(), end))), ..GroupCommit::new(end.offset) }
+        GroupCommit {
+            durable_offset: AtomicI64::new(end.offset),
+            durable_end: Mutex::new(Some((active.base(), end))),
+            groups: SyncGroups::default(),
+        }
     }
 
     /// Returns the end of the batches in `segment` that are known to be durable.
@@ -76,7 +71,6 @@ impl GroupCommit {
         let view = log.view.load();
         let active = view.active();
         let is_only = active.base() <= self.durable_offset() && log.checkpointer.are_rolled_segments_sealed(&view);
-        let is_only = is_only && !log.has_unverified_tail();
         let is_needed = is_only && log.check_not_failed().is_ok() && !self.is_all_durable(log);
         is_needed.then(|| Arc::clone(active))
     }
@@ -87,10 +81,7 @@ impl GroupCommit {
     /// and recovery would take that for the end of the log.
     pub(in crate::log) fn segments_for_journal<'a>(&self, log: &Log, view: &'a SegmentList) -> &'a [Arc<Segment>] {
         let has_tail = self.segments_to_sync(log, view).iter().rev().skip(1).any(|rolled| rolled.may_have_tail());
-        // The verification reports damage before it ends, so the order of these two checks matters.
-        let needs_checkpoint = log.has_unverified_tail()
-            || log.unverified_tail.is_damaged() && log.checkpointer.recovery_point() < view.active().base();
-        let is_usable = !has_tail && !needs_checkpoint && log.check_not_failed().is_ok();
+        let is_usable = !has_tail && log.check_not_failed().is_ok();
         if is_usable && !self.is_all_durable(log) { view.segments_from(self.durable_offset()) } else { &[] }
     }
 
@@ -108,18 +99,13 @@ impl GroupCommit {
     ///
     /// There is one exception. If the checkpoint cannot be written for lack of disk space or file descriptors, the sync
     /// continues without it. That is safe because the earlier segments have been synced, so recovery will find them
-    /// intact. It is not safe if data from a killed process was [found to be
-    /// damaged](crate::log::recovery::unverified_tail), so in that case the sync fails.
+    /// intact.
     fn sync_written_segments(&self, log: &Log) -> Result<()> {
-        log.unverified_tail.verify_on_disk(log)?;
         let view = log.view.load_full();
         if !log.checkpointer.are_rolled_segments_sealed(&view) {
             let _hurry = log.context.open_files.pacer.hurry();
-            let sealed = log.seal_rolled_segments();
+            let _ = log.seal_rolled_segments(); // only a permanent error matters
             log.check_not_failed()?;
-            if log.unverified_tail.is_damaged() {
-                sealed?;
-            }
         }
         for segment in self.segments_to_sync(log, &view) {
             self.on_synced(log, segment, segment.sync(SyncPoint::Commit))?;
@@ -137,6 +123,7 @@ impl GroupCommit {
 
     /// Records that the log is durable up to `end` in `segment`, either in the segment's file or in the journal.
     pub(in crate::log) fn advance_durable_end(&self, segment: &Segment, end: SegmentEnd) {
+        debug_assert!(end.file_pos <= segment.written_end().file_pos, "only written batches can be durable");
         let mut durable_end = self.durable_end.lock();
         if durable_end.is_none_or(|(base, old)| (base, old.file_pos) < (segment.base(), end.file_pos)) {
             *durable_end = Some((segment.base(), end));

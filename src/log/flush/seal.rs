@@ -41,6 +41,11 @@ impl Log {
         self.is_worth_a_checkpoint(self.view.load().active().unsynced_len())
     }
 
+    /// Makes the modification time of the active segment reflect its mapped appends.
+    pub(crate) fn update_modification_time(&self) {
+        self.view.load().active().update_modification_time();
+    }
+
     /// Returns whether sealing would write in pieces, because there are commits.
     pub(crate) fn is_background_io_paced(&self) -> bool {
         self.context.open_files.pacer.is_pacing()
@@ -75,9 +80,6 @@ impl Log {
     ///
     /// The errors of [`seal_rolled_segments`](Log::seal_rolled_segments).
     pub(crate) fn checkpoint_if_due(&self) -> Result<()> {
-        if self.is_verifying_tail() {
-            return Ok(()); // do not wait for that; the background verification calls this again when it is done
-        }
         let active = self.view.load().active().clone();
         let bytes_since_checkpoint = {
             let sealed = self.checkpointer.lock_for_sealing();
@@ -85,7 +87,11 @@ impl Log {
                 sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
             active.written_end().file_pos.saturating_sub(from)
         };
-        if !self.is_worth_a_checkpoint(bytes_since_checkpoint) || self.fatal_error.get().is_some() || self.is_closed() {
+        // Without a checkpoint, a recovered log that gets no more appends would be scanned after every kill.
+        let is_recovered_and_idle =
+            0 < bytes_since_checkpoint && active.is_sealed() && self.view.damaged_ranges().is_empty();
+        let is_due = is_recovered_and_idle || self.is_worth_a_checkpoint(bytes_since_checkpoint);
+        if !is_due || self.fatal_error.get().is_some() || self.is_closed() {
             return Ok(());
         }
         self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
@@ -161,7 +167,6 @@ impl Checkpointer {
         log_start: Offset,
     ) -> Result<()> {
         log.check_not_failed()?;
-        log.unverified_tail.verify_on_disk(log)?;
         let mut sealed = self.lock_for_sealing();
         log.check_not_failed()?;
         let moves_start = log.log_start() < log_start;
@@ -201,6 +206,7 @@ impl Checkpointer {
                 (open.base(), open.written_end(), recovery_point)
             }
             SegmentSealScope::Synced => {
+                active.update_modification_time(); // recovery does that only for records after the checkpoint
                 let end =
                     active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(active, error))?;
                 if end.offset < old_recovery_point {
@@ -282,6 +288,12 @@ pub(in crate::log) fn build_checkpoint(
 }
 
 fn store_checkpoint(log: &Log, checkpoint: Checkpoint) -> Result<()> {
+    debug_assert!(
+        checkpoint.recovery_point <= checkpoint.log_end,
+        "a checkpoint covers only written records: {checkpoint:?}"
+    );
+    debug_assert!(log.checkpointer.recovery_point() <= checkpoint.recovery_point, "the recovery point never decreases");
+    debug_assert!(checkpoint.log_start <= checkpoint.log_end, "the log must not start after its end: {checkpoint:?}");
     let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
     // Recovery reports the segment that a checkpoint names as missing if it does not exist.
     if let Some(active) = log.view.load_full().segments_from(checkpoint.active_segment_base_offset).first() {

@@ -11,7 +11,6 @@
 //! |---|---|
 //! | [`shared`] | when the journal is created, used, grown and removed |
 //! | [`writer`] | copying batches, group commit, and retirement |
-//! | [`pacing`] | when a sync waits for a thread that is about to commit again |
 //! | [`space`] | the choice of a file for the next frame |
 //! | [`directory`], [`inventory`], [`format`] | the files and their bytes |
 //! | [`file`](mod@file), [`content`], [`replay`] | reading a journal after a crash, and restoring the segments from it |
@@ -37,7 +36,6 @@ mod directory;
 mod file;
 mod format;
 mod inventory;
-mod pacing;
 mod replay;
 mod shared;
 mod space;
@@ -46,6 +44,6 @@ mod writer;
 pub(crate) use content::{JournalContent, JournaledLog};
 pub(crate) use directory::{JournalDirectory, LogId};
 pub(crate) use inventory::JournalScope;
-pub(crate) use replay::OnMissingFiles;
+pub(crate) use replay::{OnMissingFiles, replay_together};
 pub(crate) use shared::{JournalContext, SharedJournal};
 pub(crate) use writer::LogOwner;

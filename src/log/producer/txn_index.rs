@@ -13,10 +13,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::entries::SEGMENT_COPY_TEMP_FILE_NAME;
 use crate::log::log::LogContext;
 use crate::log::recovery::stale_tail::erase_stale_bytes_past_eof;
 use crate::segment::Segment;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_up_to};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, open_or_create, read_up_to};
 use crate::types::Offset;
 
 /// Size of an entry in bytes (Kafka's `AbortedTxn.json`).
@@ -56,11 +57,10 @@ pub(in crate::log) fn append_txn_index_entry(
 ) {
     let (disk, path) = (&*context.disk, txn_index_path(&context.dir, base));
     let write = || {
-        let file = match disk.open(&path, OpenMode::Write) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_none() => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(&path, OpenMode::Create)?,
-            file => file?,
-        };
+        if entry.is_none() && if_exists(disk.entry(&path))?.is_none() {
+            return Ok(());
+        }
+        let file = open_or_create(disk, SEGMENT_COPY_TEMP_FILE_NAME, &path)?; // the caller holds the writer lock
         let len = truncate_entries(&*file, marker)?;
         if let Some(entry) = entry {
             file.write_at(&entry.to_bytes(), len)?;
@@ -120,13 +120,21 @@ pub(in crate::log) fn remove_txn_index(context: &LogContext, base: Offset) {
     }
 }
 
-/// Removes the entries whose abort marker is at or after offset `end` from the transaction index at `path`, and syncs
-/// the file.
-pub(in crate::log) fn truncate_txn_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
-    let file = disk.open(path, OpenMode::Write)?;
-    truncate_entries(&*file, end)?;
-    erase_stale_bytes_past_eof(disk, &*file, path)?;
-    file.sync(SyncPoint::AbortedIndex)
+/// Removes the entries whose abort marker is at or after offset `end` from the transaction index at `path`. The caller must sync the
+/// file if this returns true, which it always does if the device `may_have_stale_bytes` after the file's end.
+pub(in crate::log) fn truncate_txn_index(
+    disk: &dyn Disk,
+    path: &Path,
+    end: Offset,
+    may_have_stale_bytes: bool,
+) -> io::Result<bool> {
+    let file = open_or_create(disk, SEGMENT_COPY_TEMP_FILE_NAME, path)?;
+    let former_len = file.len()?;
+    let needs_sync = truncate_entries(&*file, end)? < former_len || may_have_stale_bytes;
+    if needs_sync {
+        erase_stale_bytes_past_eof(&*file)?;
+    }
+    Ok(needs_sync)
 }
 
 /// Truncates a transaction index file to remove an incomplete last entry, and the entries whose abort marker is at or

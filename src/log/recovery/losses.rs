@@ -106,7 +106,7 @@ impl LossRecorder<'_> {
 /// Durably appends a line to the file `name` in `dir`, which it creates if necessary.
 pub(crate) fn append_loss_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
     let path = &dir.join(name);
-    let file = open_or_create(disk, path)?;
+    let file = open_or_create(disk, crate::entries::TEMP_FILE_NAME, path)?;
     let (len, mut last) = (file.len()?, [b'\n']);
     file.read_at(&mut last, len.saturating_sub(1))?;
     let end_of_torn_line = if last == [b'\n'] { "" } else { "\n" };

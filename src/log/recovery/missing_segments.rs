@@ -19,7 +19,7 @@ use crate::log::LogContext;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::leader_epochs::LeaderEpochs;
 use crate::segment::{SegmentEnd, SegmentFile, end_offset, segment_bases, segment_path};
-use crate::sys::{Disk, IoContext, OpenMode, SyncPoint, if_exists};
+use crate::sys::{Disk, IoContext, SyncPoint, create_file, if_exists};
 use crate::types::{Offset, OnCorruption};
 
 /// A segment whose `.log` file is missing or was emptied.
@@ -118,7 +118,7 @@ impl MissingSegment {
         }
         if self.end.is_none() {
             LeaderEpochs::load(disk, dir)?.0.after_truncation(self.base).store(disk, dir)?; // the offsets will be reused
-            disk.open(&self.path, OpenMode::Create)?.sync(SyncPoint::Repair)?;
+            create_file(disk, &self.path)?.sync(SyncPoint::Repair)?;
         }
         disk.sync_dir(dir, SyncPoint::RepairName)
     }

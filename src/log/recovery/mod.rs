@@ -10,8 +10,8 @@
 //! | [`preallocated_tail`] | trailing zeros, which are neither data nor damage |
 //! | [`stale_tail`] | erasure of stale bytes beyond the end of a file |
 //! | [`swap_files`] | completion or rollback of an interrupted segment replacement |
-//! | [`after_kill`] | the fast path after a process kill, which trusts the page cache |
-//! | [`unverified_tail`] | the deferred check that the data trusted by that fast path is on disk |
+//! | [`device_cache`] | the check that the device has what the page cache shows |
+//! | [`shared_syncs`] | the syncs that the logs of a directory share |
 //! | [`report`] | what recovery found and changed |
 //! | [`losses`] | the record of possible losses, which outlives the report |
 //!
@@ -19,14 +19,13 @@
 //!
 //! - By default, records below the checkpoint's recovery point are never truncated. Damage there is reported and left
 //!   in place, unless `on.corruption` is `truncate` or `quarantine`.
-//! - Data that was found only in the page cache does not count as durable until it has been synced and verified.
+//! - Data that was found only in the page cache is synced and verified before the log opens.
 //!
 //! # After a crash
 //!
 //! A crash during recovery leaves files from which the next open recovers again. A new checkpoint is written only after the segments
 //! that it covers are durable.
 
-pub(super) mod after_kill;
 pub(super) mod decision;
 pub(super) mod device_cache;
 pub(super) mod losses;
@@ -36,8 +35,8 @@ pub(super) mod quarantine;
 pub(super) mod recover;
 pub(super) mod report;
 mod segment_scan;
+pub(super) mod shared_syncs;
 pub(super) mod stale_tail;
 pub(super) mod swap_files;
 pub(super) mod torn_write;
 mod truncate;
-pub(super) mod unverified_tail;

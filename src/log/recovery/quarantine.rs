@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cap::Cap;
 use crate::segment::with_suffix;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, read_into};
+use crate::sys::{Disk, DiskFile, SyncPoint, create_file, if_exists, read_into};
 
 /// Suffix of a quarantine file's name, before any number that makes the name unique.
 pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
@@ -30,7 +30,7 @@ pub(crate) fn quarantine_range(
     range: Range<u64>,
 ) -> io::Result<PathBuf> {
     let quarantine_path = unused_path(disk, path, &format!(".{}{QUARANTINE_SUFFIX}", range.start))?;
-    let copy = disk.open(&quarantine_path, OpenMode::Create)?;
+    let copy = create_file(disk, &quarantine_path)?;
     let copied = copy_range(file, &*copy, range).and_then(|()| copy.sync(SyncPoint::SideFile));
     copied.inspect_err(|_| {
         let _ = disk.remove_file(&quarantine_path); // frees the space; a retry creates a new file
@@ -94,7 +94,7 @@ mod tests {
         let mut names = Vec::new();
         for content in ["one", "two"] {
             std::fs::write(&path, content).unwrap();
-            let file = RealDisk::default().open(&path, OpenMode::Read).unwrap();
+            let file = RealDisk::default().open(&path, crate::sys::OpenMode::Read).unwrap();
             let chunk = quarantine_range(&RealDisk::default(), &*file, &path, 1..3).unwrap();
             assert_eq!(std::fs::read(&chunk).unwrap(), content.as_bytes()[1..]);
             let whole = quarantine_file(&RealDisk::default(), &path, 3).unwrap().unwrap();

@@ -3,15 +3,16 @@
 use std::io;
 use std::path::Path;
 
-use super::device_cache::open_with_cache_matching_device;
+use super::device_cache::{DeviceCheck, UnverifiedFile};
 use super::preallocated_tail::is_batch_boundary;
 use super::recover::{LastShutdown, LogRecovery};
+use super::shared_syncs::RECOVERY_SYNC_POINTS;
 use crate::error::Result;
 use crate::segment::{
     Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
-use crate::sys::{DiskFile, OpenMode, SyncPoint};
+use crate::sys::{DiskFile, OpenMode};
 use crate::types::FilePos;
 
 /// The result of scanning one segment file.
@@ -57,19 +58,24 @@ impl LogRecovery<'_> {
 
     /// Opens a segment file, and ensures that its content in the page cache is also on the device.
     fn open_with_cache_matching_disk(
-        &self,
+        &mut self,
         context: &SegmentContext,
         path: &Path,
         len: FilePos,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let durable = self
-            .recovery_point_position(context.base)
-            .map(|recovery_position| recovery_position.file_pos)
-            .filter(|durable| *durable <= len);
-        let unverified =
-            u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
-        let points = [SyncPoint::RecoveredSegment, SyncPoint::RecoveredCopy];
-        open_with_cache_matching_device(&*context.disk, path, unverified, points)
+        if !self.syncs.has_covered(path)? {
+            let start = match self.recovery_point_position(context.base) {
+                Some(durable) if durable.file_pos <= len && self.last_shutdown != LastShutdown::Close => {
+                    durable.file_pos
+                }
+                _ => 0,
+            };
+            let is_cache_intact = self.last_shutdown == LastShutdown::Kill;
+            let check = DeviceCheck { disk: &*context.disk, files_per_sync: 1, is_cache_intact };
+            let file = UnverifiedFile { path: path.to_owned(), start: start.into() };
+            check.run(&[file], RECOVERY_SYNC_POINTS).into_iter().collect::<io::Result<()>>()?;
+        }
+        context.disk.open(path, OpenMode::Read)
     }
 
     /// Validates the batches of a segment file, starting at `from`. If `from` is the start of the file, also returns

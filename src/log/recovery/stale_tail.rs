@@ -6,25 +6,23 @@
 //! expected offsets. The same can happen to the entries of a transaction index.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::entries::{TXN_INDEX_FILE, offset_in_name};
 use crate::log::log::LogContext;
 use crate::log::producer::txn_index::truncate_txn_index;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, if_exists, is_disk_full_error};
+use crate::segment::Segment;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error, is_shared_file_error, open_in_place};
 use crate::types::Offset;
 
-/// Ensures that the next sync of `file` erases any old data that the device holds beyond the end of the file. `path` is
-/// the path of `file`.
+/// Ensures that the next sync of `file` erases any old data that the device holds beyond the end of the file. It updates the
+/// modification time.
 ///
 /// It takes two steps. Setting the file to its current length frees all disk blocks after the last one in use.
 /// Rewriting the last byte marks that last block dirty, so that the kernel writes it again with zeros after the end of
 /// the file.
-pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
-    if disk.entry(path)?.names > 1 {
-        return Ok(()); // shared with a backup: the first append goes to a copy
-    }
-    let (len, modified) = (file.len()?, file.modified()?);
+pub(in crate::log) fn erase_stale_bytes_past_eof(file: &dyn DiskFile) -> io::Result<()> {
+    let len = file.len()?;
     let erase = || {
         file.set_len(len)?;
         let mut last = [0];
@@ -36,12 +34,25 @@ pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn Dis
     match erase() {
         // Ignore a disk-full error. Overwriting a byte needs free space only on a copy-on-write file system, and such a
         // file system never exposes the old content of a block anyway.
-        Err(error) if is_disk_full_error(&error) => {}
-        erased => erased?,
+        Err(error) if is_disk_full_error(&error) => Ok(()),
+        erased => erased,
     }
-    // Restore the modification time, which retention uses for records without a timestamp. Ignore a failure, because
-    // only the file's owner may set the time.
-    let _ = file.set_modified(modified);
+}
+
+/// Like [`erase_stale_bytes_past_eof`], for a segment whose bytes from `unverified_start` on are after the checkpoint.
+///
+/// Only a segment with such bytes gets a new modification time, because mapped appends may have left the old one. Any other keeps
+/// it, because retention uses it for records without a timestamp.
+pub(super) fn erase_stale_bytes_of_segment(disk: &dyn Disk, path: &Path, unverified_start: u64) -> io::Result<()> {
+    let file = match open_in_place(disk, path) {
+        Err(error) if is_shared_file_error(&error) => return Ok(()), // the first append goes to a copy
+        opened => opened?,
+    };
+    let modified = file.modified()?;
+    erase_stale_bytes_past_eof(&*file)?;
+    if file.len()? <= unverified_start {
+        let _ = file.set_modified(modified); // only the file's owner may do that
+    }
     Ok(())
 }
 
@@ -52,7 +63,7 @@ pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn Dis
 pub(in crate::log) fn erase_stale_bytes_left_by_old_release(context: &LogContext, base: Offset) {
     let (disk, path) = (&*context.disk, context.segment_path(base));
     let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
-        erase_stale_bytes_past_eof(disk, &*file, &path)?;
+        erase_stale_bytes_of_segment(disk, &path, u64::MAX)?;
         file.sync(SyncPoint::RecoveredSegment)
     });
     if let Err(error) = erased {
@@ -63,22 +74,28 @@ pub(in crate::log) fn erase_stale_bytes_left_by_old_release(context: &LogContext
 /// Removes the transaction index entries whose abort markers are at or after `log_end`. A crash has lost those markers,
 /// and other records will reuse their offsets.
 ///
-/// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
+/// `names` lists the partition's directory. Returns the files that the caller must sync. A failure is logged, because only a Kafka
+/// broker reads these files.
 pub(in crate::log) fn truncate_txn_indexes(
     context: &LogContext,
     names: &[String],
-    active_base: Offset,
-    log_end: Offset,
-) {
-    for name in names.iter().filter(|name| offset_in_name(TXN_INDEX_FILE, name).is_some_and(|base| active_base <= base))
+    active: &Segment,
+    may_have_stale_bytes: bool,
+) -> Vec<PathBuf> {
+    let mut changed = Vec::new();
+    for name in
+        names.iter().filter(|name| offset_in_name(TXN_INDEX_FILE, name).is_some_and(|base| active.base() <= base))
     {
         let path = context.dir.join(name);
-        if let Err(error) = if_exists(truncate_txn_index(&*context.disk, &path, log_end)) {
-            tracing::warn!(
+        match truncate_txn_index(&*context.disk, &path, active.written_end().offset, may_have_stale_bytes) {
+            Ok(true) => changed.push(path),
+            Ok(false) => {}
+            Err(error) => tracing::warn!(
                 "the transaction index {} could not be truncated and may list aborted transactions beyond the \
                  log end; remove the file before a Kafka broker takes over the log: {error}",
                 path.display()
-            );
+            ),
         }
     }
+    changed
 }

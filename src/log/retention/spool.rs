@@ -5,7 +5,7 @@
 use crate::entries::SPOOL_MARKER_FILE;
 use crate::log::log::Log;
 use crate::sync::Ordering;
-use crate::sys::{SyncPoint, if_exists, open_or_create};
+use crate::sys::{SyncPoint, create_file, if_exists};
 
 impl Log {
     /// Creates the mark. A failure is only logged, because the deletion may be what frees the disk. The next call tries again.
@@ -17,9 +17,9 @@ impl Log {
         // Once the log is closed, another log may use the directory.
         let Ok(_removing) = self.retention.lock_for_deletion(self) else { return };
         let path = self.context.dir.join(SPOOL_MARKER_FILE);
+        let create = || if disk.entry(&path).is_ok() { Ok(()) } else { create_file(disk, &path).map(drop) };
         // The disk space reserve is not used, because the mark would keep an inode that deletions need.
-        let created =
-            open_or_create(disk, &path).and_then(|_| disk.sync_dir(&self.context.dir, SyncPoint::RemovedSegment));
+        let created = create().and_then(|()| disk.sync_dir(&self.context.dir, SyncPoint::RemovedSegment));
         match created {
             Ok(()) => self.retention.is_marked_as_spool.store(true, Ordering::Relaxed),
             Err(_) if self.retention.has_failed_to_mark.swap(true, Ordering::Relaxed) => {}

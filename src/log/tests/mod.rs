@@ -2,9 +2,9 @@
 
 mod append_and_recover;
 mod idempotence;
+mod killed_process;
 mod preallocate;
 mod races;
 mod read_errors;
 mod swap_files;
 mod transactions;
-mod unverified_tail;

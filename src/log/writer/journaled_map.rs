@@ -44,10 +44,7 @@ impl Log {
         // The journal cannot cover a segment that follows one with zeros at its end, so the appends must overwrite all of them.
         let to = writer.journaled_map_end.min(self.expected_segment_len(writer, config).saturating_sub(unit));
         let LogWriter { active, segment_writer: Some(segment_writer), .. } = writer else { return };
-        if end < to
-            && !self.context.disk_space_reserve.is_disk_full()
-            && segment_writer.supports_write_maps()
-        {
+        if end < to && !self.context.disk_space_reserve.is_disk_full() && segment_writer.supports_write_maps() {
             let opened = active.open_write_map(segment_writer, to); // the write reports a full disk
             count_rare_path("journaled appends use a map", || opened.is_ok());
         }

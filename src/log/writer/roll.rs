@@ -130,9 +130,11 @@ impl Log {
             Arc::new(Segment::open(self.new_segment_context(writer.active.base()), writer.active.written_end()));
         active.mark_dir_entry_unsynced(); // `Segment::open` assumes that the file's name is durable
         // An existing writer stays in use after an error, so its file must not be replaced.
-        let unshared = if writer.segment_writer.is_none() { active.unshare() } else { Ok(()) };
-        let segment_writer = unshared
-            .and_then(|()| active.writer(self.append_options()))
+        if writer.segment_writer.is_none() {
+            self.unshare(&active)?;
+        }
+        let segment_writer = active
+            .writer(self.append_options())
             .map_err(|error| self.context.io_error("open the segment", &active.path(), error))?;
         let view = self.view.load_full();
         let sealed = view.rolled().to_vec();

@@ -12,10 +12,10 @@ use crate::cap::Cap;
 use crate::error::is_transient;
 use crate::sync::native::AtomicU32 as NativeAtomicU32;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
+use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile, PartialWrite};
 use crate::sys::space::reserve::{DiskSpaceReserve, is_disk_full_error};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sys::WriteMap;
 use crate::types::{FilePos, ReadMode};
 
 /// An append-only file, written with `pwrite` and read through a read-only map or with `pread`.
@@ -47,6 +47,9 @@ pub(crate) struct AppendFile {
     bytes_in_last_sync: AtomicU32,
     /// The number of consecutive commits that covered few bytes. A stale value only affects how the next append is written.
     small_commit_count: NativeAtomicU32,
+    /// The value of `published_len` when the modification time was last known to be current, or [`NEVER_MAPPED`]. A stale value only
+    /// repeats an update.
+    len_at_last_touch: NativeAtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -103,6 +106,9 @@ impl PreallocatedTail {
         Ok(())
     }
 }
+
+/// Shows that all appends were writes, which update the modification time. No file is this long.
+const NEVER_MAPPED: FilePos = FilePos::MAX;
 
 /// Maximum number of zeros written ahead of the appended bytes.
 const ZERO_FILL_AHEAD_BYTES_MAX: Cap<u64> = Cap::new(1 << 20, 4096);
@@ -210,6 +216,7 @@ impl AppendFile {
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
             small_commit_count: NativeAtomicU32::new(0),
+            len_at_last_touch: NativeAtomicU32::new(NEVER_MAPPED),
             writes_zeros_ahead: requires_sync,
             journal_tail: JournalTail::default(),
         })
@@ -241,6 +248,7 @@ impl AppendFile {
     /// Truncates the preallocated tail, so that the file ends with the appended bytes. The new length is durable after
     /// the next [`sync`](AppendFile::sync). The removed bytes were never readable.
     pub(crate) fn trim_preallocated_tail(&self) -> io::Result<()> {
+        self.update_modification_time(); // the appends may have filled the file exactly
         let mut tail = self.append_lock.lock();
         let end = u64::from(self.published_len());
         if tail.extends_past(end) {
@@ -272,7 +280,8 @@ impl AppendFile {
             return;
         }
         let mut tail = self.append_lock.lock();
-        let end = u64::from(self.published_len());
+        // The truncation is not synced. Some zeros stay, so that an open after a kill does not take the file for unchanged.
+        let end = (u64::from(self.published_len()) + 1).next_multiple_of(PAGE_BYTES);
         if tail.extends_past(end)
             && !tail.is_explicitly_preallocated
             && self.handle.get().is_ok_and(|file| file.set_len(end).is_ok())
@@ -480,7 +489,19 @@ impl AppendFile {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         tail.write_zeros(&*file, end, to).inspect_err(|_| tail.write_map_len = 0)?; // the disk is probably almost full
+        self.len_at_last_touch.fetch_min(end as FilePos, Ordering::Relaxed);
         file.map_for_writing(end as FilePos..to as FilePos) // both are within the capacity
+    }
+
+    /// Updates the modification time if a map may have received appends since the last call. Those change neither the time nor the
+    /// length, by which programs such as `rsync` decide whether to copy a file. The next call repeats a failed update.
+    pub(crate) fn update_modification_time(&self) {
+        let len = self.published_len();
+        if self.len_at_last_touch.load(Ordering::Relaxed) < len
+            && self.handle.get().and_then(|file| file.touch()).is_ok()
+        {
+            self.len_at_last_touch.store(len, Ordering::Relaxed);
+        }
     }
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.

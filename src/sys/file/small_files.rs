@@ -1,9 +1,8 @@
-//! Reading whole files, and opening files that may not exist.
+//! Reading whole files.
 
 use std::io;
 use std::path::Path;
 
-use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::types::resize_with_zeros;
 
@@ -13,11 +12,6 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
-}
-
-/// Opens a file for writing, and creates it if it is missing.
-pub(crate) fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-    if_exists(disk.open(path, OpenMode::Write))?.map_or_else(|| disk.open(path, OpenMode::Create), Ok)
 }
 
 /// Reads a file, or its first `len_max` bytes.

@@ -390,6 +390,11 @@ impl Disk for SimulatedDisk {
         let attempt = Attempt::new(kind, path);
         let mut state = self.begin(attempt)?;
         state.check_readable(path, attempt)?;
+        debug_assert!(
+            mode != OpenMode::Create || !super::file::is_shared(path),
+            "a truncation reaches another link of {}",
+            path.display()
+        );
         let known = state.inode(path).ok();
         let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
         let file = RealDisk::default().open(path, real_mode)?;

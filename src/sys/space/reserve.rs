@@ -7,7 +7,7 @@ use super::spare_files::SpareInodeFiles;
 use crate::entries::RESERVE_FILE;
 use crate::error::{Error, ErrorKind};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::sys::disk::{Disk, DiskFile, OpenMode};
+use crate::sys::disk::{Disk, DiskFile};
 
 /// Bytes of the disk space reserve that are released at a time: several blocks, enough for a few offset commits and a
 /// checkpoint.
@@ -282,11 +282,11 @@ impl ReserveFile {
     /// preallocate space.
     fn open(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<Option<Self>> {
         let path = dir.join(RESERVE_FILE);
-        let file = disk.open(&path, OpenMode::Write).or_else(|error| {
+        let file = crate::sys::open_in_place(disk, &path).or_else(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
                 let _ = disk.remove_file(&path); // owned by the directory's previous user
             }
-            disk.open(&path, OpenMode::Create)
+            crate::sys::create_file(disk, &path)
         })?;
         let len = file.len()?;
         let (base, base_target_bytes) = (len.min(bytes), bytes.min(UNDERSIZED_RESERVE_TARGET_BYTES));
@@ -356,7 +356,7 @@ pub(crate) fn is_disk_full_error(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::{Faults, FaultyDisk};
+    use crate::sys::{Faults, FaultyDisk, OpenMode};
 
     const RESERVE_LEN: u64 = 4 * RELEASE_STEP_BYTES;
 

@@ -3,30 +3,12 @@
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, statat};
 #[cfg(target_os = "linux")]
-use rustix::fs::{StatxFlags, statx};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// `STATX_MNT_ID_UNIQUE`: requests a mount id that is never reused. Available since Linux 6.8.
 #[cfg(target_os = "linux")]
 const STATX_MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
-
-/// Returns the unique id of the mount that contains `name`, or its device number if the system has no such ids.
-#[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-pub(super) fn mount_id(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
-    unique_mount(dir, name).or_else(|| Some(statat(dir, name, AtFlags::empty()).ok()?.st_dev as u64))
-}
-
-#[cfg(target_os = "linux")]
-fn unique_mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
-    let found = statx(dir, name, AtFlags::empty(), STATX_MNT_ID_UNIQUE).ok()?;
-    StatxFlags::from_bits_retain(found.stx_mask).contains(STATX_MNT_ID_UNIQUE).then_some(found.stx_mnt_id)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
-    None
-}
 
 /// Implements [`Disk::page_cache_identity`](crate::sys::Disk::page_cache_identity).
 ///

@@ -20,7 +20,8 @@ use crate::collections::{HashMap, SortedSet};
 use crate::entries::{PARTITION_METADATA_FILE, check_topic_name, parse_partition_dir, topic_file_name};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{
-    DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
+    DamagedFile, DeviceCheck, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles,
+    PossibleLoss, SharedSyncs, replay_together,
 };
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskSpaceReserve, IoContext, if_exists};
@@ -46,6 +47,8 @@ pub(crate) struct JournalReplay {
     pub(crate) deferred: HashMap<TopicPartition, Error>,
     /// The errors of the journals that stay in place as a whole. If there is one, no new journal may be created.
     pub(crate) unavailable: Vec<Error>,
+    /// What the replay has synced, and recovery need not sync again.
+    pub(crate) syncs: SharedSyncs,
 }
 
 /// Restores the batches that only a journal has, and removes the journals. The caller must have locked the directory, and
@@ -57,12 +60,13 @@ pub(crate) struct JournalReplay {
 pub(crate) fn replay_journals(
     disk: &Arc<dyn Disk>,
     dir: &Path,
+    check: DeviceCheck<'_>,
     reserve: &DiskSpaceReserve,
     on_missing_files: OnMissingFiles,
     now: Timestamp,
 ) -> Result<JournalReplay> {
     let mut replayer =
-        Replayer { disk: &**disk, dir, reserve, on_missing_files, now, result: JournalReplay::default() };
+        Replayer { disk: &**disk, dir, check, reserve, on_missing_files, now, result: JournalReplay::default() };
     let (last, mut journals) = (JournalDirectory::new(Arc::clone(disk), dir), JournalDirectory::find_all(disk, dir)?);
     if journals.is_empty() {
         journals.push(last); // it may have been deleted
@@ -81,6 +85,7 @@ pub(crate) fn replay_journals(
 struct Replayer<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
+    check: DeviceCheck<'a>,
     reserve: &'a DiskSpaceReserve,
     on_missing_files: OnMissingFiles,
     now: Timestamp,
@@ -105,24 +110,37 @@ impl Replayer<'_> {
         let (mut problems, mut deferred) = (Vec::from_iter(content.damage()), SortedSet::new());
         content.remove_unneeded_files(journal);
         self.result.torn_bytes += content.torn_bytes();
-        let Replayer { disk, dir, on_missing_files, .. } = *self;
-        for log in content.logs() {
-            let name = &log.partition;
-            let replay = || locate(disk, dir, &log)?.map(|dir| log.replay(disk, &dir, on_missing_files)).transpose();
-            match self.reserve.retry_io_releasing_up_to_half(replay) {
-                Ok(None) => {}
-                Ok(Some(outcome)) => {
+        let Replayer { disk, dir, check, reserve, on_missing_files, .. } = *self;
+        let logs = Vec::from_iter(content.logs());
+        let mut located = Vec::new();
+        let mut failed = Vec::new();
+        for log in &logs {
+            match locate(disk, dir, log) {
+                Ok(found) => located.extend(found.map(|dir| (log, dir))),
+                Err(error) => failed.push((log, error)),
+            }
+        }
+        let located = Vec::from_iter(located.iter().map(|(log, dir)| (*log, dir.as_path())));
+        let outcomes = replay_together(check, &located, on_missing_files, reserve, &mut self.result.syncs);
+        for ((log, _), outcome) in located.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(outcome) => {
                     self.result.restored_bytes += outcome.restored_bytes;
                     problems.extend(outcome.first_unrestored_offset.map(|offset| {
-                        format!("the journal's records of {name} from offset {offset} on could not be restored")
+                        format!(
+                            "the journal's records of {} from offset {offset} on could not be restored",
+                            log.partition
+                        )
                     }));
                 }
-                Err(error) => {
-                    let error = Error::io("replay the journal into", &dir.join(name.to_string()), error);
-                    self.result.deferred.insert(name.clone(), error.in_partition(name));
-                    deferred.insert(log.id());
-                }
+                Err(error) => failed.push((log, error)),
             }
+        }
+        for (log, error) in failed {
+            let name = &log.partition;
+            let error = Error::io("replay the journal into", &dir.join(name.to_string()), error);
+            self.result.deferred.insert(name.clone(), error.in_partition(name));
+            deferred.insert(log.id());
         }
         match (describe_loss(problems), deferred.is_empty()) {
             (None, true) => journal.remove().context("remove the journal", journal.path()),

@@ -18,7 +18,9 @@ use crate::entries::{
     DATA_DIRECTORY, DELETED_PARTITION, EntryKind, PARTITION_METADATA_FILE, Use, topic_name_from_file_name,
 };
 use crate::error::{Error, Result};
-use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, PossibleLoss};
+use crate::log::{
+    Checkpoint, DamagedFile, DeviceCheck, JournalDirectory, LastShutdown, Log, PossibleLoss, SharedSyncs,
+};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DiskEntry, SyncPoint, write_redundant_copy};
@@ -44,6 +46,7 @@ pub(in crate::topic) struct TopicLoader<'a> {
     deferred_replays: HashMap<TopicPartition, Error>,
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
     kafka_checkpoints: Option<KafkaCheckpoints>,
+    syncs: SharedSyncs,
 }
 
 /// Whether a topic was created by thalweg or imported.
@@ -80,10 +83,24 @@ impl<'a> TopicLoader<'a> {
             },
             deferred_replays: replay.deferred,
             kafka_checkpoints: None,
+            syncs: replay.syncs,
         };
         let entries = layout.list()?;
         loader.handle_deleted_and_stray_directories(&entries);
         let mut directories = partition_directories(&entries);
+        let check = DeviceCheck {
+            disk: &*layout.disk,
+            files_per_sync: layout.open_files.max_files_per_sync(),
+            is_cache_intact: previous_exit == LastShutdown::Kill,
+        };
+        if previous_exit != LastShutdown::Close {
+            let partitions = directories
+                .iter()
+                .flat_map(|(topic, numbers)| numbers.iter().map(|number| TopicPartition::new(*topic, *number)))
+                .filter(|partition| !loader.deferred_replays.contains_key(partition));
+            let dirs = Vec::from_iter(partitions.map(|partition| layout.partition_dir(&partition)));
+            loader.syncs.sync_before_recovery(check, &dirs);
+        }
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             let Some(name) = topic_name_from_file_name(&entry.name) else { continue };
             let existing = directories.remove(name).unwrap_or_default();
@@ -96,6 +113,9 @@ impl<'a> TopicLoader<'a> {
             let opened = loader.open_without_topic_file(name, &existing);
             loader.record_result(name, opened);
         }
+        let topics = &loader.topics;
+        let log_of = |name: &TopicPartition| topics.get(name.topic())?.partition(name.partition()).ok()?.log().ok();
+        loader.report.failed.extend(std::mem::take(&mut loader.syncs).sync_after_recovery(check, &log_of));
         for missing in ExpectedTopic::missing_from(&entries) {
             loader.record_result(missing.name, Err(missing.absence_error(&layout.dir)));
         }
@@ -356,11 +376,17 @@ impl<'a> TopicLoader<'a> {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
             let losses = self.layout.loss_recorder();
-            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, Some(losses), &mut || {
-                let load =
-                    || KafkaCheckpoints::load(&*self.layout.disk, &self.layout.dir, &mut self.report.damaged_files);
-                self.kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
-            })
+            Log::open_with_fallback_checkpoint(
+                log_context,
+                self.previous_exit,
+                Some(losses),
+                &mut self.syncs,
+                &mut || {
+                    let load =
+                        || KafkaCheckpoints::load(&*self.layout.disk, &self.layout.dir, &mut self.report.damaged_files);
+                    self.kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
+                },
+            )
         };
         match opened {
             Ok((log, recovery)) => {

@@ -51,15 +51,11 @@ impl Partition {
     }
 
     /// Starts a background flush, and returns the offset up to which the flush thread must sync the log. Returns `None`
-    /// if the log failed to open or the flush was postponed. The flush also covers appends made since it was requested,
+    /// if the log failed to open. The flush also covers appends made since it was requested,
     /// because they did not request one of their own.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: FlushUrgency) -> Option<Offset> {
         self.flush_state.clear_pending_flush(flush);
         let log = self.log.as_ref().ok()?;
-        if log.is_verifying_tail() {
-            self.request_flush(flush, FLUSH_RETRY_DELAY); // retry later, so that other partitions' flushes are not delayed
-            return None;
-        }
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.flush_state.requested_sync_end(),
             // Another thread has already synced the records that this delayed flush was scheduled for, so skip the
@@ -103,9 +99,7 @@ impl Partition {
     /// write the whole segment at once, and they would wait for that.
     #[cold]
     pub(super) fn try_seal_between_commits(self: &Arc<Self>, log: &Log) -> bool {
-        log.is_background_io_paced()
-            && !log.is_verifying_tail()
-            && self.flusher.seal_thread.request(self, SealTask::SealRolledSegments)
+        log.is_background_io_paced() && self.flusher.seal_thread.request(self, SealTask::SealRolledSegments)
     }
 
     /// Syncs the truncation of a failed write, and seals the rolled segments. After an error, the flush thread retries that or
@@ -154,55 +148,5 @@ impl Partition {
         if let Err(error) = log.check_not_failed().and_then(|()| log.checkpoint_if_due()) {
             self.wake_waiters_on_flush_thread(Err(error));
         }
-    }
-
-    /// Syncs the data that a killed process left in the page cache, and records that in the checkpoint. A retriable
-    /// failure is retried by the flush thread.
-    pub(in crate::topic) fn sync_data_left_by_killed_process(self: &Arc<Self>) -> Result<()> {
-        let log = self.log()?;
-        let synced = self
-            .sync_to(log.log_end())
-            .and_then(|()| log.seal_rolled_segments())
-            .and_then(|()| log.checkpoint_if_due());
-        if synced.is_ok() {
-            // A flush that was postponed during the verification would absorb all requests until its retry.
-            self.flush_state.clear_pending_flush(FlushUrgency::Now);
-            self.flush_state.clear_pending_flush(FlushUrgency::Later);
-            self.request_flush(FlushUrgency::Now, Duration::ZERO);
-        } else if log.check_not_failed().is_ok() {
-            self.request_seal(FLUSH_RETRY_DELAY);
-        }
-        synced
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::simulation::SimulatedDisk;
-    use crate::{BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
-
-    #[test]
-    fn postponed_flush_is_due_once_the_data_of_a_killed_process_is_verified() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
-        let open = || disk.open_broker(dir.path().join("data"), BrokerConfig::new()).unwrap();
-        let broker = open();
-        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
-        broker.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
-        disk.kill_broker(broker);
-        let broker = open();
-        let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-        std::thread::scope(|scope| {
-            let held = disk.hold_syncs();
-            scope.spawn(|| partition.sync_data_left_by_killed_process().unwrap());
-            held.wait_for(1);
-            assert_eq!(partition.begin_flush(FlushUrgency::Now), None);
-        });
-        let has_looked = std::cell::Cell::new(false);
-        let due = partition.flusher.wait_for_due_requests(|| {
-            assert!(!has_looked.replace(true), "no flush is due");
-            partition.clock.instant()
-        });
-        assert!(due.is_some());
     }
 }

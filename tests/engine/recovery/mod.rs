@@ -5,6 +5,7 @@ mod corrupt_segments;
 mod corruption;
 mod metadata_files;
 pub(crate) mod open;
+mod restarts;
 #[cfg(target_os = "linux")]
 mod stale_files;
 mod unavailable;

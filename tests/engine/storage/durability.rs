@@ -269,7 +269,7 @@ fn error_in_the_verification_after_a_kill_loses_no_later_record() {
     }
 }
 
-/// The first recovery trims the segment to its checkpoint, so the files do not show the second one that a copy has replaced it.
+/// The files do not show the second recovery that the first one has replaced the segment with a copy.
 #[test]
 fn kill_after_the_copy_of_a_trimmed_segment_loses_no_later_record() {
     let dir = tempfile::tempdir().unwrap();
@@ -284,13 +284,12 @@ fn kill_after_the_copy_of_a_trimmed_segment_loses_no_later_record() {
     disk.kill_broker(open());
     let segment = data.join("t-0/00000000000000000000.log");
     std::fs::File::options().write(true).open(segment).unwrap().set_len(4096).unwrap(); // as if preallocated
-    let broker = open();
     before_each_operation(&disk, move |attempt| match attempt.point {
         Some(SyncPoint::RecoveredSegment) => same_disk.fail(Fault::of(attempt.kind)),
         Some(SyncPoint::RecoveredNames) => same_disk.kill(),
         _ => {}
     });
-    broker.close().unwrap_err();
+    assert!(!disk.open_broker(&data, BrokerConfig::new()).is_ok_and(|broker| broker.recovery().is_whole()));
     disk.set_observer(None);
     disk.restart();
 
@@ -345,8 +344,11 @@ fn interrupted_copy_of_a_hard_linked_segment_loses_no_later_record() {
             disk.kill_broker(broker);
             broker = open();
         }
-        if sequel == "close" {
-            broker.close().unwrap();
+        if sequel == "retry" {
+            send(&broker).unwrap_err();
+        }
+        if sequel != "kill" {
+            broker.close().unwrap_err();
             broker = open();
         }
         send(&broker).unwrap();
@@ -407,15 +409,15 @@ fn recovery_after_process_kill_verifies_unsynced_records_on_disk() {
         }
         let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
         assert_eq!(log_end(&broker), 1);
-        assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 0, "the record was never acknowledged as durable");
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)) == 1, is_read);
         let sent = send(&broker, Durability::Fsync).unwrap();
         assert_eq!((sent.offset, sent.durable_offset), (1, 2));
         assert_eq!(log_end(&after_a_power_cut(&disk, &data)) == 2, is_read);
     }
 }
 
-/// After a power cut, the page cache is empty and any unsynced write may be missing on the device. The control case is
-/// a disk that cannot distinguish one boot from another.
+/// After a power cut, the page cache is empty and any unsynced write may be missing on the device. That holds even
+/// on a disk that cannot distinguish one boot from another.
 ///
 /// Defends D6.
 #[test]
@@ -447,8 +449,7 @@ fn recovery_does_not_trust_unsynced_data_after_reboot() {
                 fetched.and_then(|fetched| fetched.decode(true)).is_ok_and(|records| !records.is_empty())
             })
         };
-        let seeds = if has_boot_id { search_size(15, 100) } else { 10_000 }; // stops at the first failing seed
-        assert_eq!((0..seeds).all(can_all_be_read), has_boot_id);
+        assert!((0..search_size(15, 100)).all(can_all_be_read));
     }
 }
 

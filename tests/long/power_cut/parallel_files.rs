@@ -1,4 +1,4 @@
-//! Creating, writing and closing so many partitions that several threads share the work.
+//! Creating, writing and closing so many partitions that several threads share their creation and their close.
 //!
 //! The order of the disk operations differs between runs. The failure of a cut therefore names only its position.
 
@@ -89,7 +89,7 @@ fn create_write_and_close(durability: Durability, skipped_sync: Option<SyncPoint
     for end in 1..=2 {
         let mut acks = send_to_all(&producer, "t");
         let first = acks.remove(0);
-        on_two_threads(&scenario, || first.wait()).unwrap();
+        first.wait().unwrap();
         assert!(acks.iter().all(is_synced));
         promises.push((scenario.now(), Some(end)));
     }
@@ -141,7 +141,7 @@ fn close_on_several_threads_leaves_nothing_to_recover() {
 }
 
 #[test]
-fn callbacks_of_parallel_writes_run_on_the_waiting_thread() {
+fn callbacks_of_the_writes_of_a_commit_run_on_the_waiting_thread() {
     let scenario = Scenario::begin(None);
     let (_broker, producer) = open_with_topic(&scenario, Durability::Fsync);
     let (mut acks, (sender, receiver)) = (send_to_all(&producer, "t"), mpsc::channel());
@@ -150,32 +150,32 @@ fn callbacks_of_parallel_writes_run_on_the_waiting_thread() {
         let sender = sender.clone();
         ack.on_complete(move |sent| sender.send((sent.unwrap().offset, thread::current().id())).unwrap());
     }
-    let waiter = on_two_threads(&scenario, || first.wait().map(|_| thread::current().id())).unwrap();
+    let waiter = first.wait().map(|_| thread::current().id()).unwrap();
     assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [(0, waiter); PARTITIONS as usize - 1]);
 }
 
 #[test]
-fn failed_parallel_write_fails_only_its_own_record() {
+fn failed_write_of_a_commit_fails_only_its_own_record() {
     let scenario = Scenario::begin(None);
     let (_broker, producer) = open_with_topic(&scenario, Durability::Fsync);
     send_to_all(&producer, "t").remove(0).wait().unwrap();
     let mut acks = send_to_all(&producer, "t");
     scenario.disk.fail(Fault::of(OperationKind::Write).after(30));
     let first = acks.remove(0);
-    on_two_threads(&scenario, || first.wait()).unwrap();
+    first.wait().unwrap();
     let failed: Vec<_> = acks.into_iter().filter(|ack| !is_synced(ack)).collect();
     assert!(matches!(&failed[..], [ack] if ack.try_wait().is_some_and(|sent| sent.is_err())), "{}", failed.len());
 }
 
 #[test]
-fn parallel_write_that_finds_the_disk_full_stays_pending() {
+fn write_of_a_commit_that_finds_the_disk_full_stays_pending() {
     let scenario = Scenario::begin(None);
     let (broker, producer) = open_with_topic(&scenario, Durability::Fsync);
     send_to_all(&producer, "t").remove(0).wait().unwrap();
     let mut acks = send_to_all(&producer, "t");
     scenario.disk.fail(Fault::of(OperationKind::Write).after(30).errno(ENOSPC));
     let first = acks.remove(0);
-    on_two_threads(&scenario, || first.wait()).unwrap();
+    first.wait().unwrap();
     assert!(acks.iter().any(|ack| ack.try_wait().is_none()));
     assert!(acks.iter().all(|ack| ack.try_wait().is_none() || is_synced(ack)));
     broker.close().unwrap(); // retries the write
@@ -183,7 +183,7 @@ fn parallel_write_that_finds_the_disk_full_stays_pending() {
 }
 
 #[test]
-fn deleted_topic_does_not_fail_the_waiter_of_parallel_writes() {
+fn deleted_topic_does_not_fail_the_waiter_of_the_writes_of_a_commit() {
     let scenario = Scenario::begin(None);
     let (broker, producer) = open_with_topic(&scenario, Durability::Fsync);
     let lost = send_to_all(&producer, "t");
@@ -196,7 +196,7 @@ fn deleted_topic_does_not_fail_the_waiter_of_parallel_writes() {
 }
 
 #[test]
-fn queues_that_are_retired_during_parallel_writes_complete_all_records() {
+fn queues_that_are_retired_during_the_writes_of_a_commit_complete_all_records() {
     let scenario = Scenario::begin(None);
     let (broker, producer) = open_with_topic(&scenario, Durability::Fsync);
     let mut acks = send_to_all(&producer, "t");
@@ -204,11 +204,11 @@ fn queues_that_are_retired_during_parallel_writes_complete_all_records() {
     let held = scenario.disk.hold_writes();
     let (first, closed) = thread::scope(|scope| {
         let waiter = scope.spawn(|| first.wait());
-        let is_parallel = becomes_true(|| held.waiting() == 2);
+        let is_writing = becomes_true(|| 0 < held.waiting());
         let closer = scope.spawn(|| broker.close());
         thread::sleep(Duration::from_millis(20)); // any order is correct, but this one is the rarest
         drop(held);
-        assert!(is_parallel, "only one thread has written");
+        assert!(is_writing);
         (waiter.join().unwrap(), closer.join().unwrap())
     });
     first.and(closed).unwrap();

@@ -133,12 +133,14 @@ fn link_count(_: &Path) -> u64 {
 impl LinkedCopy {
     pub(crate) fn new(data: &Path, copy: &Path) -> Self {
         fs::create_dir(copy).unwrap();
-        let link = |(number, segment): (usize, PathBuf)| {
+        let link = |(number, file): (usize, PathBuf)| {
             let link = copy.join(number.to_string());
-            fs::hard_link(&segment, &link).unwrap();
-            (link, fs::read(segment).unwrap())
+            fs::hard_link(&file, &link).unwrap();
+            (link, fs::read(file).unwrap())
         };
-        LinkedCopy(entries(data).iter().flat_map(|dir| segments(dir)).enumerate().map(link).collect())
+        let files =
+            entries(data).into_iter().flat_map(|entry| if entry.is_dir() { entries(&entry) } else { vec![entry] });
+        LinkedCopy(files.filter(|file| file.is_file()).enumerate().map(link).collect())
     }
 
     pub(crate) fn check_is_unchanged(&self) {
@@ -149,10 +151,7 @@ impl LinkedCopy {
             fs::remove_file(link).unwrap(); // a later copy counts the links too
             let (old, new) = (content.len(), found.len());
             let same = std::iter::zip(content, &found).take_while(|(a, b)| a == b).count();
-            assert!(
-                is_unchanged,
-                "D17: a shared segment of {old} bytes now has {new}, and differs from byte {same} on"
-            );
+            assert!(is_unchanged, "D17: a shared file of {old} bytes now has {new}, and differs from byte {same} on");
         }
     }
 }

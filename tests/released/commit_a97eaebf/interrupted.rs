@@ -1,5 +1,6 @@
 //! Directories that commit a97eaebf has left in states which later releases no longer create.
 
+use thalweg::admin::{Severity, verify};
 use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicPartition};
 
 use super::data::archive;
@@ -21,6 +22,7 @@ fn directories_in_former_states_open_whole() {
             assert_eq!((record.offset(), record.value().unwrap()[0]), (offset, offset as u8), "{state}");
         }
         broker.close().unwrap();
-        assert!(thalweg::admin::verify(dir.path()).unwrap().is_ok(), "{state}");
+        let verification = verify(dir.path()).unwrap();
+        assert!(verification.worst() <= Some(Severity::Note), "{state}: {verification}");
     }
 }

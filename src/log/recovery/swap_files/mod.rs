@@ -33,7 +33,9 @@ use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
 use crate::collections::SharedSort;
-use crate::entries::{SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, offset_in_name};
+use crate::entries::{
+    SEGMENT_COPY_TEMP_FILE_NAME, UNSHARING_MARKER_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, offset_in_name,
+};
 use crate::error::Result;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
@@ -44,7 +46,8 @@ use crate::types::{Offset, OnCorruption};
 const DELETED_SUFFIX: &str = ".deleted";
 
 /// The temporary file names under which a copy of a segment is written before it is renamed over the original.
-const SEGMENT_COPY_TEMP_FILES: [&str; 2] = [SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME];
+const SEGMENT_COPY_TEMP_FILES: [&str; 3] =
+    [SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, UNSHARING_MARKER_FILE_NAME];
 
 /// The result of [`recover_interrupted_segment_swaps`].
 #[derive(Debug, Default)]
@@ -81,10 +84,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     });
     let may_have_discarded =
         last_shutdown != LastShutdown::Kill && SwapRecoveryPlan::may_find_discarded_segment(names, checkpoint);
-    if !may_have_superseded
-        && !may_have_discarded
-        && !names.iter().any(|name| is_segment_swap_temp_file(name) || SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()))
-    {
+    if !may_have_superseded && !may_have_discarded && !has_leftover_files(names) {
         return Ok(SwapRecoveryOutcome::default());
     }
     let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
@@ -123,6 +123,11 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     }
     run_cleanup_steps(&*context.disk, &context.dir, plan_cleanup_steps(&plan, &files))
         .map_err(|error| io_error("finish the replacement of segments", error))
+}
+
+/// Returns whether the `names` in a log's directory show that the replacement or the copy of a segment was interrupted.
+pub(super) fn has_leftover_files(names: &[String]) -> bool {
+    names.iter().any(|name| is_segment_swap_temp_file(name) || SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()))
 }
 
 /// Returns whether `name` is that of a temporary or obsolete file that an interrupted segment replacement can leave
@@ -237,6 +242,9 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
     steps.extend(ending_in(DELETED_SUFFIX).map(remove));
     if steps.iter().all(|step| matches!(step, SwapCleanupStep::Sync)) {
         steps.clear();
+    }
+    if files.iter().any(|name| name == UNSHARING_MARKER_FILE_NAME) {
+        steps.push(SwapCleanupStep::Sync);
     }
     steps.extend(
         redundant()

@@ -28,8 +28,7 @@ use crate::share::in_flight::{DeliveryTime, InFlightRecords};
 use crate::share::run_map::{OffsetRunMap, consecutive_offsets};
 use crate::sync::{Arc, LeafMutex, LockRank, Mutex, OnceLock, Ranked, Weak};
 use crate::topic::{
-    self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topics,
-    partition_for_group,
+    self, ALL_PARTITIONS, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topics, partition_for_group,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
@@ -445,19 +444,6 @@ impl StateLog {
         self.check_available(key)?;
         self.check_state_not_lost(key)?;
         self.topic.partition_for(&key.partitioning_key())
-    }
-
-    /// Syncs the state topic. A deletion needs this, because it writes no tombstone for state that a killed process has deleted,
-    /// although that process may not have synced its own. A failed partition is an error if it may hold such a tombstone.
-    pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
-        let Some(topic) = self.topic.get_if_exists()? else { return Ok(()) };
-        topic.logs().try_for_each(|(partition, log)| match log {
-            Availability::Loaded(log) if log.check_not_failed().is_ok() || log.has_unverified_tail() => {
-                partition.sync_to(log.log_end())
-            }
-            // A state stays listed for its group until its tombstone is durable, so `check_deletable` covers these.
-            Availability::Loaded(_) | Availability::Unavailable(_) | Availability::Lost(_) => Ok(()),
-        })
     }
 }
 

@@ -39,6 +39,7 @@ impl ScriptRun {
         for log in &mut self.logs {
             log.finish_removal();
             log.removed.clear();
+            log.synced = log.end(); // recovery syncs all that it keeps
         }
         self.files_before.clear();
         self.compare_everything();
@@ -63,7 +64,7 @@ impl ScriptRun {
             log.open = OpenBatch::new();
             let Checkpoint { recovery_point, log_start, .. } = Checkpoint::of(&partition_dir(number), files);
             assert_eq!(log_start, log.start, "{number}: the log start is durable");
-            // The recovery point may only cover rolled segments and data synced by a close, in any durability mode.
+            // The recovery point may only cover rolled segments and data synced by an open or a close, in any durability mode.
             let synced = log.segments.last().unwrap().base.max(log.synced);
             assert!(recovery_point <= synced, "{number}: the recovery point is {recovery_point}, {synced} are synced");
             log.synced = recovery_point.max(log.synced);
