@@ -89,12 +89,13 @@ pub(crate) fn check_reported_misses(
 /// Checks that the run has a reader and a cause for each report. Healthy queues and the engine's own groups have none.
 pub(crate) fn check_misses_are_possible(plan: &Plan, missed: &[MissedRecords]) {
     for missed in missed {
+        let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
             MissCause::PurgeOnFullDisk => plan.has(Feature::Purge) && plan.has(Feature::FullDisk),
             MissCause::DeleteRecords | MissCause::Unknown if missed.topic == TOPICS[STABLE] => {
                 plan.has(Feature::DeletedRecords)
             }
-            MissCause::DeleteRecords | MissCause::Unknown if missed.topic == QUEUE => plan.has(Feature::Purge),
+            MissCause::DeleteRecords | MissCause::Unknown if is_of_queue => plan.has(Feature::Purge),
             _ if missed.topic != TOPICS[CHANGING] => false,
             MissCause::DropOldest => plan.has(Feature::StoreLimit) && plan.store_full_policy == "drop-oldest",
             MissCause::TombstoneExpiry => plan.has(Feature::Compaction) && missed.group.is_some(),
