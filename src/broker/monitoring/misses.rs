@@ -52,7 +52,7 @@ impl Engine {
     }
 }
 
-/// What tells the broker whether the application has finished with the records of a partition.
+/// The source from which the broker learns the application's progress in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tracking {
     Groups,

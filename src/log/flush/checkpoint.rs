@@ -543,7 +543,7 @@ fn read_checkpoint_file(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<C
     Ok(if is_own { CheckpointFileState::Valid(stored) } else { CheckpointFileState::Foreign })
 }
 
-/// What a checkpoint file holds, regardless of the log that it belongs to.
+/// The result of parsing a checkpoint file, before its owner is checked.
 enum ParsedFile {
     Unreadable(io::Error),
     Missing,

@@ -22,7 +22,7 @@ use crate::types::TopicPartition;
 pub(super) const RECOVERY_SYNC_POINTS: [SyncPoint; 3] =
     [SyncPoint::RecoveredSegment, SyncPoint::RecoveredCopy, SyncPoint::RecoveredNames];
 
-/// What has been synced for all logs together, and what remains to be.
+/// The completed, failed and deferred syncs of a recovery.
 #[derive(Debug, Default)]
 pub(crate) struct SharedSyncs {
     /// The segment files that were checked against the device, and the directories that were synced.

@@ -73,7 +73,8 @@ impl Backlog {
     }
 
     fn count_in(&self, reader: &mut QueueReader, partitions: &[PartitionBacklog], enough: u64) -> Result<u64> {
-        let (mut count, now) = (0, SystemClock.now());
+        let mut count = 0;
+        let now = SystemClock.now();
         for PartitionBacklog { name, progress, extent, hidden, .. } in partitions {
             count += hidden;
             let is_retry = self.queue.topics.is_retry(name);

@@ -47,7 +47,7 @@ pub(crate) struct JournalReplay {
     pub(crate) deferred: HashMap<TopicPartition, Error>,
     /// The errors of the journals that stay in place as a whole. If there is one, no new journal may be created.
     pub(crate) unavailable: Vec<Error>,
-    /// What the replay has synced, and recovery need not sync again.
+    /// The files and directories that the replay has synced. Recovery does not sync them again.
     pub(crate) syncs: SharedSyncs,
 }
 

@@ -1,4 +1,4 @@
-//! What an open after a kill syncs, and what a copy of the directory relies on.
+//! Tests of the syncs in an open after a kill, and of hard-linked and incremental copies of a directory.
 
 use std::fs;
 use std::path::Path;
