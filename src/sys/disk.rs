@@ -288,10 +288,6 @@ pub(crate) enum OpenMode {
     Write,
     /// Creates or truncates a file, and opens it for reading and writing.
     Create,
-    /// Opens an existing file for direct reads, which bypass the page cache. The kernel writes dirty pages back before
-    /// such a read, but they are only durable after the next sync. Platforms without `O_DIRECT` use ordinary reads.
-    #[cfg_attr(any(not(unix), thalweg_portable), allow(dead_code, reason = "only Unix code refers to it"))]
-    Direct,
 }
 
 /// A directory entry with its metadata.

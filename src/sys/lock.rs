@@ -33,7 +33,7 @@ pub(super) fn read_pid(file: &mut File) -> Option<u32> {
 }
 
 /// Writes this process's id into a lock file, so that another process that fails to get the lock can name the holder in
-/// its error message.
+/// its error message. Hard-linked copies of a directory share the lock with the file, so the id is right for all of its names.
 pub(super) fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;

@@ -45,9 +45,9 @@ fn full_xfs_recovers_after_space_is_freed() {
     run_all_scenarios(FileSystem::Xfs);
 }
 
-/// The copy shares the blocks of the mapped zeros, so each store to the map needs a new block.
+/// The copy shares the blocks of the segment, so a store to a map of it would need a new block. XFS therefore gets no map.
 #[test]
-fn mapped_append_to_a_copied_segment_on_a_full_xfs_fails_without_a_signal() {
+fn small_append_to_a_copied_segment_on_a_full_xfs_fails_without_a_signal() {
     let disk = match SmallFileSystem::mount(FileSystem::Xfs) {
         Ok(disk) => disk,
         Err(reason) => return println!("skipped: XFS cannot be mounted here: {reason}"),
@@ -58,13 +58,11 @@ fn mapped_append_to_a_copied_segment_on_a_full_xfs_fails_without_a_signal() {
     let send = || producer.send(ProducerRecord::new("t", &[7; 1000])).unwrap().wait();
     (0..10_000).for_each(|_| _ = send().unwrap());
     let segment = disk.data().join("t-0/00000000000000000000.log");
-    let mapped_end = std::fs::copy(&segment, disk.data().with_file_name("copy")).unwrap();
+    std::fs::copy(&segment, disk.data().with_file_name("copy")).unwrap();
     disk.fill_except(0);
     disk.fill_completely();
     let (stored, error) = (10_000..).find_map(|count| Some((count, send().err()?))).unwrap();
     assert_eq!(*error.kind(), ErrorKind::StorageFull, "{error}");
-    let has_failed_in_map = partition(&broker).size().unwrap() + 2000 < mapped_end;
-    assert!(has_failed_in_map || cfg!(thalweg_portable));
     disk.remove_ballast();
     (0..100).for_each(|_| _ = send().unwrap());
     broker.close().unwrap();

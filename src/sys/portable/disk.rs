@@ -85,7 +85,7 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = match mode {
-            OpenMode::Read | OpenMode::Direct => calls::open_to_read(path)?,
+            OpenMode::Read => calls::open_to_read(path)?,
             OpenMode::Write => OpenOptions::new().read(true).write(true).open(path)?,
             OpenMode::Create => OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?,
         };

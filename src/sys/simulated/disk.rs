@@ -232,7 +232,7 @@ impl SimulatedDisk {
         self.state.lock().disabled_sync_points.insert(point);
     }
 
-    /// Turns page cache eviction into a successful no-op, and serves direct reads from the cache.
+    /// Turns page cache eviction into a successful no-op, and keeps the cache from being compared with the device.
     #[doc(hidden)]
     pub fn switch_off_drop_cache(&self) {
         self.state.lock().ignores_drop_cache = true;
@@ -396,8 +396,7 @@ impl Disk for SimulatedDisk {
             path.display()
         );
         let known = state.inode(path).ok();
-        let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
-        let file = RealDisk::default().open(path, real_mode)?;
+        let file = RealDisk::default().open(path, mode)?;
         let inode = match known {
             Some(inode) => {
                 if mode == OpenMode::Create {
@@ -411,7 +410,7 @@ impl Disk for SimulatedDisk {
                 state.create(entry_name, false, Operation::new("create", path))
             }
         };
-        Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file, mode == OpenMode::Direct)))
+        Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

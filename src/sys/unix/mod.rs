@@ -4,6 +4,7 @@
 #[cfg_attr(target_vendor = "apple", allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment"))]
 mod barrier;
 mod cache_identity;
+#[cfg(target_os = "linux")]
 mod direct_io;
 mod directory_lock;
 mod directory_scope;

@@ -76,7 +76,8 @@ fn log_failure_during_retention_wakes_a_waiting_fetch() {
 #[test]
 fn log_failure_during_checkpoint_wakes_a_waiting_fetch() {
     let (_dir, broker, faults, partition, mut future) = pending_fetch(1 << 30);
-    for _ in 0..40 {
+    // This makes a checkpoint due, but is too little for an append to request one from the background thread.
+    for _ in 0..8 {
         append(&partition, 1_000_000);
     }
     *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
