@@ -120,7 +120,7 @@ fn mirror_loses_and_duplicates_no_record_under_injected_faults() {
     if let Some(arguments) = std::env::var_os(CHILD) {
         return application(arguments.to_str().unwrap());
     }
-    let Some(seconds) = seconds() else { return };
+    let Some(seconds) = seconds() else { return println!("skipped: set THALWEG_LONG to run the mirror's soak test") };
     let Some(kafka) = Kafka::start_with_relay() else { return };
     let dir = tempfile::tempdir().unwrap().keep();
     println!("the application is in {}", dir.display());

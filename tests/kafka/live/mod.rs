@@ -257,7 +257,7 @@ fn kafka_reads_thalweg_transactions() {
         assert!(dumped.contains(&part), "{part}: {dumped:.3000}");
     }
     if !crate::search_size::is_long_search() {
-        return println!("set THALWEG_LONG to also load these logs into a Kafka broker");
+        return println!("skipped: set THALWEG_LONG to also load these logs into a Kafka broker");
     }
     let (kafka, logs) = (KafkaBroker::new(), dir.path().to_str().unwrap());
     run("check.sh", &[logs]).unwrap();
