@@ -1,7 +1,7 @@
 //! Smoke tests for every platform: records survive a killed process, a second broker is locked out, and logs can be
 //! rolled, compacted, backed up and deleted while they are being read.
 //!
-//! This is a separate binary so that it stays small enough to cross-compile for Windows and run in Wine.
+//! This is a separate binary so that it stays small enough to cross-compile and run in Wine or QEMU.
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 #![expect(clippy::print_stdout, reason = "the child process reports to its parent on stdout")]
@@ -20,6 +20,17 @@ use thalweg::{
 };
 
 const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
+
+/// Names the emulator that runs this program, if the kernel cannot start it directly.
+const EMULATOR: &str = "THALWEG_TEST_EMULATOR";
+
+fn this_program() -> Command {
+    let program = env::current_exe().unwrap();
+    let Some(emulator) = env::var_os(EMULATOR) else { return Command::new(program) };
+    let mut command = Command::new(emulator);
+    command.arg(program);
+    command
+}
 
 /// Sends records until the process is killed, and prints the offset of each acknowledged record.
 fn send_until_killed(directory: &Path) -> ! {
@@ -52,7 +63,7 @@ fn kill_and_delete(durability: Durability) {
     let first = broker.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new("t", "record")).unwrap();
     assert_eq!(first.wait().unwrap().offset, 0);
     broker.close().unwrap(); // leaves index files that do not cover the child's records
-    let mut child = Command::new(env::current_exe().unwrap())
+    let mut child = this_program()
         .args(["--exact", "kill_recovery_and_topic_deletion_work_on_this_platform", "--nocapture"])
         .env(CHILD, dir.path())
         .stdout(Stdio::piped())
@@ -169,7 +180,7 @@ fn crash_with_open_readers_leaves_no_temporary_files() {
     }
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("second")).unwrap(); // a backup may replace an empty directory
-    let child = Command::new(env::current_exe().unwrap())
+    let child = this_program()
         .args(["--exact", "crash_with_open_readers_leaves_no_temporary_files", "--nocapture"])
         .env(CHILD, dir.path())
         .output()

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        system: [ubuntu-latest, macos-latest, windows-latest]
+        system: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, windows-latest]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 90
     steps:
@@ -26,6 +26,14 @@ jobs:
           THALWEG_FULL: "1"
           THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}
 
+  musl:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --profile minimal --target x86_64-unknown-linux-musl && rustup default stable
+      - run: .ci/run musl
+
   long:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
@@ -33,6 +41,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --component clippy,rustfmt && rustup default stable
+      - run: rustup target add aarch64-unknown-linux-gnu x86_64-unknown-linux-musl
+      - run: sudo apt-get update && sudo apt-get install --yes qemu-user gcc-aarch64-linux-gnu
       - run: .ci/run
         env:
           THALWEG_LONG: "1"
