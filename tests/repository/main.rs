@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod availability;
+#[cfg(target_os = "linux")]
+mod gate;
 mod layering;
 mod manual;
 mod names;
