@@ -58,6 +58,11 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         1
     }
 
+    /// Returns the size in bytes that no folio of the page cache exceeds. Only a real disk depends on the machine's page size.
+    fn folio_bytes_max(&self) -> u64 {
+        2 << 20
+    }
+
     /// Creates `dir`, and succeeds if it already exists. Missing parents are created too, except inside a data
     /// directory that is pinned on Unix.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
@@ -198,7 +203,7 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// Truncates an unlinked file, if it is certain that no other link, descriptor or mapping refers to it. Returns whether it has done
-    /// so. `len` must lie between two folios of the page cache.
+    /// so. `len` must be a multiple of [`Disk::folio_bytes_max`].
     fn try_shorten_deleted(&self, _len: u64) -> bool {
         false
     }

@@ -12,7 +12,7 @@ use memmap2::{Advice, Mmap, MmapOptions};
 use super::directory_lock::{DeviceAndInode, device_and_inode};
 use super::map_count::MmapPermit;
 #[cfg(target_os = "linux")]
-use super::page_cache::CacheProbe;
+use super::page_cache::{CacheProbe, huge_page_bytes};
 use crate::sync::native::AtomicU32 as NativeAtomicU32;
 use crate::sync::{Arc, AtomicU32, Ordering};
 use crate::sys::AccessPattern;
@@ -219,8 +219,7 @@ impl Mapping {
     /// withdrawn afterwards, or each later point read would load megabytes.
     #[cfg(target_os = "linux")]
     fn populate_in_kernel(&self, start: usize, len: usize) -> io::Result<()> {
-        const HUGE_PAGE_BYTES: usize = 2 << 20;
-        let is_long = HUGE_PAGE_BYTES <= len;
+        let is_long = huge_page_bytes() <= len; // the hint makes the kernel read whole huge pages
         if is_long {
             [Advice::Sequential, Advice::HugePage].into_iter().for_each(|advice| _ = self.map.advise(advice));
         }

@@ -120,6 +120,16 @@ fn is_in_page_table(mapped: &[u8]) -> bool {
     })
 }
 
+/// Returns the size in bytes of a transparent huge page, which is also the limit for a folio.
+pub(super) fn huge_page_bytes() -> usize {
+    huge_page_bytes_for(page_size())
+}
+
+/// A huge page replaces one page table, which is a page with eight bytes per entry.
+fn huge_page_bytes_for(page_bytes: usize) -> usize {
+    page_bytes * (page_bytes / size_of::<u64>())
+}
+
 /// Returns whether the file is on tmpfs, where the page cache is the only copy.
 pub(super) fn is_on_tmpfs(file: &File) -> bool {
     file_system_type(file) == Some(TMPFS)
@@ -183,6 +193,11 @@ mod tests {
             return None;
         }
         Some(file)
+    }
+
+    #[test]
+    fn huge_page_size_follows_the_page_size() {
+        assert_eq!([4 << 10, 16 << 10, 64 << 10].map(huge_page_bytes_for), [2 << 20, 32 << 20, 512 << 20]);
     }
 
     #[test]
