@@ -41,7 +41,7 @@
 //!
 //! - [Settings](self::settings): every key, with its default and meaning.
 //! - [Performance](self::speed): how fast it is, and where others are faster.
-//! - [macOS and Windows](self::systems): what is different there.
+//! - [Supported systems](self::systems): what has run where, and how macOS and Windows differ.
 //!
 //! # Internals
 //!
@@ -124,7 +124,7 @@ pages! {
     settings,
     /// How fast it is, and where others are faster.
     speed,
-    /// What is different there.
+    /// What has run where, and how macOS and Windows differ.
     systems,
     /// Processing each record exactly once.
     transactions,
