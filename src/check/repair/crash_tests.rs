@@ -86,6 +86,25 @@ fn power_cut_during_repair_loses_no_intact_batch() {
     assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals, search_size(7, 1)), None);
 }
 
+#[test]
+fn repeated_repair_makes_the_steps_of_an_interrupted_one_durable() {
+    let options = RepairOptions::new().drop_damaged(true);
+    for syncs in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, after, disk) = (dir.path().join("data"), dir.path().join("after"), SimulatedDisk::new());
+        write_damaged(&data);
+        disk.create_dir(&data).unwrap(); // shows it all files
+        disk.fail(Fault::of(crate::sys::OperationKind::SyncDir).after(syncs));
+        if repair_with_disk(&data, Arc::new(disk.clone()), &options).is_ok() {
+            return assert!(3 < syncs);
+        }
+        repair_with_disk(&data, Arc::new(disk.clone()), &options).unwrap();
+        disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&data, &after).unwrap();
+        let rest = repair_with_disk(&after, Arc::new(SimulatedDisk::new()), &options.clone().dry_run(true)).unwrap();
+        assert!(rest.lost.is_empty(), "after {syncs} syncs: {rest}");
+    }
+}
+
 /// A negative control: it shows that the power cut test detects a missing sync.
 #[test]
 fn repair_without_its_syncs_fails_the_power_cut_test() {

@@ -221,7 +221,8 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
     let mut context = RepairContext { directory, options, report };
-    let deferred = context.replay_journals()?;
+    let mut deferred = context.sync_interrupted_steps(&partitions)?;
+    deferred.extend(context.replay_journals()?);
     let restores = directory.path.join(RESTORES_FILE);
     if directory.contains(RESTORES_FILE) && !is_restores_file_valid(&*directory.disk, &restores).unwrap_or(false) {
         context.record_unrepaired(None, &restores, CORRUPT_RESTORES_MESSAGE);
@@ -311,6 +312,29 @@ impl RepairContext<'_> {
     ) {
         let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
         self.report.left.push(step);
+    }
+
+    /// Syncs the directories in which an interrupted repair may have renamed a file. This repair would otherwise find nothing to do
+    /// there, and a power cut could undo what it reports as repaired. Returns the partitions for which that has failed.
+    fn sync_interrupted_steps(&mut self, partitions: &[TopicPartition]) -> Result<Vec<TopicPartition>> {
+        let LockedDirectory { path, disk, .. } = self.directory;
+        let mut failed = Vec::new();
+        if self.options.dry_run || self.directory.contains(CLEAN_SHUTDOWN) && !self.directory.has_journal_guard() {
+            return Ok(failed); // the first step of a repair removes the marker
+        }
+        disk.sync_dir(path, SyncPoint::RepairName).context("sync", path)?;
+        let dirs = Vec::from_iter(partitions.iter().map(|name| path.join(name.to_string())));
+        let dirs = Vec::from_iter(dirs.iter().map(PathBuf::as_path));
+        let results = disk.sync_dirs_together(&dirs, SyncPoint::RepairName);
+        for ((name, dir), result) in partitions.iter().zip(dirs).zip(results) {
+            if let Err(error) = result {
+                let what =
+                    format!("the directory could not be synced: {error}; remove the cause, and repeat the repair");
+                self.record_unrepaired(Some(name), dir, what);
+                failed.push(name.clone());
+            }
+        }
+        Ok(failed)
     }
 
     /// Replays the journals, and returns the partitions for which that has failed. This must be the first step, because
