@@ -7,8 +7,9 @@ use std::io;
 use std::path::Path;
 
 use crate::collections::SortedSet;
+use crate::log::recovery::quarantine::QUARANTINE_SUFFIX;
 use crate::log::{Checkpoint, DamageClassifier, LeaderEpochs};
-use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, open_segment_file, scannable_len};
+use crate::segment::{ExpectedOffsets, SegmentFile, find_valid_batch, open_segment_file, scannable_len, segment_path};
 use crate::sys::Disk;
 use crate::types::Offset;
 
@@ -22,7 +23,7 @@ pub(super) fn suspect_segments(names: &[String], checkpoint: Checkpoint) -> Sort
 }
 
 /// Returns those of the ascending `bases` that are such files. The leader epoch rises whenever records are cut off, so an obsolete
-/// file starts with an older epoch than the segment that overlaps it, or with no valid batch.
+/// file starts with an older epoch than the segment that overlaps or precedes it, or with no valid batch.
 pub(in crate::log) fn find_discarded_segments(
     disk: &dyn Disk,
     dir: &Path,
@@ -46,10 +47,11 @@ pub(in crate::log) fn find_discarded_segments(
         } else if !previous.is_empty()
             && let Ok(epoch) = stored_epoch(base, base)
             && epoch < epochs.epoch_at(base).or(Some(0))
-            && previous
-                .iter()
-                .rev()
-                .any(|&other| stored_epoch(other, base).is_ok_and(|overlapping| epoch < overlapping))
+            && previous.iter().rev().any(|&other| {
+                let is_newer_at = |offset| stored_epoch(other, offset).is_ok_and(|newer| epoch < newer);
+                // No checksum covers an epoch. So a file that only follows newer records must also be in quarantine.
+                is_newer_at(base) || epoch.is_some() && is_quarantined(disk, dir, names, base) && is_newer_at(base - 1)
+            })
         {
             discarded.push(base);
         } else {
@@ -57,6 +59,13 @@ pub(in crate::log) fn find_discarded_segments(
         }
     }
     Ok(discarded)
+}
+
+/// Returns whether the segment at `base` is another name of a quarantine file.
+fn is_quarantined(disk: &dyn Disk, dir: &Path, names: &[String], base: Offset) -> bool {
+    let shared_inode = |path: &Path| disk.entry(path).ok().filter(|entry| 1 < entry.names).map(|entry| entry.inode);
+    let Some(inode) = shared_inode(&segment_path(dir, base, SegmentFile::Log)) else { return false };
+    names.iter().any(|name| name.contains(QUARANTINE_SUFFIX) && shared_inode(&dir.join(name)) == Some(inode))
 }
 
 /// Returns the epoch of the first batch that ends after `offset`, if the segment at `base` is valid up to there.
@@ -89,6 +98,35 @@ mod tests {
         for _ in 0..count {
             producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
         }
+    }
+
+    #[test]
+    #[cfg(all(unix, not(thalweg_portable)))]
+    fn discarded_segment_that_reappears_does_not_continue_the_new_records() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
+        let broker = disk.open_broker(&first, BrokerConfig::new()).unwrap();
+        broker
+            .create_topic("t", 1, TopicConfig::new().durability(Durability::Os).internal_segment_bytes(1000))
+            .unwrap();
+        let (name, mut batch) = (TopicPartition::new("t", 0), BatchBuilder::new());
+        for _ in 0..3 {
+            batch.begin(Default::default());
+            batch.push(0, None, Some(&[1; 400]), std::iter::empty());
+            let bytes = batch.finish(Compression::None, None).unwrap();
+            broker.partition(&name).unwrap().append(bytes, Durability::Os, false).unwrap();
+        }
+        // The power cut keeps the second segment, but not the content of the first.
+        disk.cut(&Cut { at: disk.operations(), survival: Survival::Entries, seed: 0 }).write(&first, &second).unwrap();
+        let file = "t-0/00000000000000000002.log";
+        fs::copy(first.join(file), second.join(file)).unwrap();
+
+        let disk = SimulatedDisk::new();
+        let reopened = disk.open_broker(&second, BrokerConfig::new()).unwrap();
+        send(&reopened, 2, b"new");
+        disk.kill_broker(reopened);
+        fs::hard_link(second.join(format!("{file}.corrupt")), second.join(file)).unwrap();
+        assert_eq!(Broker::open(&second).unwrap().partition(&name).unwrap().log_end().unwrap(), 2);
     }
 
     #[test]
