@@ -59,8 +59,14 @@ impl Simulation {
 
     /// Runs `main` until it and all threads that it started have ended. After a failure, those threads stay parked for ever.
     pub fn run(self, main: impl FnOnce() + Send + 'static) -> Outcome {
-        turns::run(self, main)
+        turns::run(state::State::new(self), std::thread::current().name().unwrap_or("main"), main)
     }
+}
+
+/// Runs `main` in a new simulation that begins with the clocks, the caps and the reached paths of the caller's. No thread of the caller's
+/// simulation runs meanwhile, and no time passes in it. `main` must not use a wrapped lock that one of those threads can hold.
+pub fn branch(main: impl FnOnce() + Send + 'static) -> Outcome {
+    turns::run(with_state(state::State::branch), "branch", main)
 }
 
 /// Returns the virtual time since the start of the run. Like the other clocks and [`random`], it panics outside a simulation.

@@ -80,6 +80,19 @@ impl State {
         }
     }
 
+    /// Returns a state without threads that continues this one with other random numbers.
+    pub(super) fn branch(&mut self) -> Self {
+        State {
+            random: SeededRandom::new(self.random.next(), 1),
+            runnable: Vec::new(),
+            waiting: Vec::new(),
+            has_timed_out: Vec::new(),
+            busy_operations: 0,
+            reached: self.reached.clone(),
+            ..*self
+        }
+    }
+
     pub(super) fn add_thread(&mut self) -> ThreadNumber {
         self.runnable.push(self.has_timed_out.len());
         self.has_timed_out.push(false);

@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::Outcome;
 use super::state::{Event, State, ThreadNumber};
-use super::{Outcome, Simulation};
 
 thread_local! {
     /// It is initialized before the thread's other thread-locals, so their destructors still run during the thread's turn.
@@ -51,13 +51,12 @@ struct SimulatedThread {
 /// Lets a new thread join a run.
 pub(super) struct Admission(Arc<Run>, ThreadNumber);
 
-pub(super) fn run(settings: Simulation, main: impl FnOnce() + Send + 'static) -> Outcome {
+pub(super) fn run(state: State, thread_name: &str, main: impl FnOnce() + Send + 'static) -> Outcome {
     record_panics();
-    let shared =
-        Shared { state: State::new(settings), threads: Vec::new(), failure: None, is_stuck: false, halted_threads: 0 };
+    let shared = Shared { state, threads: Vec::new(), failure: None, is_stuck: false, halted_threads: 0 };
     let run = Arc::new(Run { shared: Mutex::new(shared), turn: AtomicUsize::new(NOT_STARTED), ended: Condvar::new() });
     let admission = Admission(Arc::clone(&run), 0);
-    let builder = thread::Builder::new().name(thread::current().name().unwrap_or("main").to_owned());
+    let builder = thread::Builder::new().name(thread_name.to_owned());
     let first = builder.spawn(move || {
         admission.enter();
         main();

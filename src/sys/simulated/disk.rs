@@ -1,5 +1,6 @@
 //! The simulated disk: its `Disk` implementation, and the controls for tests.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -13,10 +14,10 @@ use super::hold::{Gate, Held};
 use super::observer::{Attempt, ObserverSlot};
 use super::state::{DiskState, RestOfSync, sorted_paths};
 use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
+use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, PinnedDirectory, RealDisk, SyncPoint};
 
 /// A disk that can compute what a power cut would leave. It works on real directories, which play the role of the page
-/// cache, and never performs a real sync. Clones share the same disk.
+/// cache, and performs no real sync. Clones share the same disk.
 ///
 /// Modifying and syncing operations are numbered. Anything acknowledged when [`operations`](SimulatedDisk::operations)
 /// returned `p` must survive a [`Cut`] at `p` or later.
@@ -85,6 +86,19 @@ impl SimulatedDisk {
     #[doc(hidden)]
     pub fn set_observer(&self, observer: Option<Arc<dyn super::Observer>>) {
         self.observer.set(observer);
+    }
+
+    /// Makes the next broker also use the mechanisms of the real disk: its syncs, io_uring, `syncfs`, writable maps and direct I/O. The
+    /// only fault that works then is a kill. Turn it off after that broker is dropped, which releases the directory's lock.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn set_real_io(&self, is_real: bool) {
+        let previous = std::mem::replace(&mut self.state.lock().real_io, is_real.then(Arc::default));
+        drop(previous); // this waits for a thread
+    }
+
+    pub(super) fn real_io(&self) -> Option<Arc<RealDisk>> {
+        self.state.lock().real_io.clone()
     }
 
     /// Returns the number of modifying and syncing operations so far.
@@ -364,7 +378,8 @@ impl Disk for SimulatedDisk {
         while let Some(dir) = missing.pop() {
             state.check_faults(attempt)?;
             let entry_name = state.entry_name(dir)?;
-            fs::create_dir(dir)?;
+            // The real disk remembers the directories of its partitions.
+            state.real_io.as_ref().map_or_else(|| fs::create_dir(dir), |real| real.create_dir(dir))?;
             state.create(entry_name, true, Operation::new("create directory", dir));
         }
         Ok(())
@@ -447,18 +462,59 @@ impl Disk for SimulatedDisk {
         let attempt = Attempt { point: Some(point), ..Attempt::new(OperationKind::SyncDir, dir) };
         self.observer.announce(attempt);
         let _rest = RestOfSync::begin(&self.state);
-        let mut state = self.state.lock();
-        let is_enabled = state.count_sync_and_is_enabled(point);
-        state.check_faults(attempt)?;
-        let inode = state.inode(dir)?;
-        if is_enabled {
-            state.record(
-                DiskChange::SyncDir { dir: inode },
-                Operation::new("sync directory", dir).with_sync_point(point),
-            );
-        }
-        Ok(())
+        self.observer.around_storing(attempt, &|| {
+            let mut state = self.state.lock();
+            let is_enabled = state.count_sync_and_is_enabled(point);
+            state.check_faults(attempt)?;
+            let inode = state.inode(dir)?;
+            if is_enabled {
+                let operation = Operation::new("sync directory", dir).with_sync_point(point);
+                state.record(DiskChange::SyncDir { dir: inode }, operation);
+            }
+            Ok(())
+        })
     }
+
+    fn pin_directory(&self, dir: &Arc<PinnedDirectory>) {
+        self.real_io().inspect(|real| real.pin_directory(dir));
+    }
+
+    fn sync_together(&self, files: &[&dyn DiskFile], point: SyncPoint) -> Vec<io::Result<()>> {
+        let real = self.real_io().map(|real| real.sync_together(files, point));
+        sync_in_any_order(files, real, &|file| file.sync(point))
+    }
+
+    fn sync_dirs_together(&self, dirs: &[&Path], point: SyncPoint) -> Vec<io::Result<()>> {
+        let real = self.real_io().map(|real| real.sync_dirs_together(dirs, point));
+        sync_in_any_order(dirs, real, &|dir| self.sync_dir(dir, point))
+    }
+}
+
+/// Syncs `members` one by one. Concurrent syncs finish in any order, so a simulation's seed chooses it. An error among the results of the
+/// `real` syncs is kept.
+fn sync_in_any_order<T>(
+    members: &[T],
+    real: Option<Vec<io::Result<()>>>,
+    sync: &dyn Fn(&T) -> io::Result<()>,
+) -> Vec<io::Result<()>> {
+    let mut results = real.unwrap_or_else(|| members.iter().map(|_| Ok(())).collect());
+    let mut pending = VecDeque::from_iter(members.iter().zip(&mut results));
+    while let Some((member, result)) = pending.swap_remove_front(choose_index(pending.len())) {
+        if let Err(error) = sync(member) {
+            *result = Err(error);
+        }
+    }
+    results
+}
+
+/// Returns a random index below `len` in a simulation, and otherwise 0.
+#[cfg_attr(not(feature = "_scheduler"), expect(unused_variables, reason = "only a simulation has a seed"))]
+fn choose_index(len: usize) -> usize {
+    #[cfg(feature = "_scheduler")]
+    if crate::scheduler::is_active() && 1 < len {
+        return crate::scheduler::random() as usize % len;
+    }
+    0
 }
 
 fn remove(state: &mut DiskState, path: &Path, remove: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {

@@ -34,6 +34,12 @@ pub trait Observer: Send + Sync {
     /// Runs before each operation while the disk is not locked, so it may sleep, schedule a fault or kill the process.
     fn before(&self, attempt: Attempt<'_>);
 
+    /// Runs at the last moment at which a sync has stored nothing. The disk is not locked.
+    fn before_storing(&self, _attempt: Attempt<'_>) {}
+
+    /// Runs as soon as a sync has stored its data, or would have if it were not switched off. The disk is not locked.
+    fn after_storing(&self, _attempt: Attempt<'_>) {}
+
     /// Runs when an operation fails because of a fault, the capacity or an unreadable file. The disk is locked meanwhile.
     fn on_failure(&self, attempt: Attempt<'_>, error: &io::Error);
 }
@@ -61,6 +67,14 @@ impl ObserverSlot {
     pub(super) fn announce<'a>(&self, attempt: Attempt<'a>) -> Attempt<'a> {
         self.get().inspect(|observer| observer.before(attempt));
         attempt
+    }
+
+    /// Tells the observer before and after `store`, which is the step of a sync that makes its data durable.
+    pub(super) fn around_storing(&self, attempt: Attempt<'_>, store: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        self.get().inspect(|observer| observer.before_storing(attempt));
+        store()?;
+        self.get().inspect(|observer| observer.after_storing(attempt));
+        Ok(())
     }
 
     pub(super) fn report_failure(&self, attempt: Attempt<'_>, error: &io::Error) {

@@ -5,11 +5,9 @@
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
-//! | `THALWEG_LONG` | | if set, checks 1500 power cuts, and disables every sync point in turn instead of a sample |
+//! | `THALWEG_LONG` | | if set, checks 1500 power cuts, and runs all negative controls instead of a sample |
 //! | `THALWEG_POWER_CUTS` | 500 | number of power cuts to check |
 //! | `THALWEG_POWER_CUTS_SEED` | 1 | seed of the first workload |
-//! | `THALWEG_POWER_CUTS_CONTROLS` | 2000 | number of power cuts within which a disabled sync must be detected |
-//! | `THALWEG_POWER_CUTS_ONLY` | | comma-separated sync points to disable, including those listed as undetectable |
 //!
 //! A failure prints its workload's seed and its power cuts. Set `THALWEG_POWER_CUTS_SEED` to that seed to reproduce it.
 //! [`model`] defines a correct state: it has everything that was acknowledged, nothing that was not sent, and no gap,
@@ -44,12 +42,6 @@ use crate::search_size::search_size;
 
 /// The environment variable for the number of power cuts to check.
 const CUTS: &str = "THALWEG_POWER_CUTS";
-
-/// The environment variable for the number of power cuts to check per disabled sync.
-const CONTROLS: &str = "THALWEG_POWER_CUTS_CONTROLS";
-
-/// The environment variable that selects the sync points to disable.
-const ONLY: &str = "THALWEG_POWER_CUTS_ONLY";
 
 /// The environment variable for the seed of the first workload.
 const SEED: &str = "THALWEG_POWER_CUTS_SEED";

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use thalweg::simulation::{Cut, Survival, SyncPoint};
+use thalweg::simulation::{Cut, Survival};
 use thalweg::{Durability, TopicConfig, TopicPartition};
 
 use super::crash_state::check_cut;
@@ -13,11 +13,9 @@ use super::workload_kind::WorkloadKind;
 use crate::search_size::search_size;
 
 /// A fixed sequence of workload steps.
-pub(crate) type Script = fn(&mut Workload);
+type Script = fn(&mut Workload);
 
-/// The scripts, each with the sync points that it shows to be necessary.
-pub(crate) const SCRIPTS: &[(Script, &[SyncPoint])] =
-    &[(kill_with_preallocated_tail, &[]), (backup_at_segment_boundary, &[])];
+const SCRIPTS: [Script; 2] = [kill_with_preallocated_tail, backup_at_segment_boundary];
 
 fn kill_with_preallocated_tail(workload: &mut Workload) {
     workload.create_topic_as("a", 1, TopicConfig::new().preallocate(true).internal_segment_bytes(2000));
@@ -45,16 +43,16 @@ fn backup_at_segment_boundary(workload: &mut Workload) {
     workload.wait_for_acks();
 }
 
-/// Checks a power cut at every operation of a script, with three fixed and `choices` random survival patterns. Returns
+/// Checks a power cut at every operation of a script, with three fixed survival patterns and a random one. Returns
 /// the number of states checked and the failures.
 ///
-/// The sample checks every eleventh operation, except in a negative control.
-pub(crate) fn check_every_cut(script: Script, skipped_sync: Option<SyncPoint>, choices: u64) -> (usize, Vec<String>) {
+/// The sample checks every eleventh operation.
+fn check_every_cut(script: Script) -> (usize, Vec<String>) {
     let dir = crate::temp_dir();
-    let mut workload = Workload::begin(skipped_sync, &dir.path().join("data"), 0, WorkloadKind::Mixed);
+    let mut workload = Workload::begin(None, &dir.path().join("data"), 0, WorkloadKind::Mixed);
     let began = workload.disk.operations();
     script(&mut workload);
-    let stride = if skipped_sync.is_some() { 1 } else { search_size(11, 1) };
+    let stride = search_size(11, 1);
     let end = workload.disk.operations();
     let positions: Vec<_> = (began..=end).filter(|at| (end - at).is_multiple_of(stride)).collect();
     let (states, failures) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
@@ -65,8 +63,7 @@ pub(crate) fn check_every_cut(script: Script, skipped_sync: Option<SyncPoint>, c
                 for at in positions {
                     let special =
                         [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
-                    for (survival, seed) in special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed)))
-                    {
+                    for (survival, seed) in special.into_iter().chain([(Survival::Some, 1)]) {
                         if !failures.lock().unwrap().is_empty() {
                             return;
                         }
@@ -84,8 +81,8 @@ pub(crate) fn check_every_cut(script: Script, skipped_sync: Option<SyncPoint>, c
 
 #[test]
 fn scripted_workloads_survive_a_power_cut_at_every_operation() {
-    for (number, (script, _)) in SCRIPTS.iter().enumerate() {
-        let (states, failures) = check_every_cut(*script, None, 1);
+    for (number, script) in SCRIPTS.iter().enumerate() {
+        let (states, failures) = check_every_cut(*script);
         println!("script {number}: {states} states");
         assert!(failures.is_empty(), "script {number}: {failures:#?}");
     }

@@ -4,16 +4,19 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SyncPoint};
+use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SimulatedDisk, SyncPoint};
 
+use crate::aims::{Activity, Aim, Interruption, Side, Site, VARIANTS};
+use crate::lifecycle::take_branch;
 use crate::models::faults::{Failure, Part};
 use crate::plan::Feature;
-use crate::process::{Phase, Process};
-use crate::random::{millis, one_in};
+use crate::process::{Phase, Process, lock};
+use crate::random::{below, millis, one_in, pick};
+use crate::world::World;
 
 /// An operation is rare while the process has made no more than this many of its kind.
 const RARE_COUNT_MAX: usize = 3;
@@ -32,6 +35,8 @@ pub(crate) struct Traps {
     /// A fault for the next operation of this kind on a segment, in this partition or in any.
     pub(crate) aimed_fault: Option<(OperationKind, Option<Part>, Fault)>,
     pub(crate) crash: Option<CrashPoint>,
+    /// The milliseconds by which the wall clock is wrong for a while.
+    pub(crate) clock_error: i64,
     counts: BTreeMap<(OperationKind, Option<SyncPoint>), usize>,
 }
 
@@ -59,6 +64,99 @@ pub(crate) fn detach(process: &Process) {
 
 fn if_alive(process: &Weak<Process>) -> Option<Arc<Process>> {
     process.upgrade().filter(|process| process.phase() != Phase::Dead)
+}
+
+/// Reports one side of a sync to the aims, and returns the one that hits it.
+fn find_hit(world: &World, site: Site, side: Side) -> Option<Aim> {
+    if side == Side::After && Some(site.point) == world.scenario.omitted_sync {
+        world.branches().enable(false);
+        world.branches().on_disturbance("omission");
+    }
+    let aim = world.aims().on_sync(site, side)?;
+    lock(&world.history).note(format!("* {:?} {side:?} {site:?}", aim.interruption));
+    if aim.site.is_some() {
+        world.branches().enable(false);
+    }
+    Some(aim)
+}
+
+/// Begins the branch that is due before a sync of `disk`, and applies the aim that hits this side of it.
+fn on_sync(process: &Arc<Process>, disk: &SimulatedDisk, sync: Attempt<'_>, side: Side) {
+    let (world, point) = (process.world(), sync.point.unwrap());
+    if side == Side::Before {
+        let due = world.branches().take_due();
+        due.into_iter().filter(|ending| process.may_branch(*ending)).for_each(|ending| take_branch(process, ending));
+    }
+    let is_in_backup = !sync.path.starts_with(&process.data) && !sync.path.starts_with(&process.store_path);
+    let activity = match process.phase() {
+        _ if !process.takes_aims() => return,
+        Phase::Dead => return,
+        _ if !process.is_open() => Activity::Open,
+        _ if is_in_backup => Activity::Backup,
+        Phase::Closing => Activity::Close,
+        Phase::Running | Phase::Settling => Activity::Run,
+    };
+    match find_hit(world, Site { point, activity }, side) {
+        Some(aim) if aim.interruption == Interruption::Error => aim.inject_error(disk, sync),
+        Some(_) => process.crash(),
+        None => {}
+    }
+}
+
+/// Watches the disk on which a restore or a repair works.
+struct ToolObserver {
+    world: Arc<World>,
+    disk: SimulatedDisk,
+    activity: Activity,
+    interruption: Mutex<Option<Interruption>>,
+}
+
+/// Runs a restore or a repair on `disk`, and returns how it was interrupted. For a power cut, this only kills the tool.
+pub(crate) fn run_tool<T>(
+    world: &Arc<World>,
+    disk: &SimulatedDisk,
+    activity: Activity,
+    tool: impl FnOnce() -> T,
+) -> (T, Option<Interruption>) {
+    let observer =
+        ToolObserver { world: Arc::clone(world), disk: disk.clone(), activity, interruption: Mutex::default() };
+    let observer = Arc::new(observer);
+    world.aims().set_random(one_in(2).then(|| Aim::at_rare_sync(below(10), pick(&VARIANTS))));
+    world.switch_off_syncs(disk);
+    disk.set_observer(Some(observer.clone()));
+    let result = tool();
+    disk.set_observer(None);
+    world.aims().set_random(None);
+    disk.heal();
+    disk.restart();
+    let interruption = *lock(&observer.interruption);
+    (result, interruption)
+}
+
+impl ToolObserver {
+    fn on_sync(&self, sync: Attempt<'_>, side: Side) {
+        let site = Site { point: sync.point.unwrap(), activity: self.activity };
+        if lock(&self.interruption).is_none()
+            && let Some(aim) = find_hit(&self.world, site, side)
+        {
+            *lock(&self.interruption) = Some(aim.interruption);
+            if aim.interruption == Interruption::Error { aim.inject_error(&self.disk, sync) } else { self.disk.kill() }
+        }
+    }
+}
+
+impl Observer for ToolObserver {
+    fn before(&self, _: Attempt<'_>) {}
+
+    fn before_storing(&self, attempt: Attempt<'_>) {
+        self.on_sync(attempt, Side::Before);
+    }
+
+    fn after_storing(&self, attempt: Attempt<'_>) {
+        self.on_sync(attempt, Side::After);
+    }
+
+    fn on_failure(&self, _: Attempt<'_>, _: &io::Error) {}
 }
 
 fn is_segment(path: &Path) -> bool {
@@ -103,6 +201,18 @@ impl Observer for DiskObserver {
         }
     }
 
+    fn before_storing(&self, attempt: Attempt<'_>) {
+        if_alive(&self.0).inspect(|process| on_sync(process, &process.disk, attempt, Side::Before));
+    }
+
+    fn after_storing(&self, attempt: Attempt<'_>) {
+        let Some(process) = self.0.upgrade() else { return };
+        if attempt.kind == OperationKind::Sync {
+            process.faults().on_sync(Part::of(attempt.path, &process.data), process.now());
+        }
+        on_sync(&process, &process.disk, attempt, Side::After);
+    }
+
     fn on_failure(&self, attempt: Attempt<'_>, error: &io::Error) {
         let Some(process) = if_alive(&self.0) else { return };
         let (part, errno) = (Part::of(attempt.path, &process.data), error.raw_os_error().unwrap());
@@ -111,6 +221,8 @@ impl Observer for DiskObserver {
         process.note(format!("* {:?} fails with errno {errno} in {part:?} {name} {:?}", attempt.kind, attempt.point));
         let segment_sync = attempt.point.filter(|_| is_segment(attempt.path));
         process.faults().add(Failure { at: process.now(), part, kind: attempt.kind, errno, segment_sync });
+        let kind = attempt.point.map_or("an operation fails".to_owned(), |point| format!("{point} fails"));
+        process.world().branches().on_disturbance(&kind);
     }
 }
 
@@ -158,6 +270,14 @@ impl Observer for StoreObserver {
             }
             _ => {}
         }
+    }
+
+    fn before_storing(&self, attempt: Attempt<'_>) {
+        if_alive(&self.0).inspect(|process| on_sync(process, &process.store, attempt, Side::Before));
+    }
+
+    fn after_storing(&self, attempt: Attempt<'_>) {
+        if_alive(&self.0).inspect(|process| on_sync(process, &process.store, attempt, Side::After));
     }
 
     fn on_failure(&self, attempt: Attempt<'_>, _: &io::Error) {

@@ -28,7 +28,7 @@ impl Moment {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct History {
     events: Vec<Event>,
     moments: usize,
@@ -37,7 +37,7 @@ pub(crate) struct History {
     syncs_until: Duration,
 }
 
-#[derive(Hash)]
+#[derive(Clone, Hash)]
 struct Event {
     start: Duration,
     actor: String,

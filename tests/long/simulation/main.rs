@@ -1,14 +1,18 @@
 //! The whole broker, with its threads, under a seeded scheduler with virtual time and a simulated disk.
 //!
 //! A seed chooses a [`plan`]. The [`lifecycle`] then starts one [`process`] after another on the same directory. In each, [`actors`]
-//! call the public API and tell the [`models`] what they see. The [`devices`] inject faults. README.md in this folder explains how to
+//! call the public API and tell the [`models`] what they see. The [`devices`] inject faults, and begin the [`branches`] that ask
+//! what a power cut would leave. The [`enumeration`] interrupts each sync point in turn. README.md in this folder explains how to
 //! replay a seed and how to add an actor, and lists what is checked.
 
 #![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
 mod actors;
+mod aims;
+mod branches;
 mod connected;
 mod devices;
+mod enumeration;
 mod executor;
 mod history;
 mod known_faults;
@@ -18,7 +22,9 @@ mod offline;
 mod plan;
 mod process;
 mod random;
+mod run;
 mod search;
 #[path = "../../../src/search_size.rs"]
 mod search_size;
 mod variables;
+mod world;

@@ -3,16 +3,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use thalweg::scheduler::reach;
 use thalweg::simulation::{Cut, SimulatedDisk, Survival};
-use thalweg::{BrokerConfig, ErrorKind, FetchOptions, RepairOptions, Severity, TopicPartition};
+use thalweg::{BrokerConfig, ErrorKind, FetchOptions, RepairReport, Severity, TopicPartition};
 
 use crate::actors::jobs::QUEUE;
 use crate::actors::readers::read_to_end;
 use crate::history::Moment;
 use crate::models::Span;
 use crate::models::read::{Batch, Read};
-use crate::models::topics::{STABLE, partition_name};
+use crate::models::topics::{Place, STABLE, partition_name};
 use crate::process::Process;
 use crate::random::below;
 
@@ -44,7 +43,7 @@ pub(crate) fn check_copy(process: &Process, copy: &Path, taken: Span) -> Moment 
         let jobs = log.fetch(log.log_start().unwrap(), &FetchOptions::new()).unwrap().decode(true).unwrap();
         jobs.iter().filter_map(|job| job.text().parse().ok()).max()
     });
-    let models = process.models();
+    let mut models = process.models();
     let start = last_job.map_or(taken.start, |number| models.jobs.pushed(number).max(taken.start));
     models.logs.check_copy(&reads, Span { start, ..taken })
 }
@@ -81,62 +80,78 @@ pub(crate) fn check_needs_no_repair(disk: &SimulatedDisk, data: &Path) {
     assert!(verification.count(Severity::Error) == 0, "D14: {verification}");
 }
 
-/// Flips a bit in a batch of the first topic, and repairs the directory. Returns false if there is no such batch.
-pub(crate) fn damage_and_repair(process: &Process, disk: &SimulatedDisk, data: &Path) -> bool {
-    let place = (STABLE, below(process.plan.partitions as usize) as i32);
-    let mut candidates = Vec::new();
-    for path in segments(&data.join(partition_name(place).to_string())) {
-        let mut end = 0;
-        for batch in Batch::parse_all(&fs::read(&path).unwrap()) {
-            end += batch.len;
-            candidates.extend((!batch.is_transactional).then(|| (path.clone(), end, batch)));
-        }
-    }
-    let Some((path, end, batch)) = (!candidates.is_empty()).then(|| &candidates[below(candidates.len())]) else {
-        return false;
-    };
-    process.note(format!("* a bit flips in {batch:?} of {place:?}"));
-    let mut content = fs::read(path).unwrap();
-    content[end - 2] ^= 1 << below(8);
-    fs::write(path, content).unwrap();
-
-    let verification = disk.verify(data).unwrap();
-    assert!(0 < verification.count(Severity::Error), "D6: a damaged batch is not reported: {verification}");
-    let [preview, report] = [true, false]
-        .map(|dry_run| disk.repair(data, &RepairOptions::new().drop_damaged(true).dry_run(dry_run)).unwrap());
-    assert!(
-        report.left.is_empty() && preview.lost == report.lost,
-        "D14: the preview is {preview}, and the repair {report}"
-    );
-    for lost in &report.lost {
-        let is_within = batch.offsets.start <= lost.offsets.start && lost.offsets.end <= batch.offsets.end;
-        assert!(lost.partition == partition_name(place) && is_within, "a repair loses more than {batch:?}: {report}");
-        process.models().logs.drop_records(place, &lost.offsets);
-    }
-    reach("a damaged batch is dropped");
-    true
+/// A batch of the first topic in which a bit has flipped.
+pub(crate) struct Damage {
+    place: Place,
+    batch: Batch,
 }
 
-/// Hard links to all segments of a closed directory, as `cp -al` makes them, with the content that they must keep.
-pub(crate) struct LinkedCopy(Vec<(PathBuf, Vec<u8>)>);
+impl Damage {
+    /// Returns `None` if the chosen partition has no suitable batch.
+    pub(crate) fn flip_bit(process: &Process, data: &Path) -> Option<Self> {
+        let place = (STABLE, below(process.plan.partitions as usize) as i32);
+        let mut candidates = Vec::new();
+        for path in segments(&data.join(partition_name(place).to_string())) {
+            let mut end = 0;
+            for batch in Batch::parse_all(&fs::read(&path).unwrap()) {
+                end += batch.len;
+                candidates.extend((!batch.is_transactional).then(|| (path.clone(), end, batch)));
+            }
+        }
+        let (path, end, batch) = (!candidates.is_empty()).then(|| candidates.swap_remove(below(candidates.len())))?;
+        process.note(format!("* a bit flips in {batch:?} of {place:?}"));
+        let mut content = fs::read(&path).unwrap();
+        content[end - 2] ^= 1 << below(8);
+        fs::write(path, content).unwrap();
+        Some(Damage { place, batch })
+    }
+
+    pub(crate) fn check_is_reported(&self, disk: &SimulatedDisk, data: &Path) {
+        let verification = disk.verify(data).unwrap();
+        assert!(0 < verification.count(Severity::Error), "D6: {:?} is not reported: {verification}", self.batch);
+    }
+
+    /// Checks that a repair loses nothing else, and tells the model.
+    pub(crate) fn drop_lost_records(&self, process: &Process, report: &RepairReport) {
+        let Damage { place, batch } = self;
+        for lost in &report.lost {
+            let is_within = batch.offsets.start <= lost.offsets.start && lost.offsets.end <= batch.offsets.end;
+            assert!(
+                lost.partition == partition_name(*place) && is_within,
+                "a repair loses more than {batch:?}: {report}"
+            );
+            process.models().logs.drop_records(*place, &lost.offsets);
+        }
+    }
+}
+
+/// Hard links to all files of a directory, as `cp -al` makes them, with the content that they must keep.
+pub(crate) struct LinkedCopy(Vec<Link>);
+
+struct Link {
+    original: PathBuf,
+    path: PathBuf,
+    content: Vec<u8>,
+}
 
 #[cfg(unix)]
-fn link_count(path: &Path) -> u64 {
-    std::os::unix::fs::MetadataExt::nlink(&path.metadata().unwrap())
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|it| std::os::unix::fs::MetadataExt::ino(&it));
+    inode(one) == inode(other)
 }
 
 #[cfg(not(unix))]
-fn link_count(_: &Path) -> u64 {
-    1
+fn is_same_file(_: &Path, _: &Path) -> bool {
+    false
 }
 
 impl LinkedCopy {
     pub(crate) fn new(data: &Path, copy: &Path) -> Self {
         fs::create_dir(copy).unwrap();
-        let link = |(number, file): (usize, PathBuf)| {
-            let link = copy.join(number.to_string());
-            fs::hard_link(&file, &link).unwrap();
-            (link, fs::read(file).unwrap())
+        let link = |(number, original): (usize, PathBuf)| {
+            let path = copy.join(number.to_string());
+            fs::hard_link(&original, &path).unwrap();
+            Link { content: fs::read(&original).unwrap(), original, path }
         };
         let files =
             entries(data).into_iter().flat_map(|entry| if entry.is_dir() { entries(&entry) } else { vec![entry] });
@@ -144,9 +159,9 @@ impl LinkedCopy {
     }
 
     pub(crate) fn check_is_unchanged(&self) {
-        for (link, content) in &self.0 {
+        for Link { original, path: link, content } in &self.0 {
             // The simulated disk does not know the link, so it lets the broker shorten the file after deleting its own name.
-            let (found, is_deleted) = (fs::read(link).unwrap(), link_count(link) == 1);
+            let (found, is_deleted) = (fs::read(link).unwrap(), !is_same_file(original, link));
             let is_unchanged = found == *content || is_deleted && content.starts_with(&found);
             fs::remove_file(link).unwrap(); // a later copy counts the links too
             let (old, new) = (content.len(), found.len());

@@ -6,10 +6,11 @@ use std::time::Duration;
 use thalweg::queue::MissedRuns;
 use thalweg::{BrokerConfig, Durability};
 
-use crate::models::groups::{SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
+use crate::models::groups::{OFFSET_CHECK_INTERVAL, OFFSET_RETENTION, SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
 use crate::models::replica::REPLICA_CLOSE_TIMEOUT;
 use crate::models::topics::{CHANGING, Place, STABLE};
 use crate::random::{below, millis, one_in, pick};
+use crate::world::Scenario;
 
 macro_rules! features {
     ($($group:ident: $($name:ident)*;)*) => {
@@ -24,7 +25,7 @@ macro_rules! features {
 features! {
     OF_LOGS: Transactions Fetches Polls Groups ScheduledRecords Suspends Compaction Retention Expiry DeletedRecords DeletedTopics
         Contention Followers RepeatedBatches ExpelledMembers FencedProducers Tombstones LargeRecords AlteredTopics AddedPartitions
-        StoreLimit Auditor Spool;
+        StoreLimit Auditor Spool MappedAppends Journal AutoCommits StaticMembers ShortOffsetRetention Pipeline;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
@@ -65,7 +66,6 @@ pub(crate) struct Plan {
     pub(crate) has_small_background_sizes: bool,
     /// Whether small batches are appended through memory maps, as on ext4.
     pub(crate) has_write_maps: bool,
-    /// Whether they are otherwise appended through maps whose stores can fail, as on XFS.
     pub(crate) sync_time: Duration,
     /// The settings of the broker that no model needs.
     broker: Vec<(&'static str, &'static str)>,
@@ -99,7 +99,7 @@ pub(crate) struct Plan {
     pub(crate) replica_retention: Duration,
 }
 
-fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTreeSet<Feature> {
+fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTreeSet<Feature> {
     use Feature::*;
     let mut features = BTreeSet::from_iter((0..2).filter(|_| has_jobs).map(|_| pick(WORKERS)));
     for (group, is_used) in [(OF_LOGS, has_logs), (OF_JOBS, has_jobs), (FAULTS, true)] {
@@ -110,6 +110,12 @@ fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTr
     if has_logs && has_short_lives && one_in(2) {
         features.extend([Retention, Expiry]); // timers are what a short life can miss
     }
+    features.extend((has_jobs && one_in(4)).then_some(StoreLimit));
+    features.extend(scenario.focus);
+    if scenario.is_on_real_disk {
+        features.retain(|feature| !FAULTS.contains(feature) || [Closes, ClockJumps, LinkedCopies].contains(feature));
+        features.insert(Kills);
+    }
     let conflicts = [
         (CompactedQueue, Recurring), // a recurring job has no record key
         (Repairs, LostMachines),     // the replica takes a repaired directory for a diverged copy
@@ -117,7 +123,8 @@ fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTr
     ];
     for (first, second) in conflicts {
         if features.contains(&first) && features.contains(&second) {
-            features.remove(&pick(&[first, first, second]));
+            let removed = if scenario.focus.contains(&first) { second } else { pick(&[first, first, second]) };
+            features.remove(if scenario.focus.contains(&removed) { &first } else { &removed });
         }
     }
     if features.contains(&LostMachines) {
@@ -126,7 +133,6 @@ fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTr
     if has_jobs {
         features.remove(&Suspends); // the model of jobs assumes that no window of a key ends
         features.remove(&Contention); // the load would end before the first handler
-        features.remove(&StoreLimit); // it assumes too that a due job or a dead letter finds space
     }
     if !ENDINGS.iter().any(|ending| features.contains(ending)) {
         features.remove(&IoErrors); // a failed partition needs a restart
@@ -135,25 +141,37 @@ fn choose_features(has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTr
 }
 
 /// Chooses how the processes end: a few in any way, or many short ones, most of which close.
-fn choose_endings(features: &BTreeSet<Feature>, has_short_lives: bool) -> Vec<Feature> {
-    let mut possible: Vec<_> = ENDINGS.iter().copied().filter(|ending| features.contains(ending)).collect();
+fn choose_endings(focus: &[Feature], features: &BTreeSet<Feature>, has_short_lives: bool) -> Vec<Feature> {
+    let is_possible =
+        |ending: &Feature| if focus.is_empty() { features.contains(ending) } else { focus.contains(ending) };
+    let mut possible: Vec<_> = ENDINGS.iter().copied().filter(is_possible).collect();
     if has_short_lives {
         possible.extend(vec![Feature::Closes; pick(&[1, 20])]);
     }
-    let count = if has_short_lives { 6 + below(6) } else { 1 + below(3) };
+    let count = if has_short_lives { 6 + below(6) } else { 1 + below(3) + usize::from(!focus.is_empty()) };
     (0..count).filter(|_| !possible.is_empty()).map(|_| pick(&possible)).collect()
 }
 
 impl Plan {
-    pub(crate) fn choose() -> Self {
+    pub(crate) fn choose(scenario: &Scenario) -> Self {
         let (has_logs, has_jobs) = pick(&[(true, false), (true, false), (false, true), (false, true), (true, true)]);
-        let has_short_lives = one_in(12);
-        let features = choose_features(has_logs, has_jobs, has_short_lives);
+        let needs = |group: &[Feature]| scenario.focus.iter().any(|feature| group.contains(feature));
+        let (has_logs, has_jobs) = match scenario.focus {
+            [] => (has_logs, has_jobs),
+            _ => (needs(OF_LOGS), needs(OF_JOBS) || has_logs && has_jobs),
+        };
+        let has_short_lives = scenario.focus.is_empty() && one_in(12);
+        let features = choose_features(scenario, has_logs, has_jobs, has_short_lives);
         let has = |feature| features.contains(&feature);
-        let endings = choose_endings(&features, has_short_lives);
+        let endings = choose_endings(scenario.focus, &features, has_short_lives);
         let needs_time = has(Feature::Expiry) || has(Feature::Replica) && has(Feature::SlowLink) || 3 < endings.len();
         let assignor = pick(&[None, None, Some("range"), Some("cooperative-sticky")]);
-        let durability = || pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]);
+        let durability = || match (has(Feature::MappedAppends), has(Feature::Journal)) {
+            (true, false) => Durability::Os,
+            (true, true) => pick(&[Durability::Fsync, Durability::Os]),
+            (false, true) => pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval]),
+            (false, false) => pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]),
+        };
         let maintenance_interval = |long| if has(Feature::Expiry) { "1000" } else { pick(&["1000", long]) };
         let (latency_ms, micros_per_byte) =
             if has(Feature::SlowLink) { pick(&[(1, 250), (100, 10), (20, 100)]) } else { (0, 0) };
@@ -162,9 +180,13 @@ impl Plan {
             has_jobs,
             pace: if needs_time { pick(&[3, 6]) } else { pick(&[1, 1, 3]) },
             endings,
-            lowered_caps_eighths: pick(&[0, 4, 4, 8, 8]),
+            lowered_caps_eighths: if has(Feature::MappedAppends) || has(Feature::Journal) {
+                pick(&[4, 8, 8])
+            } else {
+                pick(&[0, 4, 4, 8, 8])
+            },
             has_small_background_sizes: one_in(2),
-            has_write_maps: one_in(2),
+            has_write_maps: has(Feature::MappedAppends) || scenario.is_on_real_disk || one_in(2),
             sync_time: millis(&[0, 1, 5]) / 5,
             broker: vec![
                 ("read.mode", pick(&["mmap", "pread"])),
@@ -176,13 +198,17 @@ impl Plan {
                 ("offsets.topic.num.partitions", pick(&["1", "3"])),
                 ("share.coordinator.state.topic.num.partitions", pick(&["1", "2"])),
             ],
-            journal_bytes_max: pick(&[0, 32_768, 32_768, 131_072]),
+            journal_bytes_max: if has(Feature::Journal) {
+                pick(&[32_768, 131_072])
+            } else {
+                pick(&[0, 32_768, 131_072])
+            },
             open_files_max: pick(&[4, 200, 200]),
             fetch_bytes_max: pick(&[1024, 1 << 20, 1 << 20]),
             fetch_crosses_segments: !one_in(6),
             retention_interval: millis(match has(Feature::Expiry) {
                 true if has_short_lives => &[3000],
-                true => &[1000],
+                true => &[1000, 1000, 3000],
                 false => &[1000, 2000, 30_000],
             }),
             store_bytes_max: has(Feature::StoreLimit).then(|| pick(&[6000, 20_000])),
@@ -233,6 +259,10 @@ impl Plan {
             .replica_interval(self.replica_interval)
             .replica_retention(self.replica_retention)
             .replica_manifest_retention(self.replica_retention);
+        let config = match self.has(Feature::ShortOffsetRetention) {
+            true => config.offsets_retention(OFFSET_RETENTION).offsets_retention_check_interval(OFFSET_CHECK_INTERVAL),
+            false => config,
+        };
         if !self.has(Feature::ExpelledMembers) {
             return config;
         }

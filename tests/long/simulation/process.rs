@@ -12,12 +12,14 @@ use thalweg::{Error, ErrorKind, scheduler};
 use crate::actors::batches::EncodedBatch;
 use crate::devices::{CrashPoint, Traps};
 use crate::executor::Signal;
-use crate::history::{History, Moment};
+use crate::history::Moment;
+use crate::lifecycle::Directory;
 use crate::models::clock::{WallClock, timestamp};
 use crate::models::faults::{Faults, Need};
-use crate::models::{Environment, Models, Span};
-use crate::plan::Plan;
+use crate::models::{Models, Span};
+use crate::plan::{Feature, Plan};
 use crate::random::{below, one_in};
+use crate::world::World;
 
 /// The number of calls for which the end of a process waits for a certain kind of call.
 const EXTRA_CALLS_MAX: usize = 40;
@@ -30,16 +32,6 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
         Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
         Err(TryLockError::WouldBlock) => panic!("an actor calls the engine while it has locked the models"),
     }
-}
-
-/// The state that outlasts the processes of a run.
-pub(crate) struct World {
-    pub(crate) environment: Arc<Environment>,
-    pub(crate) root: PathBuf,
-    pub(crate) history: Arc<Mutex<History>>,
-    pub(crate) models: Mutex<Models>,
-    /// The last batch of an idempotent producer, which the next process repeats.
-    pub(crate) last_batch: Mutex<Option<EncodedBatch>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +51,7 @@ pub(crate) struct Process {
     pub(crate) disk: SimulatedDisk,
     /// The disk of the replica.
     pub(crate) store: SimulatedDisk,
+    pub(crate) store_path: PathBuf,
     pub(crate) data: PathBuf,
     /// The wall-clock time before the broker was opened, in milliseconds.
     pub(crate) started_at: i64,
@@ -69,9 +62,13 @@ pub(crate) struct Process {
     has_crashed: Signal,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     phase: Phase,
+    is_open: bool,
+    /// Whether an aim may interrupt the process.
+    takes_aims: bool,
+    takes_branches: bool,
     /// The calls until the process ends, or `None` while nothing waits for that.
     calls_left: Option<usize>,
     /// The kinds of the calls so far.
@@ -81,6 +78,8 @@ struct State {
     awaits_return: bool,
     phase_start: Moment,
     backup: Option<(PathBuf, Span)>,
+    /// The target and the start of the last backup, unless that has succeeded.
+    unfinished_backup: Option<(PathBuf, Moment)>,
     /// The time of the replica's newest point after each successful flush.
     flushes: Vec<(i64, Span)>,
 }
@@ -88,10 +87,8 @@ struct State {
 impl State {
     /// Counts a call, and returns whether it is the last one. Each kind of call is equally likely to be that, because the rare ones
     /// would otherwise hardly meet a crash.
-    fn count_call(&mut self, what: &str) -> bool {
-        let words = what.split(' ').filter(|word| word.chars().all(char::is_alphabetic));
-        let kind: String = words.take(2).collect();
-        let is_new = self.kinds.insert(kind.clone());
+    fn count_call(&mut self, kind: &str) -> bool {
+        let is_new = self.kinds.insert(kind.to_owned());
         let Some(left) = &mut self.calls_left else { return false };
         *left -= 1;
         if *left == EXTRA_CALLS_MAX && !one_in(3) {
@@ -102,13 +99,19 @@ impl State {
     }
 }
 
+/// Returns the first two words of a call's description.
+fn kind_of_call(what: &str) -> String {
+    what.split(' ').filter(|word| word.chars().all(char::is_alphabetic)).take(2).collect()
+}
+
 impl Process {
-    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk, store: &SimulatedDisk, data: &Path) -> Arc<Self> {
+    pub(crate) fn new(world: &Arc<World>, disk: &SimulatedDisk, store: &Directory, data: &Path) -> Arc<Self> {
         Arc::new(Process {
             world: Arc::clone(world),
             plan: Arc::clone(&world.environment.plan),
             disk: disk.clone(),
-            store: store.clone(),
+            store: store.0.clone(),
+            store_path: store.1.clone(),
             data: data.to_owned(),
             started_at: timestamp(),
             start: lock(&world.history).now(),
@@ -117,6 +120,60 @@ impl Process {
             has_made_its_calls: Signal::default(),
             has_crashed: Signal::default(),
         })
+    }
+
+    /// Returns this process as it would be after a crash now, without its disks.
+    pub(crate) fn crashed_copy(&self) -> Process {
+        let copy = Process {
+            world: Arc::clone(&self.world),
+            plan: Arc::clone(&self.plan),
+            disk: SimulatedDisk::new(),
+            store: SimulatedDisk::new(),
+            store_path: PathBuf::new(),
+            data: PathBuf::new(),
+            state: Mutex::new(State { unfinished_backup: None, ..lock(&self.state).clone() }),
+            traps: Mutex::default(),
+            has_made_its_calls: Signal::default(),
+            has_crashed: Signal::default(),
+            ..*self
+        };
+        copy.crash();
+        copy
+    }
+
+    pub(crate) fn world(&self) -> &Arc<World> {
+        &self.world
+    }
+
+    pub(crate) fn allow(&self, aims: bool, branches: bool) {
+        let mut state = lock(&self.state);
+        (state.takes_aims, state.takes_branches) = (aims, branches);
+    }
+
+    pub(crate) fn takes_aims(&self) -> bool {
+        lock(&self.state).takes_aims
+    }
+
+    /// Returns whether a branch can continue from here as `ending` says.
+    pub(crate) fn may_branch(&self, ending: Feature) -> bool {
+        let state = lock(&self.state);
+        let has_source = match ending {
+            Feature::LostMachines => !state.flushes.is_empty(),
+            Feature::Restores => state.backup.is_some(),
+            _ => true,
+        };
+        state.takes_branches && state.phase != Phase::Dead && has_source
+    }
+
+    pub(crate) fn on_open(&self) {
+        let (now, models, mut state) = (self.now(), &mut *self.models(), lock(&self.state));
+        (state.is_open, state.takes_branches) = (true, true);
+        models.replica.on_open(now);
+        models.space.on_open(self.start);
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        lock(&self.state).is_open
     }
 
     pub(crate) fn faults(&self) -> &Faults {
@@ -150,9 +207,13 @@ impl Process {
 
     pub(crate) fn enter(&self, phase: Phase) {
         let mut state = lock(&self.state);
-        (state.phase, state.phase_start) = (phase, self.now());
+        if state.phase < Phase::Closing {
+            state.phase_start = self.now();
+        }
+        state.phase = state.phase.max(phase);
     }
 
+    /// Returns when the present phase has begun, or the close that a crash has interrupted.
     pub(crate) fn phase_start(&self) -> Moment {
         lock(&self.state).phase_start
     }
@@ -174,6 +235,7 @@ impl Process {
             self.note("* crash");
             self.store.kill();
             self.has_crashed.set();
+            self.has_made_its_calls.set();
         }
     }
 
@@ -184,14 +246,22 @@ impl Process {
         self.crash();
     }
 
-    /// Returns a path that no earlier call has returned.
     pub(crate) fn new_directory(&self, name: &str) -> PathBuf {
-        self.note(format!("choose a directory for the {name}"));
-        self.world.root.join(format!("{name}-{}", lock(&self.world.history).len()))
+        self.world.new_directory(name)
+    }
+
+    pub(crate) fn begin_backup(&self, path: PathBuf) {
+        lock(&self.state).unfinished_backup = Some((path, self.now()));
+    }
+
+    pub(crate) fn unfinished_backup(&self) -> Option<(PathBuf, Moment)> {
+        lock(&self.state).unfinished_backup.clone()
     }
 
     pub(crate) fn keep_backup(&self, path: PathBuf, taken: Span) {
-        lock(&self.state).backup = Some((path, taken));
+        let mut state = lock(&self.state);
+        (state.backup, state.unfinished_backup) = (Some((path, taken)), None);
+        self.world.branches().on_rare_event("backup", Feature::Restores);
     }
 
     pub(crate) fn backup(&self) -> Option<(PathBuf, Span)> {
@@ -208,6 +278,7 @@ impl Process {
 
     pub(crate) fn add_flush(&self, point_time: i64, taken: Span) {
         lock(&self.state).flushes.push((point_time, taken));
+        self.world.branches().on_rare_event("a point", Feature::LostMachines);
     }
 
     pub(crate) fn flushes(&self) -> Vec<(i64, Span)> {
@@ -252,12 +323,14 @@ impl Process {
         call: impl FnOnce() -> thalweg::Result<T>,
     ) -> Option<thalweg::Result<T>> {
         let what = what.into();
-        let is_last = Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?.count_call(&what);
+        let kind = kind_of_call(&what);
+        let is_last = Some(lock(&self.state)).filter(|state| state.phase != Phase::Dead)?.count_call(&kind);
         if is_last && !lock(&self.state).awaits_return {
             self.has_made_its_calls.set();
         }
         let start = self.now();
         let event = lock(&self.world.history).begin(what.clone());
+        self.world.branches().on_call(&kind);
         let result = call();
         let text = match &result {
             _ if self.phase() == Phase::Dead => "interrupted".to_owned(),
@@ -268,9 +341,10 @@ impl Process {
         let text = text.replace(&format!("process {}", std::process::id()), "this process");
         lock(&self.world.history).end(event, text.replace(self.world.root.to_str().unwrap(), ""));
         if let Err(error) = &result {
-            let is_explained = self.explains(error, need, start) || is_expected(error);
+            let is_explained = is_expected(error) || self.explains(error, need, start);
             assert!(is_explained, "no fault explains an error: {what}: {error}");
         }
+        self.world.branches().on_return(&kind);
         if is_last {
             self.has_made_its_calls.set();
         }

@@ -200,6 +200,15 @@ impl Actors<'_> {
         }
     }
 
+    /// Appends to every partition of `topic` without waiting for a sync, and checks what a reader sees then.
+    pub(super) fn append_and_read(&self, topic: usize) {
+        for place in self.places().filter(|place| place.0 == topic) {
+            self.append(&self.new_batch(place, 1, NO_STAMP, self.process.now()), Acks::Leader, |_| false);
+            let read = self.read_whole_log(place, false);
+            read.inspect(|read| self.process.models().logs.check_read(read, self.process.now()));
+        }
+    }
+
     /// Appends to one partition after another without a pause, so that a backup which runs meanwhile has an order to keep.
     pub(super) fn append_in_turn(&self, is_running: impl Fn() -> bool) {
         let places: Vec<_> = self.places().collect();

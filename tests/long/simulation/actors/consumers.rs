@@ -15,7 +15,7 @@ use crate::models::groups::{SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
 use crate::models::topics::{STABLE, TOPICS, partition_name};
 use crate::plan::Feature;
 use crate::process::{Phase, Process, lock};
-use crate::random::{millis, one_in, pause};
+use crate::random::{millis, one_in, pause, pick};
 
 pub(super) const GROUP: &str = "group";
 
@@ -52,6 +52,9 @@ impl Actors<'_> {
             self.join_and_poll(member);
             self.process.models().group.leave(member, self.process.now());
             thread::sleep(millis(&[10, 1000]));
+            if self.process.plan.has(Feature::StaticMembers) && self.process.phase() < Phase::Closing {
+                reach("a static member returns");
+            }
         }
     }
 
@@ -65,6 +68,11 @@ impl Actors<'_> {
             let of_classic_protocol = [("session.timeout.ms", &*session), ("heartbeat.interval.ms", &heartbeat)];
             settings.extend(of_classic_protocol.into_iter().filter(|_| plan.assignor.is_some()));
         }
+        let instance = format!("instance-{member}");
+        settings.extend(plan.has(Feature::StaticMembers).then_some(("group.instance.id", &*instance)));
+        if plan.has(Feature::AutoCommits) {
+            settings.extend([("enable.auto.commit", "true"), ("auto.commit.interval.ms", pick(&["0", "200", "5000"]))]);
+        }
         let mut poller = self.open_poller(Need::Offsets, &settings)?;
         let listener = Listener { process: Arc::clone(process), member, positions: Arc::clone(&poller.positions) };
         let subscribe = || poller.consumer.subscribe_with(&[TOPICS[STABLE]], listener);
@@ -75,7 +83,11 @@ impl Actors<'_> {
                 pause(1); // afterwards, a reset may have left thousands of records to read again
             }
         }
-        process.call(Need::Offsets, format!("member#{member} closes"), || poller.consumer.close())
+        let is_refusal = |error: &Error| {
+            plan.has(Feature::AutoCommits)
+                && process.models().group.explains_refusal(member, error.kind(), process.now())
+        };
+        process.try_call(Need::Offsets, format!("member#{member} closes"), is_refusal, || poller.consumer.close())?.ok()
     }
 
     fn poll_and_commit(&self, poller: &mut Poller, member: usize) -> Option<()> {
@@ -85,7 +97,8 @@ impl Actors<'_> {
         let (reads, offsets) = self.poll(poller, Need::Offsets, timeout)?;
         process.models().group.end_poll(member, process.now());
         reads.iter().flat_map(|read| read.numbers()).for_each(|number| process.models().group.consume(number));
-        if offsets.is_empty() || one_in(3) {
+        let leaves_commit = if process.plan.has(Feature::AutoCommits) { !one_in(6) } else { one_in(3) };
+        if offsets.is_empty() || leaves_commit {
             return Some(());
         }
         if process.phase() == Phase::Running && process.plan.sometimes(Feature::ExpelledMembers, 4) {
@@ -147,6 +160,14 @@ impl Actors<'_> {
             let end = process.call(Need::Read(place), "read the end", || self.broker.partition(&name[0])?.log_end());
             let Some((committed, end)) = committed.zip(end) else { continue };
             assert!(committed <= Some(end), "D7: the commit of partition#{number} is beyond its end");
+            if process.plan.has(Feature::AutoCommits) {
+                // The model cannot know which positions were committed, but no commit may pass a record that no poll has returned.
+                let Some(log) = self.read_whole_log(place, true) else { continue };
+                let passed = log.records.iter().filter(|record| Some(record.offset) < committed);
+                let skipped = passed.map(|record| record.number).find(|it| !process.models().group.has_consumed(*it));
+                assert!(skipped.is_none(), "D7: a commit of partition#{number} passes record#{}", skipped.unwrap());
+                continue;
+            }
             let mut models = process.models();
             let truncated_to = models.logs.truncated_to(place);
             models.group.check_committed(number, start, committed, truncated_to);
@@ -159,6 +180,15 @@ impl Actors<'_> {
             self.wait_until_none(|| {
                 let skipped = log.numbers().find(|number| !self.process.models().group.has_consumed(*number))?;
                 Some(format!("the group has not consumed record#{skipped} of partition#{}", place.1))
+            });
+            let Some(last) = log.records.last().filter(|_| self.process.plan.has(Feature::AutoCommits)) else {
+                continue;
+            };
+            let consumer = self.broker.consumer(ConsumerConfig::new().group_id(GROUP)).unwrap();
+            self.wait_until_none(|| {
+                let committed = consumer.committed(&[partition_name(place)]).unwrap();
+                let is_behind = committed[0].1.as_ref().is_none_or(|committed| committed.offset() <= last.offset);
+                is_behind.then(|| format!("no automatic commit covers record#{}", last.number))
             });
         }
     }

@@ -4,10 +4,11 @@ use thalweg::scheduler::thread;
 use thalweg::simulation::{Fault, OperationKind};
 
 use super::Actors;
-use crate::models::faults::{EDQUOT, EMFILE, ENOSPC, Part};
+use crate::aims::{Aim, VARIANTS};
+use crate::models::faults::{EDQUOT, EIO, EMFILE, ENOSPC, Failure, Part};
 use crate::models::logs::FAILED_SYNC_DELAY;
 use crate::models::topics::STABLE;
-use crate::offline::entries;
+use crate::offline::{entries, segments};
 use crate::plan::Feature::*;
 use crate::process::{Phase, Process};
 use crate::random::{below, millis, one_in, pause, pick};
@@ -17,6 +18,8 @@ const HOUR_MS: i64 = 3_600_000;
 /// `EINTR`, `EAGAIN` and `ENOMEM` on Linux, and the errors for a lack of handles or space.
 const TRANSIENT_ERRNOS: &[i32] = &[4, 11, 12, EMFILE, ENOSPC, EDQUOT];
 
+const WRITES: [&str; 2] = ["write", "store"];
+
 impl Actors<'_> {
     pub(super) fn inject_faults(&self, _: usize) {
         let (process, Process { plan, disk, .. }) = (self.process, &**self.process);
@@ -25,6 +28,10 @@ impl Actors<'_> {
             let mut clock_error = 0;
             match fault {
                 _ if process.phase() != Phase::Running => return,
+                IoErrors if self.has_successor && one_in(3) => {
+                    process.note("* a rare sync will fail");
+                    process.world().aims().set_random(Some(Aim::at_rare_sync(below(3), VARIANTS[0])));
+                }
                 IoErrors if self.has_successor && one_in(2) => self.inject(choose_io_error()),
                 IoErrors if self.has_successor => {
                     let parts = partitions(process);
@@ -42,12 +49,14 @@ impl Actors<'_> {
                     clock_error = pick(&[-HOUR_MS, -5000, 5000, HOUR_MS, 72 * HOUR_MS]);
                     process.note(format!("* the wall clock is wrong by {clock_error} ms"));
                     process.clock().jump(clock_error, process.now());
+                    process.traps().clock_error = clock_error;
                 }
                 _ => {}
             }
             thread::sleep(millis(&[20, 500, 3000]));
             if clock_error != 0 {
                 process.clock().jump(-clock_error, process.now());
+                process.traps().clock_error = 0;
             }
             stop(process);
             process.note(format!("* {fault:?} ends"));
@@ -110,6 +119,20 @@ pub(crate) fn stop(process: &Process) {
 fn partitions(process: &Process) -> Vec<Part> {
     let paths = entries(&process.data).into_iter().filter(|path| !path.to_str().unwrap().ends_with("-delete"));
     paths.map(|path| Part::of(&path, &process.data)).filter(|part| matches!(part, Part::Partition(..))).collect()
+}
+
+/// Makes the kernel fail to write back the last segment of a partition, if that has unsynced data. Its process has ended.
+pub(crate) fn fail_write_back(process: &Process) {
+    let parts = partitions(process);
+    if let Some(part @ Part::Partition(topic, number)) = parts.get(below(parts.len().max(1)))
+        && let Some(segment) = segments(&process.data.join(format!("{topic}-{number}"))).last()
+        && process.disk.history().iter().rfind(|it| it.path == segment).is_some_and(|it| WRITES.contains(&it.kind))
+    {
+        process.note(format!("* the write-back of {topic}-{number} fails"));
+        process.disk.fail_writeback(segment).unwrap();
+        let (part, kind) = (part.clone(), OperationKind::Sync);
+        process.faults().add(Failure { at: process.now(), part, kind, errno: EIO, segment_sync: None });
+    }
 }
 
 pub(crate) fn make_partition_unreadable(process: &Process) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use thalweg::scheduler::{reach, thread};
-use thalweg::{ErrorKind, FetchOptions, TopicPartition};
+use thalweg::{Error, ErrorKind, FetchOptions, TopicPartition};
 
 use super::Actors;
 use super::jobs::QUEUE;
@@ -31,6 +31,9 @@ const INTERNAL_BYTES_MAX: u64 = 12_000;
 /// The size of a batch with one record, without its key and value.
 const BATCH_OVERHEAD_BYTES: u64 = 75;
 
+/// The most bytes of a job with its headers, and of the changes of state that it causes.
+const JOB_BYTES_MAX: u64 = 1000;
+
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
@@ -47,6 +50,9 @@ impl Actors<'_> {
             self.inspect_replica();
             if round % 2 == 0 && process.plan.has_any(&[Feature::Retention, Feature::Compaction, Feature::StoreLimit]) {
                 self.inspect_retention();
+            }
+            if self.queue.is_some() && self.may_lack_room_for_job() {
+                process.models().jobs.on_full_store(self.process.now());
             }
             if self.queue.is_some() && process.phase() < Phase::Closing {
                 process.models().jobs.check_progress(process.now());
@@ -188,6 +194,23 @@ impl Actors<'_> {
         self.has_successor && self.process.plan.store_bytes_max.is_some()
     }
 
+    /// Returns whether the store is so full that a job may not fit.
+    fn may_lack_room_for_job(&self) -> bool {
+        self.has_store_limit() && {
+            let bytes = self.broker.stats().bytes;
+            self.note_store_usage(bytes);
+            self.process.plan.store_bytes_max < Some(bytes + JOB_BYTES_MAX)
+        }
+    }
+
+    /// Returns whether `error` says that the store is full, and its numbers show that.
+    pub(super) fn is_refusal_of_job(&self, error: &Error) -> bool {
+        let ErrorKind::StoreFull { used, limit, .. } = error.kind() else { return false };
+        reach("a full store refuses a job");
+        self.process.models().jobs.on_full_store(self.process.now());
+        self.has_store_limit() && *limit < used + JOB_BYTES_MAX
+    }
+
     /// Returns whether a call that brings the store to `bytes` may find it full, and tells the model that it may then evict.
     pub(super) fn note_store_usage(&self, bytes: u64) -> bool {
         let is_nearly_full = self.process.plan.store_bytes_max.is_some_and(|limit| limit < bytes + limit / 2);
@@ -207,12 +230,12 @@ impl Actors<'_> {
         let is_nearly_full = self.note_store_usage(before.bytes + bytes as u64);
         let given_up_before = if is_nearly_full { self.bytes_given_up() } else { 0 };
         let (result, after) = (send(), self.broker.stats());
-        match result.as_ref().map_err(thalweg::Error::kind) {
+        match result.as_ref().map_err(Error::kind) {
             Ok(()) => {
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
                 let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
                 assert!(
-                    before.bytes <= limit || has_freed || may_await_topic,
+                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic,
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

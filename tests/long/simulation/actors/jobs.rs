@@ -53,6 +53,12 @@ impl Actors<'_> {
         self.process.try_call(Need::Queue, what, |_| self.process.models().jobs.is_being_deleted(), call)?.ok()
     }
 
+    /// Makes a call that may also fail because the store is full.
+    #[track_caller]
+    fn add_jobs<T: Debug>(&self, what: &str, call: impl FnOnce() -> thalweg::Result<T>) -> Option<T> {
+        self.process.try_call(Need::Queue, what, |error| self.is_refusal_of_job(error), call)?.ok()
+    }
+
     fn queue_config(&self) -> QueueConfig {
         let plan = &self.process.plan;
         let topic = TopicConfig::new()
@@ -139,6 +145,16 @@ impl Actors<'_> {
         Some(queue)
     }
 
+    /// Compares the pause and the status of every job with the model.
+    pub(super) fn audit_queue(&self, queue: &Queue) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        let is_paused = self.call_queue("ask for the pause", || queue.is_paused())?;
+        let is_possible = process.models().jobs.pauses().possible_values(|at| at < start).any(|it| it == is_paused);
+        assert!(is_possible, "D32: the pause of the queue is {is_paused}");
+        let ids = process.models().jobs.ids();
+        ids.into_iter().try_for_each(|job| self.ask(queue, job).map(drop))
+    }
+
     pub(super) fn push_and_ask(&self, _: usize) {
         let (process, queue) = (self.process, self.queue.as_ref().unwrap());
         self.repeat(|| {
@@ -187,7 +203,8 @@ impl Actors<'_> {
                 .try_for_each(|state| queue.run_all_now(state).map(drop)),
         };
         let what = only.map_or("* run all jobs now".to_owned(), |number| format!("run job#{number} now"));
-        let is_done = self.call_queue(what, run).is_some();
+        let is_expected = |error: &Error| self.is_refusal_of_job(error) || process.models().jobs.is_being_deleted();
+        let is_done = matches!(process.try_call(Need::Queue, what, is_expected, run), Some(Ok(())));
         process.models().jobs.end_run_now(only, is_done.then_some(start), process.now());
         self.ask(queue, (number, id)).map(drop)
     }
@@ -249,9 +266,12 @@ impl Actors<'_> {
                 && matches!(error.kind(), ErrorKind::IllegalState { .. })
         };
         let is_expected = |error: &Error| {
-            let jobs = &process.models().jobs;
-            jobs.is_being_deleted() || is_full(error) && jobs.may_lack_room_for_key(number)
+            let (is_refused, jobs) = (self.is_refusal_of_job(error), &process.models().jobs);
+            is_refused || jobs.is_being_deleted() || is_full(error) && jobs.may_lack_room_for_key(number)
         };
+        if self.has_store_limit() {
+            self.note_store_usage(self.broker.stats().bytes);
+        }
         let start = process.now();
         let pushed = match process.try_call(Need::Queue, format!("push job#{number}{options}"), is_expected, push)? {
             Ok(pushed) => pushed,
@@ -259,6 +279,7 @@ impl Actors<'_> {
         };
         if pushed.is_duplicate {
             process.models().jobs.check_duplicate_push(number, pushed.id, process.now());
+            process.world().branches().on_rare_event("duplicate", PowerCuts);
         } else {
             process.models().jobs.check_stored_push(number, pushed.id, process.now());
             process.models().replica.on_change(QUEUE, Span { start, end: process.now() });
@@ -275,7 +296,7 @@ impl Actors<'_> {
             Triggers if process.plan.has(Recurring) => {
                 thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
                 let time = timestamp() | 1;
-                let id = process.call(Need::Queue, "trigger the recurring job", || queue.trigger_recurring(ENTRY))?;
+                let id = self.add_jobs("trigger the recurring job", || queue.trigger_recurring(ENTRY))?;
                 process.models().jobs.identify_occurrence(id, time, process.now());
             }
             NewTimeouts => {
@@ -353,7 +374,7 @@ impl Actors<'_> {
             selected.borrow_mut().push(number);
             true
         };
-        let redriven = process.call(Need::Queue, "redrive", || self.broker.redrive(QUEUE, select, None));
+        let redriven = self.add_jobs("redrive", || self.broker.redrive(QUEUE, select, None));
         process.models().jobs.end_redrive();
         redriven?;
         process.models().jobs.confirm_redrive(&selected.borrow(), start, process.now());
@@ -362,6 +383,7 @@ impl Actors<'_> {
 
     pub(super) fn settle_queue(&self) {
         let (process, plan, queue) = (self.process, &self.process.plan, self.queue.as_ref().unwrap());
+        process.models().space.on_enforcement(process.now());
         self.set_paused(queue, false).unwrap();
         self.push(queue).expect("D11: a push fails after the faults");
         if plan.has(Recurring) {

@@ -6,7 +6,9 @@ mod consumers;
 pub(crate) mod faults;
 mod inspector;
 pub(crate) mod jobs;
+mod offset_expiry;
 mod operator;
+mod pipeline;
 mod polls;
 mod producers;
 pub(crate) mod readers;
@@ -52,10 +54,18 @@ impl<'a> Actors<'a> {
         let (stable_partitions, takeover) = (Mutex::new(process.plan.partitions), Mutex::default());
         let mut actors =
             Actors { process, broker, producer: None, queue: None, stable_partitions, takeover, has_successor };
+        if actors.has_store_limit() {
+            actors.note_store_usage(broker.stats().bytes); // the previous process may have had no limit
+        }
         if process.plan.has_logs {
             actors.audit_topics();
             actors.create_topics();
+            if actors.missing_topics().any(|topic| topic != CHANGING) {
+                process.crash(); // the other actors need them
+                return actors;
+            }
             actors.audit_logs();
+            actors.audit_copies();
             actors.repeat_batch_of_earlier_process();
             actors.producer = actors.open_producer(&[]);
         }
@@ -63,6 +73,14 @@ impl<'a> Actors<'a> {
             actors.queue = actors.open_queue();
         }
         actors
+    }
+
+    /// Audits what [`prepare`](Self::prepare) leaves to the actors.
+    pub(crate) fn audit_all(&self) {
+        self.queue.as_ref().and_then(|queue| self.audit_queue(queue));
+        if self.process.plan.has(Feature::ScheduledRecords) {
+            self.read_delivered();
+        }
     }
 
     /// Starts all actors. Returns those that make the load, and end when the process begins to settle.
@@ -75,6 +93,7 @@ impl<'a> Actors<'a> {
         };
         let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
         spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
+        spawn("copier", 2, plan.has(Feature::Pipeline), Self::copy_records);
         spawn("worker", 2, has_queue, Self::work);
         spawn("inspector", 1, true, Self::inspect);
         let load = [
@@ -122,7 +141,7 @@ impl<'a> Actors<'a> {
     /// Waits until `remaining` finds no more work.
     fn wait_until_none(&self, mut remaining: impl FnMut() -> Option<String>) {
         let mut waited = Duration::ZERO;
-        while let Some(work) = remaining() {
+        while let Some(work) = remaining().filter(|_| self.process.phase() != Phase::Dead) {
             assert!(waited < SETTLING_TIME, "{work} after {waited:.0?}");
             let time = Duration::from_millis(100) + waited;
             thread::sleep(time);
@@ -147,11 +166,13 @@ impl<'a> Actors<'a> {
             self.check_appends_resume(producer);
             self.audit_logs();
             self.settle_group();
+            self.settle_copies();
             self.settle_schedule();
         }
         if self.queue.is_some() {
             self.settle_queue();
         }
+        self.check_offset_expiry();
         self.settle_replica();
     }
 

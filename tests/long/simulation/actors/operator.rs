@@ -11,7 +11,7 @@ use super::Actors;
 use super::consumers::GROUP;
 use crate::models::Span;
 use crate::models::faults::Need;
-use crate::models::topics::{CHANGING, Place, SCHEDULE_TARGET, STABLE, Settings, TOPICS, partition_name};
+use crate::models::topics::{CHANGING, COPIES, Place, SCHEDULE_TARGET, STABLE, Settings, TOPICS, partition_name};
 use crate::offline;
 use crate::plan::Feature::{self, *};
 use crate::process::{Phase, lock};
@@ -19,6 +19,8 @@ use crate::random::{below, millis, one_in, pick};
 
 /// The free time by which an open may exceed `lock.timeout.ms`.
 const LOCK_SLACK: Duration = Duration::from_millis(250);
+
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 const TASKS: &[Feature] = &[
     Compaction,
@@ -95,12 +97,20 @@ impl Actors<'_> {
         }
     }
 
+    pub(super) fn missing_topics(&self) -> impl Iterator<Item = usize> {
+        let is_used = |topic: &usize| match *topic {
+            SCHEDULE_TARGET => self.process.plan.has(ScheduledRecords),
+            COPIES => self.process.plan.has(Pipeline),
+            _ => true,
+        };
+        (0..TOPICS.len()).filter(is_used).filter(|topic| self.broker.topic(TOPICS[*topic]).is_err())
+    }
+
     pub(super) fn create_topics(&self) {
         let (process, plan) = (self.process, &self.process.plan);
-        let topics = (0..TOPICS.len()).filter(|topic| *topic != SCHEDULE_TARGET || plan.has(ScheduledRecords));
-        for topic in topics.filter(|topic| self.broker.topic(TOPICS[*topic]).is_err()) {
+        for topic in self.missing_topics() {
             let (name, settings) = (TOPICS[topic], self.random_settings(topic));
-            let partitions = if topic == SCHEDULE_TARGET { 1 } else { plan.partitions };
+            let partitions = if matches!(topic, STABLE | CHANGING) { plan.partitions } else { 1 };
             process.models().fetches.forget(topic);
             self.write_settings(topic, settings, "create", || {
                 self.broker.create_topic(name, partitions, settings.config())
@@ -123,29 +133,43 @@ impl Actors<'_> {
     }
 
     pub(super) fn operate(&self, _: usize) {
-        let (process, broker) = (self.process, self.broker);
+        let process = self.process;
         // Maintenance on demand would hide that the broker does not do it by itself.
         let maintains = one_in(2);
         self.repeat(|| {
             (0..below(4)).for_each(|_| self.pause());
-            match process.plan.pick(TASKS)? {
-                Compaction | Retention if !maintains => Some(()),
-                Compaction | CompactedQueue => process
-                    .call(Need::Everything, "compact", || broker.compact_now().map(|done| done.records_removed))
-                    .map(drop),
-                Retention => {
-                    process.call(Need::Everything, "enforce retention", || broker.enforce_retention()).map(drop)
-                }
-                DeletedRecords => self.delete_records(),
-                DeletedTopics => (0..=below(3)).try_for_each(|_| self.recreate_topic()),
-                AlteredTopics => self.alter_topic(below(2)),
-                AddedPartitions => self.add_partition(),
-                Groups => self.reset_group(),
-                Followers => self.open_second_broker(),
-                Restores if process.backup().is_none() && self.has_successor || one_in(3) => self.back_up(),
-                task => self.operate_queue(self.queue.as_ref()?, task),
+            let task = process.plan.pick(TASKS)?;
+            // Only a change that is alone in its point shows whether the replica notices it.
+            let is_isolated = process.plan.sometimes(Replica, 3) && self.flush_once(FLUSH_TIMEOUT).is_some();
+            self.perform(task, maintains)?;
+            if is_isolated {
+                self.flush_once(FLUSH_TIMEOUT)?;
+                process.world().branches().on_rare_event(&format!("a point of {task:?}"), LostMachines);
             }
+            Some(())
         });
+    }
+
+    fn perform(&self, task: Feature, maintains: bool) -> Option<()> {
+        let (process, broker) = (self.process, self.broker);
+        match task {
+            Compaction | Retention if !maintains => Some(()),
+            Compaction | CompactedQueue => process
+                .call(Need::Everything, "compact", || broker.compact_now().map(|done| done.records_removed))
+                .map(drop),
+            Retention => {
+                process.models().space.on_enforcement(process.now());
+                process.call(Need::Everything, "enforce retention", || broker.enforce_retention()).map(drop)
+            }
+            DeletedRecords => self.delete_records(),
+            DeletedTopics => (0..=below(3)).try_for_each(|_| self.recreate_topic()),
+            AlteredTopics => self.alter_topic(below(2)),
+            AddedPartitions => self.add_partition(),
+            Groups => self.reset_group(),
+            Followers => self.open_second_broker(),
+            Restores if process.backup().is_none() && self.has_successor || one_in(3) => self.back_up(),
+            task => self.operate_queue(self.queue.as_ref()?, task),
+        }
     }
 
     fn delete_records(&self) -> Option<()> {
@@ -157,6 +181,7 @@ impl Actors<'_> {
         let what = format!("delete the records of log#{} before {before}", place.1);
         process.call(Need::Append(place), what, || log.delete_records(before))?;
         process.models().logs.log_start(place).confirm_write(start, process.now());
+        process.world().branches().on_rare_event("deletion", PowerCuts);
         Some(())
     }
 
@@ -182,9 +207,13 @@ impl Actors<'_> {
     fn alter_topic(&self, topic: usize) -> Option<()> {
         self.broker.topic(TOPICS[topic]).ok()?;
         let settings = self.random_settings(topic);
-        let durability = pick(&[settings.durability, settings.durability, Durability::Fsync, Durability::Interval]);
+        let durability = pick(&[settings.durability, Durability::Fsync, Durability::Fsync, Durability::Interval]);
         let settings = Settings { durability, segment_bytes: pick(&[1024, settings.segment_bytes]), ..settings };
-        self.write_settings(topic, settings, "alter", || self.broker.alter_topic(TOPICS[topic], settings.config()))
+        self.append_and_read(topic); // an idle log has nothing that could keep the old settings
+        self.write_settings(topic, settings, "alter", || self.broker.alter_topic(TOPICS[topic], settings.config()))?;
+        self.process.world().branches().on_disturbance("new settings");
+        self.append_and_read(topic);
+        Some(())
     }
 
     fn add_partition(&self) -> Option<()> {
@@ -237,6 +266,7 @@ impl Actors<'_> {
     fn back_up(&self) -> Option<()> {
         let (process, is_running) = (self.process, Mutex::new(true));
         let (path, start) = (process.new_directory("backup"), process.now());
+        process.begin_backup(path.clone());
         let end = thread::scope(|scope| {
             if process.plan.has_logs {
                 scope.spawn(|| self.append_in_turn(|| *lock(&is_running)));

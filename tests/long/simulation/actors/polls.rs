@@ -84,6 +84,9 @@ impl Actors<'_> {
                 reach("a full group refuses a member");
                 return process.models().group.may_be_full(poller.opened);
             }
+            if matches!(error.kind(), ErrorKind::UnreleasedInstanceId { .. }) {
+                return process.models().group.may_hold_instance_id();
+            }
             self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), errors_since))
                 || need == Need::Offsets && process.explains(error, need, joining_since)
         };

@@ -159,6 +159,11 @@ impl Actors<'_> {
     }
 
     pub(super) fn send(&self, sender: Sender<'_>, place: Place) -> Option<(Unconfirmed, Ack)> {
+        let requested = if sender.acks == Acks::All && one_in(8) { Durability::Fsync } else { Durability::Os };
+        self.send_with(sender, place, requested)
+    }
+
+    fn send_with(&self, sender: Sender<'_>, place: Place, requested: Durability) -> Option<(Unconfirmed, Ack)> {
         let (process, plan, Sender { producer, acks, transaction, .. }) = (self.process, &self.process.plan, sender);
         let is_large =
             transaction.is_none() && process.phase() == Phase::Running && plan.sometimes(Feature::LargeRecords, 12);
@@ -175,7 +180,6 @@ impl Actors<'_> {
         let number = process.models().logs.send(sent.clone());
 
         let (value, header) = (sent.value(number), number.to_string());
-        let requested = if acks == Acks::All && one_in(8) { Durability::Fsync } else { Durability::Os };
         let record = match &value {
             Some(value) => ProducerRecord::new(TOPICS[place.0], value).key(&sent.key),
             None => ProducerRecord::tombstone(TOPICS[place.0], &sent.key).header(NUMBER_HEADER, Some(&header)),
@@ -208,6 +212,18 @@ impl Actors<'_> {
         let (producer, id) = (self.producer.as_ref()?, self.process.now());
         let (record, ack) = self.send(Sender { producer, acks: Acks::All, id, transaction: None }, place)?;
         record.confirm(self.process, || ack.wait())
+    }
+
+    /// Appends a durable record to every partition. Any later work could repair what an interruption has left, so a branch follows.
+    pub(crate) fn append_everywhere(&self) -> Option<()> {
+        let (producer, id) = (self.producer.as_ref()?, self.process.now());
+        let sender = Sender { producer, acks: Acks::All, id, transaction: None };
+        let sent: Vec<_> = self.places().filter_map(|place| self.send_with(sender, place, Durability::Fsync)).collect();
+        for (record, ack) in sent {
+            record.confirm(self.process, || ack.wait());
+        }
+        self.process.world().branches().on_rare_event("first appends", Feature::PowerCuts);
+        Some(())
     }
 
     pub(super) fn produce(&self, _: usize) {

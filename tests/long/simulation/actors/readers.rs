@@ -234,7 +234,8 @@ impl Actors<'_> {
         let is_disturbed = process.faults().disturbs(Need::Transactions, process.now());
         if process.plan.has(Feature::Transactions) && (!is_disturbed || process.phase() == Phase::Settling) {
             self.wait_until_none(|| {
-                let mut logs = self.places().map(|place| self.broker.partition(&partition_name(place)).unwrap());
+                let places = self.places().filter(|_| process.phase() != Phase::Dead);
+                let mut logs = places.map(|place| self.broker.partition(&partition_name(place)).unwrap());
                 let open = logs.find(|log| log.last_stable_offset().unwrap() < log.high_watermark().unwrap())?;
                 Some(format!("a transaction is open in {}", open.name()))
             });

@@ -26,7 +26,7 @@ impl Actors<'_> {
         });
     }
 
-    fn flush_once(&self, timeout: Duration) -> Option<()> {
+    pub(super) fn flush_once(&self, timeout: Duration) -> Option<()> {
         let (process, replica, start) = (self.process, self.broker.replica().unwrap(), self.process.now());
         let is_fenced = lock(&self.takeover).is_some_and(|takeover| takeover.end < start);
         is_fenced.then(|| reach("a fenced writer flushes"));

@@ -23,7 +23,7 @@ const ENTRIES_MAX_IF_LOWERED: usize = 200;
 impl Actors<'_> {
     pub(super) fn schedule(&self, _: usize) {
         let (process, producer, mut ids) = (self.process, self.producer.as_ref().unwrap(), Vec::new());
-        self.repeat(|| {
+        let mut step = || {
             match (below(8), recent_index(ids.len())) {
                 (0..4, Some(index)) => {
                     for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
@@ -58,7 +58,9 @@ impl Actors<'_> {
                 }
             }
             Some(())
-        });
+        };
+        // Only a burst fills the index of the schedule before its entries are due.
+        self.repeat(|| (0..pick(&[1, 1, 1, 12])).try_for_each(|_| step()));
     }
 
     /// Reads each record as soon as it is delivered, so that an early one is noticed.
@@ -72,7 +74,7 @@ impl Actors<'_> {
         });
     }
 
-    fn read_delivered(&self) -> Option<Vec<usize>> {
+    pub(super) fn read_delivered(&self) -> Option<Vec<usize>> {
         let (process, read) = (self.process, self.read_whole_log(TARGET, false)?);
         let delivered: Vec<_> = read.numbers().collect();
         let may_be_late = self.has_store_limit() || process.is_disturbed(Need::Nothing, read.start);

@@ -97,7 +97,7 @@ impl Actors<'_> {
         }
         if one_in(2) {
             let offsets = [(partition_name((STABLE, 0)), OffsetAndMetadata::new(0).with_metadata(number.to_string()))];
-            process.models().logs.add_offsets(number, id);
+            process.models().logs.add_offsets(number, id, process.now());
             self.call_in(transaction, "add offsets to", || {
                 let group = self.broker.consumer(ConsumerConfig::new().group_id(id))?.group_metadata()?;
                 producer.send_offsets_to_transaction(&offsets, &group)

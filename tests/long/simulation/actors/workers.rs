@@ -83,7 +83,7 @@ impl Actors<'_> {
         let is_success = end == End::Accept && !may_be_released;
         let is_expected = |error: &Error| {
             let jobs = &process.models().jobs;
-            let may_be_taken_away = jobs.may_be_purged(number) || process.phase() == Phase::Closing;
+            let may_be_taken_away = jobs.may_be_purged(number) || process.is_disturbed(Need::Queue, start);
             matches!(error.kind(), ErrorKind::InvalidRecordState { .. }) && may_be_taken_away
                 || jobs.is_being_deleted()
                 || process.explains(error, Need::Queue, start)

@@ -7,6 +7,7 @@ use thalweg::scheduler::{move_wall_clock, wall_clock};
 
 use crate::history::Moment;
 use crate::process::lock;
+use crate::world::preserve;
 
 /// A larger jump forward pauses expiry for a day.
 const ROUTINE_CORRECTION_MS: i64 = 60_000;
@@ -25,6 +26,7 @@ pub(crate) fn timestamp() -> i64 {
 #[derive(Default)]
 pub(crate) struct WallClock(Mutex<Vec<Jump>>);
 
+#[derive(Clone)]
 struct Jump {
     at: Moment,
     from: i64,
@@ -32,6 +34,10 @@ struct Jump {
 }
 
 impl WallClock {
+    pub(crate) fn preserve(&self) -> Box<dyn FnOnce() + '_> {
+        preserve(&self.0)
+    }
+
     pub(crate) fn jump(&self, by_ms: i64, now: Moment) {
         let from = timestamp();
         move_wall_clock(by_ms);
@@ -76,6 +82,26 @@ impl WallClock {
     /// Returns the latest time that the clock has shown since `since`.
     pub(crate) fn latest_since(&self, since: Moment) -> i64 {
         lock(&self.0).iter().filter(|jump| since < jump.at).map(|jump| jump.from).fold(timestamp(), i64::max)
+    }
+
+    /// Like [`latest_since`](Self::latest_since), but omits the times of a clock that was far ahead for a while, by which nothing may
+    /// expire. All large jumps of the run must be such errors and their corrections.
+    pub(crate) fn latest_trusted_since(&self, since: Moment) -> i64 {
+        let (mut error, mut latest) = (0, i64::MIN);
+        for jump in lock(&self.0).iter() {
+            if since < jump.at {
+                latest = latest.max(jump.from - error.max(0));
+            }
+            if ROUTINE_CORRECTION_MS < (jump.to - jump.from).abs() {
+                error += jump.to - jump.from;
+            }
+        }
+        latest.max(timestamp() - error.max(0))
+    }
+
+    /// Returns the earliest time that the clock was set to between two moments.
+    pub(crate) fn earliest_target(&self, start: Moment, end: Moment) -> Option<i64> {
+        lock(&self.0).iter().filter(|jump| start < jump.at && jump.at < end).map(|jump| jump.to).min()
     }
 
     /// Like [`latest_since`](Self::latest_since), but includes a reading with which a timer's task was already at work at `since`.

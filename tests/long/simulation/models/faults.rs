@@ -3,6 +3,7 @@
 //! A failure excuses only calls that need the part of the directory which it has hit. It does so while those calls overlap it, unless
 //! it is of a kind after which the manual lets a partition stay read-only.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,14 +11,18 @@ use std::time::Duration;
 use thalweg::simulation::{OperationKind, SyncPoint};
 use thalweg::{Error, ErrorKind};
 
-use super::topics::{Place, SCHEDULE_TARGET, TOPICS};
+use super::topics::{COPIES, Place, SCHEDULE_TARGET, TOPICS};
 use crate::history::Moment;
 use crate::process::lock;
+use crate::world::preserve;
 
 pub(crate) const EIO: i32 = 5;
 pub(crate) const EMFILE: i32 = 24;
 pub(crate) const ENOSPC: i32 = 28;
 pub(crate) const EDQUOT: i32 = 122;
+
+/// Stands in for the errno of a failure that no single operation has had.
+const UNFINISHED_DELETION: i32 = 0;
 
 /// How long the broker may still take the disk for full after the last write that has failed for lack of space.
 const FULL_DISK_MEMORY: Duration = Duration::from_millis(1100);
@@ -26,7 +31,7 @@ const FULL_DISK_MEMORY: Duration = Duration::from_millis(1100);
 const COMMIT_RETRY_TIME: Duration = Duration::from_millis(1100);
 
 /// A part of the data directory that fails on its own.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     Partition(String, i32),
     /// The file with the settings of a topic.
@@ -69,7 +74,7 @@ pub(crate) struct Failure {
 #[derive(Default)]
 pub(crate) struct Faults(Mutex<State>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     failures: Vec<Failure>,
     unreadable: Vec<Part>,
@@ -77,6 +82,8 @@ struct State {
     since_boot: Vec<Failure>,
     /// The parts in which a write of any process has failed for lack of space.
     have_lacked_space: Vec<Part>,
+    /// When a sync has last succeeded in each part.
+    last_syncs: BTreeMap<Part, Moment>,
 }
 
 impl Part {
@@ -113,7 +120,9 @@ impl Need {
             Need::Append(place) => part.is(place),
             Need::Topic(number) => topic == TOPICS[number] || topic == "__schedule" || has_offsets,
             Need::Offsets => has_offsets,
-            Need::Transactions => TOPICS[..2].contains(&topic) || topic == "__transaction_state" || has_offsets,
+            Need::Transactions => {
+                TOPICS[..2].contains(&topic) || topic == TOPICS[COPIES] || topic == "__transaction_state" || has_offsets
+            }
             Need::Schedule => topic == TOPICS[SCHEDULE_TARGET] || topic == "__schedule" || has_offsets,
             Need::Deliveries => topic == "__share_group_state",
             _ => !TOPICS.contains(&topic) && topic != "__transaction_state",
@@ -151,16 +160,35 @@ impl Failure {
 }
 
 impl Faults {
+    pub(crate) fn preserve(&self) -> Box<dyn FnOnce() + '_> {
+        preserve(&self.0)
+    }
+
+    /// Returns whether an operation has failed in this process, other than a read of an unreadable partition.
+    pub(crate) fn has_failure(&self) -> bool {
+        let state = lock(&self.0);
+        state.failures.iter().any(|failure| !state.unreadable.contains(&failure.part))
+    }
+
     pub(crate) fn add(&self, failure: Failure) {
         let state = &mut *lock(&self.0);
         state.have_lacked_space.extend(failure.is_lack_of_space().then(|| failure.part.clone()));
         state.failures.push(failure);
     }
 
+    pub(crate) fn on_sync(&self, part: Part, now: Moment) {
+        lock(&self.0).last_syncs.insert(part, now);
+    }
+
+    /// Returns whether a file of a partition, or the journal, has been synced since `since`.
+    pub(crate) fn has_synced(&self, place: Place, since: Moment) -> bool {
+        lock(&self.0).last_syncs.iter().any(|(part, at)| since < *at && (part.is(place) || *part == Part::Journal))
+    }
+
     /// Records that the deletion of a topic has failed, which blocks its name, backups and the replica until it is repeated.
     pub(crate) fn add_unfinished_deletion(&self, topic: &str, now: Moment) {
         let (part, kind) = (Part::Topic(topic.to_owned()), OperationKind::Remove);
-        self.add(Failure { at: now, part, kind, errno: 0, segment_sync: None });
+        self.add(Failure { at: now, part, kind, errno: UNFINISHED_DELETION, segment_sync: None });
     }
 
     pub(crate) fn set_unreadable(&self, part: Part, has_transactional_offsets: bool) {
@@ -177,16 +205,36 @@ impl Faults {
         self.disturbs_within(need, since, |_| true)
     }
 
-    /// Like [`disturbs`](Self::disturbs). If `error` names a file in a partition of the directory `data`, a failure in another
-    /// partition does not explain it.
+    /// Like [`disturbs`](Self::disturbs), for the faults that can cause the kind of `error`. If that names a file in a partition of the
+    /// directory `data`, a failure in another partition does not explain it.
     pub(crate) fn explains(&self, error: &Error, data: &Path, need: Need, since: Moment) -> bool {
-        match (error.kind(), error.file().map(|file| Part::of(file, data))) {
+        let named = error.file().map(|file| Part::of(file, data)).filter(|part| matches!(part, Part::Partition(..)));
+        let is_named = |part: &Part| named.as_ref().is_none_or(|it| part == it || !matches!(part, Part::Partition(..)));
+        let has_failure = |matches: &dyn Fn(&Failure) -> bool| {
+            lock(&self.0).failures.iter().any(|failure| failure.affects(need, since) && matches(failure))
+        };
+        let is_unavailable = || lock(&self.0).unreadable.iter().any(|part| need.includes(part) && is_named(part));
+        match error.kind() {
             // The batches for any partition can fill the buffer of a producer.
-            (ErrorKind::BufferExhausted { .. }, _) => self.disturbs(Need::Everything, since),
-            (ErrorKind::Storage { .. } | ErrorKind::Io { .. }, Some(named @ Part::Partition(..))) => {
-                self.disturbs_within(need, since, |part| *part == named || !matches!(part, Part::Partition(..)))
+            ErrorKind::BufferExhausted { .. } => self.disturbs(Need::Everything, since),
+            // A partition that has not opened keeps the error of its open.
+            ErrorKind::StorageFull => {
+                has_failure(&Failure::is_lack_of_space) || self.has_lacked_space() && is_unavailable()
             }
-            _ => self.disturbs(need, since),
+            // A partition has become read-only, which a lack of space or of handles must not cause (D11).
+            ErrorKind::Storage { .. } => {
+                has_failure(&|it| it.part == Part::Outside || it.may_last() && is_named(&it.part)) || is_unavailable()
+            }
+            ErrorKind::IllegalState { .. } => {
+                let is_unfinished = has_failure(&|failure| failure.errno == UNFINISHED_DELETION) || is_unavailable();
+                is_unfinished && error.to_string().contains("files of the deleted topic")
+            }
+            ErrorKind::Io { .. } => self.disturbs_within(need, since, is_named),
+            // These only pass on that a step has failed, or has waited for too long.
+            ErrorKind::TransactionAbortable { .. } | ErrorKind::Timeout { .. } | ErrorKind::RetriableCommitFailed => {
+                self.disturbs(need, since)
+            }
+            _ => false,
         }
     }
 
@@ -242,7 +290,7 @@ impl Faults {
             .since_boot
             .iter()
             .chain(&state.failures)
-            .any(|failure| failure.errno != 0 && failure.may_last() && need.includes(&failure.part))
+            .any(|failure| failure.errno != UNFINISHED_DELETION && failure.may_last() && need.includes(&failure.part))
     }
 
     pub(crate) fn end_process(&self, reboots: bool) {

@@ -37,7 +37,7 @@ pub(crate) struct Answer {
 }
 
 /// The ends that were seen in each log, for both isolation levels.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Fetches(BTreeMap<(Place, bool), Vec<(Moment, Offset)>>);
 
 impl Limits {

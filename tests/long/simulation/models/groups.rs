@@ -17,6 +17,11 @@ use crate::plan::Feature;
 pub(crate) const SHORT_SESSION: Duration = Duration::from_millis(2500);
 pub(crate) const SHORT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The lowest value of `offsets.retention.minutes`.
+pub(crate) const OFFSET_RETENTION: Duration = Duration::from_secs(60);
+pub(crate) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
 pub(crate) struct Group {
     environment: Arc<Environment>,
     commits: BTreeMap<i32, Register<Option<i64>>>,
@@ -31,7 +36,7 @@ pub(crate) struct Group {
     may_have_stale_members: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Member {
     /// The start of its last poll, and the end unless that poll still runs.
     poll: (Moment, Option<Moment>),
@@ -65,9 +70,10 @@ impl Group {
     /// Checks a committed offset. A crash may have lowered it, but not below `truncated_to`.
     pub(crate) fn check_committed(&mut self, partition: i32, read: Moment, found: Option<i64>, truncated_to: i64) {
         let possible: Vec<_> = self.commits(partition).possible_values(|at| at < read).collect();
+        let committed_at = self.commits(partition).last_certain_start();
         let explains = |commit: &Option<i64>| *commit == found || (Some(truncated_to)..*commit).contains(&found);
         assert!(
-            possible.iter().any(explains),
+            possible.iter().any(explains) || found.is_none() && self.environment.may_have_expired_offset(committed_at),
             "D7: partition#{partition} has the commit {found:?}, not one of {possible:?}"
         );
     }
@@ -92,6 +98,7 @@ impl Group {
 
     pub(crate) fn leave(&mut self, member: usize, now: Moment) {
         self.revoke(member, |_| true, now);
+        self.may_have_stale_members |= self.environment.plan.has(Feature::StaticMembers); // they close without leaving
         self.may_have_stale_members |= self.members.remove(&member).is_some_and(|it| self.may_be_expelled(&it, now));
     }
 
@@ -164,6 +171,13 @@ impl Group {
         let size_max = self.environment.plan.group_size_max;
         let may_have_others = self.may_have_stale_members || since < self.last_change;
         size_max < self.members.len() || size_max == 2 && may_have_others
+    }
+
+    /// Returns whether a static member may have ended without releasing its id, so that it can return only after its session.
+    pub(crate) fn may_hold_instance_id(&self) -> bool {
+        let Environment { plan, faults, .. } = &*self.environment;
+        plan.has(Feature::StaticMembers)
+            && (plan.has(Feature::ExpelledMembers) || faults.disturbs(Need::Offsets, Moment::default()))
     }
 
     /// Returns whether `member` has been silent for so long that the group must refuse its commits.

@@ -22,13 +22,14 @@ pub(crate) const FAILED_SYNC_DELAY: Duration = Duration::from_millis(50);
 /// The most bytes that a batch with one small record, or with a marker, has beside the value.
 const BATCH_OVERHEAD: usize = 100;
 
+#[derive(Clone)]
 pub(crate) struct Logs {
     environment: Arc<Environment>,
     pub(crate) topics: Topics,
     records: Vec<Record>,
     transactions: Vec<Transaction>,
-    /// The group for which each transaction has an offset, if it has one.
-    offset_groups: BTreeMap<usize, String>,
+    /// The group for which each transaction has an offset, if it has one, and when that was sent.
+    offset_groups: BTreeMap<usize, (String, Moment)>,
     log_starts: BTreeMap<Place, Register<Offset>>,
     /// The lowest offset to which a crash may have truncated each log.
     truncated_to: BTreeMap<Place, Offset>,
@@ -56,6 +57,7 @@ pub(crate) struct Sent {
     pub(crate) timestamp: i64,
 }
 
+#[derive(Clone)]
 struct Record {
     sent: Sent,
     offset: Option<Offset>,
@@ -144,10 +146,21 @@ impl Logs {
 
     /// Records that a record was acknowledged or read at `offset`. In mode `Fsync`, either shows that it is durable (D1, D4).
     pub(crate) fn confirm(&mut self, number: usize, offset: Offset, was_synced: bool, now: Moment) {
-        self.confirm_write(number, offset, now);
         let is_durable = was_synced || self.durability_of(&self.records[number].sent) == Durability::Fsync;
+        self.confirm_stored(number, offset, is_durable, now);
+    }
+
+    fn confirm_stored(&mut self, number: usize, offset: Offset, is_durable: bool, now: Moment) {
+        self.confirm_write(number, offset, now);
         let record = &mut self.records[number];
         record.stored.get_or_insert(now);
+        // This is weaker than a power cut, but costs nothing, so it judges every record.
+        let Sent { place, at, .. } = record.sent;
+        let lacks_sync = is_durable && self.process_start < at && !self.environment.faults.has_synced(place, at);
+        assert!(
+            !lacks_sync,
+            "D1, D4: record#{number} counts as durable, but nothing has been synced since it was sent"
+        );
         record.is_durable |= is_durable;
     }
 
@@ -180,18 +193,22 @@ impl Logs {
     }
 
     pub(crate) fn has_transactional_offsets(&self) -> bool {
-        !self.offset_groups.is_empty()
+        !self.offset_groups.is_empty() || self.environment.plan.has(Feature::Pipeline)
     }
 
-    pub(crate) fn add_offsets(&mut self, transaction: usize, group: &str) {
-        self.offset_groups.insert(transaction, group.to_owned());
+    pub(crate) fn add_offsets(&mut self, transaction: usize, group: &str, now: Moment) {
+        self.offset_groups.insert(transaction, (group.to_owned(), now));
     }
 
     /// Checks that the offset of `group` comes from the last transaction that was committed before `start`, or from a later one.
     pub(crate) fn check_transactional_offset(&self, group: &str, found: Option<usize>, start: Moment) {
-        let mut of_group = self.offset_groups.iter().filter(|(_, name)| *name == group).map(|(number, _)| *number);
+        let mut of_group = self.offset_groups.iter().filter(|(_, (name, _))| name == group).map(|(number, _)| *number);
         let last =
             of_group.rfind(|number| matches!(self.transactions[*number], Transaction::Committed(at) if at < start));
+        let sent = last.map(|number| self.offset_groups[&number].1);
+        if found.is_none() && sent.is_some_and(|sent| self.environment.may_have_expired_offset(sent)) {
+            return;
+        }
         let is_committed = found.is_none_or(|number| self.transactions[number] != Transaction::Uncommitted);
         let names = [found, last].map(|number| number.map(|number| format!("txn#{number}")));
         assert!(is_committed && last <= found, "D25: {group} has the offset of {:?}, not of {:?}", names[0], names[1]);
@@ -240,6 +257,17 @@ impl Logs {
         let may_be_older = clock.has_jumped_back_since(sent.at);
         let age = Duration::from_millis((clock.latest_since(sent.at) - sent.timestamp + 1) as u64);
         if may_be_older { Duration::MAX } else { age }
+    }
+
+    /// Returns the highest age at which retention may have seen a stored record. The engine stamps it between its send and its write.
+    pub(super) fn age_for_retention(&self, number: usize) -> Duration {
+        let (Record { sent, stored, written, .. }, clock) = (&self.records[number], &self.environment.clock);
+        let stamped_by = written.or(*stored).unwrap_or(Moment::NEVER);
+        let stamp = clock.earliest_target(sent.at, stamped_by).map_or(sent.timestamp, |to| to.min(sent.timestamp));
+        // A suspension that a restart follows can pass unnoticed.
+        let has_suspensions = self.environment.plan.has(Feature::Suspends);
+        let now = if has_suspensions { clock.latest_since(sent.at) } else { clock.latest_trusted_since(sent.at) };
+        Duration::from_millis((now - stamp + 1).max(0) as u64)
     }
 
     /// Returns whether the deletion of its topic, or compaction, may have removed a record.
@@ -329,9 +357,8 @@ impl Logs {
         for seen in &read.records {
             let transaction = self.records[seen.number].sent.transaction.filter(|_| read.is_committed_only);
             transaction.into_iter().for_each(|number| self.confirm_commit(number, now));
-            let was_durable = self.records[seen.number].is_durable;
-            self.confirm(seen.number, seen.offset, false, now);
-            self.records[seen.number].is_durable &= was_durable || shows_durability;
+            let is_durable = shows_durability && self.durability_of(self.sent(seen.number)) == Durability::Fsync;
+            self.confirm_stored(seen.number, seen.offset, is_durable, now);
         }
         self.check_has_all(read, |offset| offset.is_some_and(|offset| read.offsets.contains(&offset)));
         let shows_compaction =
@@ -454,11 +481,16 @@ impl Logs {
 
     /// Checks all logs of a backup or a restored point. Returns the moment before which it must have every change: that at which the
     /// last of its records was sent, or `taken.start` if that is later (D17, D37).
-    pub(crate) fn check_copy(&self, reads: &[Read], taken: Span) -> Moment {
+    pub(crate) fn check_copy(&mut self, reads: &[Read], taken: Span) -> Moment {
         let last = reads.iter().flat_map(Read::numbers).max();
         let complete = last.map_or(taken.start, |number| self.sent(number).at.max(taken.start));
         assert!(complete < taken.end, "D17: record#{} was sent after its backup", last.unwrap());
         for read in reads {
+            if read.place.0 == STABLE {
+                let (start, place) = (read.offsets.start, read.place);
+                let least = self.log_start(place).possible_values(|at| at < complete).min().unwrap();
+                assert!(least <= start, "D9, D17, D37: a copy of log#{} starts at {start}, below {least}", place.1);
+            }
             let numbers: BTreeSet<_> = read.numbers().collect();
             for (number, record) in self.records_in(read.place).filter(|(_, record)| record.absence.is_none()) {
                 let written = record.stored.into_iter().chain(record.written).min();

@@ -92,6 +92,7 @@ pub(crate) fn check_misses_are_possible(plan: &Plan, missed: &[MissedRecords]) {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
             MissCause::PurgeOnFullDisk => plan.has(Feature::Purge) && plan.has(Feature::FullDisk),
+            MissCause::OffsetExpiry => plan.has(Feature::ShortOffsetRetention) && !is_of_queue,
             MissCause::DeleteRecords | MissCause::Unknown if missed.topic == TOPICS[STABLE] => {
                 plan.has(Feature::DeletedRecords)
             }
@@ -99,6 +100,11 @@ pub(crate) fn check_misses_are_possible(plan: &Plan, missed: &[MissedRecords]) {
             _ if missed.topic != TOPICS[CHANGING] => false,
             MissCause::DropOldest => plan.has(Feature::StoreLimit) && plan.store_full_policy == "drop-oldest",
             MissCause::TombstoneExpiry => plan.has(Feature::Compaction) && missed.group.is_some(),
+            // An earlier process has deleted them.
+            MissCause::Unknown => {
+                let evicts = plan.has(Feature::StoreLimit) && plan.store_full_policy == "drop-oldest";
+                missed.group.is_some() && !plan.endings.is_empty() && (plan.has(Feature::Retention) || evicts)
+            }
             cause => {
                 let has_reader = missed.group.is_some() || plan.has(Feature::Spool);
                 RETENTION.contains(&cause) && plan.has(Feature::Retention) && has_reader

@@ -18,19 +18,29 @@ pub(crate) mod space;
 pub(crate) mod topics;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thalweg::Offset;
+use thalweg::scheduler::elapsed;
 
 use self::clock::WallClock;
 use self::faults::{Faults, Need};
 use crate::history::Moment;
-use crate::plan::Plan;
+use crate::plan::{Feature, Plan};
 
 /// What the run does to the engine. Every allowance of a model names its cause in here.
 pub(crate) struct Environment {
     pub(crate) plan: Arc<Plan>,
     pub(crate) faults: Faults,
     pub(crate) clock: WallClock,
+}
+
+impl Environment {
+    /// Returns whether an offset that was committed at `since` may have expired.
+    fn may_have_expired_offset(&self, since: Moment) -> bool {
+        let is_old = since.time + groups::OFFSET_RETENTION < elapsed() + Duration::from_millis(1); // the engine rounds
+        self.plan.has(Feature::ShortOffsetRetention) && (is_old || self.clock.has_jumped_since(since))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +80,7 @@ impl Restart {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Models {
     pub(crate) logs: logs::Logs,
     pub(crate) fetches: fetches::Fetches,

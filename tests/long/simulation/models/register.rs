@@ -3,8 +3,10 @@
 use super::Restart;
 use crate::history::Moment;
 
+#[derive(Clone)]
 pub(crate) struct Register<T>(Vec<Write<T>>);
 
+#[derive(Clone)]
 struct Write<T> {
     value: T,
     start: Moment,
@@ -41,6 +43,11 @@ impl<T: Copy> Register<T> {
 
     pub(crate) fn cancel_write(&mut self, start: Moment) {
         self.0.retain(|write| write.start != start);
+    }
+
+    /// Returns when the last write that is certain has begun.
+    pub(super) fn last_certain_start(&self) -> Moment {
+        self.0.iter().filter(|write| write.confirmed.is_some()).map(|write| write.start).max().unwrap_or_default()
     }
 
     /// Returns the values that a read may see. `is_before_read` says whether a moment precedes the start of that read.

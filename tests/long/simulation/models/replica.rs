@@ -19,6 +19,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A change that no point has yet.
+#[derive(Clone)]
 struct Change {
     topic: &'static str,
     began: Moment,
@@ -29,6 +30,7 @@ struct Change {
     spent: Duration,
 }
 
+#[derive(Clone)]
 pub(crate) struct Replica {
     environment: Arc<Environment>,
     changes: Vec<Change>,

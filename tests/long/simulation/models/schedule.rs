@@ -18,6 +18,7 @@ pub(super) const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
 /// The free time within which a record that is due must be delivered.
 const DELIVERY_TIME: Duration = Duration::from_millis(1500);
 
+#[derive(Clone)]
 pub(crate) struct Schedule {
     environment: Arc<Environment>,
     entries: Vec<Entry>,
@@ -28,7 +29,7 @@ pub(crate) struct Schedule {
     process_start: Moment,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Entry {
     due: i64,
     added: Moment,

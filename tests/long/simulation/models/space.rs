@@ -42,6 +42,7 @@ pub(crate) enum Waste {
 }
 
 /// The time for which some waste has stayed.
+#[derive(Clone)]
 struct Overdue {
     /// Identifies the oldest piece, so that removing it counts as progress.
     oldest: Offset,
@@ -58,11 +59,15 @@ struct Start {
     last_seen: Moment,
 }
 
+#[derive(Clone)]
 pub(crate) struct Space {
     environment: Arc<Environment>,
     starts: BTreeMap<Place, Start>,
     overdue: BTreeMap<Waste, Overdue>,
     process_start: Moment,
+    /// The start of this process's open, and that of its first call that applies retention.
+    opened: Moment,
+    first_enforcement: Moment,
     /// Whether the store may have come close to `store.max.bytes`.
     may_have_been_full: bool,
 }
@@ -70,7 +75,16 @@ pub(crate) struct Space {
 impl Space {
     pub(super) fn new(environment: &Arc<Environment>) -> Self {
         let (environment, starts, overdue) = (Arc::clone(environment), BTreeMap::new(), BTreeMap::new());
-        Space { environment, starts, overdue, process_start: Moment::default(), may_have_been_full: false }
+        let (process_start, opened, first_enforcement) = Default::default();
+        Space { environment, starts, overdue, process_start, opened, first_enforcement, may_have_been_full: false }
+    }
+
+    pub(crate) fn on_open(&mut self, start: Moment) {
+        (self.opened, self.first_enforcement) = (start, Moment::NEVER);
+    }
+
+    pub(crate) fn on_enforcement(&mut self, now: Moment) {
+        self.first_enforcement = self.first_enforcement.min(now);
     }
 
     pub(crate) fn on_nearly_full_store(&mut self) {
@@ -95,7 +109,7 @@ impl Space {
             previous.offset
         );
         if previous.offset < offset {
-            self.check_deletion_is_allowed(logs, read, size, previous);
+            self.check_deletion_is_allowed(logs, read, size, previous, now);
         }
         let first_seen = if previous.offset == offset { previous.first_seen } else { read.start };
         self.starts.insert(place, Start { offset, first_seen, last_seen: read.start });
@@ -107,18 +121,22 @@ impl Space {
         }
     }
 
-    fn check_deletion_is_allowed(&self, logs: &Logs, read: &Read, size: u64, previous: Start) {
+    fn check_deletion_is_allowed(&self, logs: &Logs, read: &Read, size: u64, previous: Start, now: Moment) {
         let (place, start, plan) = (read.place, read.offsets.start, &self.environment.plan);
         let Some(number) = logs.last_record_below(place, start) else { return };
         let (sent, settings) = (logs.sent(number), || logs.topics.settings_since(CHANGING, previous.first_seen));
         // Compaction and a crash can make a log smaller than retention has left it.
         let has_only_grown = !plan.has(Feature::Compaction) && self.process_start < previous.last_seen;
         let kept = if has_only_grown { size } else { logs.bytes_from(place, start) };
-        let has_waited_for_disk = self.environment.faults.disturbs(Need::Everything, sent.at);
-        let is_old = |limit: Duration| has_waited_for_disk || limit <= logs.age_of(sent).saturating_add(LINGER_MAX);
+        let is_old = |limit: Duration| limit <= logs.age_for_retention(number).saturating_add(LINGER_MAX);
+        // A program can always read the records of its earlier runs, until the first retention check.
+        let is_protected = sent.at < self.opened
+            && self.opened < previous.last_seen
+            && now.time < self.opened.time + plan.retention_interval
+            && now < self.first_enforcement;
         if settings().filter_map(|it| it.retention_bytes).any(|limit| limit <= kept) {
             reach("retention deletes by size");
-        } else if settings().filter_map(|it| it.retention).any(is_old) {
+        } else if !is_protected && settings().filter_map(|it| it.retention).any(is_old) {
             reach("retention deletes by age");
         } else {
             let is_evicted = plan.store_full_policy == "drop-oldest" && self.may_have_been_full;

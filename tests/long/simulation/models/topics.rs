@@ -10,11 +10,12 @@ use super::register::Register;
 use crate::history::Moment;
 
 /// Records of the first topic are removed only by `delete_records`, and it gets more partitions. The second is compacted, has a
-/// retention, and is deleted.
-pub(crate) const TOPICS: [&str; 3] = ["stable", "changing", "later"];
+/// retention, and is deleted. The third gets the scheduled records, and the fourth a copy of the first.
+pub(crate) const TOPICS: [&str; 4] = ["stable", "changing", "later", "copies"];
 pub(crate) const STABLE: usize = 0;
 pub(crate) const CHANGING: usize = 1;
 pub(crate) const SCHEDULE_TARGET: usize = 2;
+pub(crate) const COPIES: usize = 3;
 
 pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -74,7 +75,7 @@ impl Settings {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Topics {
     /// The settings of each topic, or `None` while it does not exist.
     settings: [Register<Option<Settings>>; TOPICS.len()],

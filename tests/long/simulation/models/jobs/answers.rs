@@ -89,7 +89,9 @@ impl Jobs {
             let has_window = matches!(job.options.key, Some(JobKey::Window(_)));
             // A dead job keeps its key until its letter is durable.
             let may_await_letter = job.ended.is_some_and(|(seen, status)| {
-                status == "dead" && (since.free_since(seen) < FREE_SLACK || self.is_disturbed(job))
+                let may_wait =
+                    self.is_disturbed(job) || self.last_full_store.is_some_and(|full| seen.time < full.time + SLACK);
+                status == "dead" && (since.free_since(seen) < FREE_SLACK || may_wait)
             });
             job.absence.is_none()
                 && job.options.key != key
@@ -117,7 +119,10 @@ impl Jobs {
         let is_unique = matches!(key, Some(JobKey::Unique(_) | JobKey::Window(_)));
         assert!(is_unique && job.runs.is_empty(), "job#{number} cannot be a duplicate");
         job.absence = Some("its push was a duplicate");
-        let Some(other) = self.number_of(id).filter(|_| !self.is_being_deleted) else { return };
+        // The push of the original may not have returned yet.
+        let is_unconfirmed = |job: &Job| job.options.key == key && job.id.is_none() && job.absence.is_none();
+        let only_unconfirmed = self.find(is_unconfirmed).filter(|it| !self.jobs[it + 1..].iter().any(is_unconfirmed));
+        let Some(other) = self.number_of(id).or(only_unconfirmed).filter(|_| !self.is_being_deleted) else { return };
         let original = &self.jobs[other];
         assert!(original.options.key == key, "job#{number} is a duplicate of job#{other}, which has another key");
         let has_window = matches!(key, Some(JobKey::Window(_))) && original.runs.iter().any(Run::has_succeeded);

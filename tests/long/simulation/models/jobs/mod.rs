@@ -90,7 +90,7 @@ struct Run {
     retry_after: Option<Duration>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Job {
     options: JobOptions,
     /// The time at which it was due or triggered, if the recurring entry has pushed it.
@@ -133,6 +133,7 @@ struct Job {
     made_due: Option<Span>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Jobs {
     environment: Arc<Environment>,
     jobs: Vec<Job>,
@@ -165,6 +166,8 @@ pub(crate) struct Jobs {
     has_disturbed_purge: bool,
     /// The pairs of jobs with one `replace` key whose pushes have overlapped, and when both had returned.
     rivals: Vec<(usize, usize, Moment)>,
+    /// When the store was last seen without room for a job.
+    last_full_store: Option<Moment>,
     /// The number of handlers that can run at a time.
     workers: usize,
     /// When progress was last checked, and the wall clock then.
@@ -228,6 +231,7 @@ impl Jobs {
             purges: None,
             has_disturbed_purge: false,
             rivals: Vec::new(),
+            last_full_store: None,
             workers: 0,
             last_progress_check: Default::default(),
             recurring: Recurring::new(environment),
@@ -447,7 +451,8 @@ impl Jobs {
         let Environment { plan, faults, clock } = &*self.environment;
         let (may_lose_unsynced, is_synced) =
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
-        let (may_lose_jobs, may_lack_space) = (may_lose_unsynced && !is_synced, faults.has_lacked_space());
+        let may_lose_jobs = may_lose_unsynced && !is_synced;
+        let may_lack_space = faults.has_lacked_space() || Some(self.process_start) < self.last_full_store;
         // A disk error can keep a process from leaving the files that tell its end from a power cut.
         let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
         let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);
@@ -462,6 +467,8 @@ impl Jobs {
             // The schedule sends a job again if its record was lost or deleted, even if it had run by then (D20).
             let is_end_kept =
                 is_end_kept && !((may_lose_jobs || may_lack_space || job.may_be_deleted) && job.options.due.is_some());
+            // A lost occurrence is pushed again, and can get the same id.
+            let is_end_kept = is_end_kept && !(may_lose_jobs && job.recurs_at.is_some());
             job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
             job.purged = restart
                 .keep(job.purged)

@@ -19,6 +19,7 @@ const PUSH_TIME: Duration = Duration::from_millis(150);
 /// The undisturbed free time after which it must have retried a failure, or noticed a jump of the clock.
 const RETRY_TIME: Duration = Duration::from_millis(1200);
 
+#[derive(Clone)]
 pub(crate) struct Recurring {
     environment: Arc<Environment>,
     /// When the entry was known to be stored, and the wall clock then.
@@ -58,7 +59,7 @@ impl Recurring {
     }
 
     pub(crate) fn begin_removal(&mut self) {
-        self.is_declared = false;
+        (self.is_declared, self.first_declared) = (false, None);
     }
 
     /// Records that a fault or a jump of the clock may have delayed the entry.
