@@ -46,7 +46,10 @@ const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
         ("src/topic/background/clock_jump.rs", &[Clocks, ClocksName]),
         ("tests/engine/transactions.rs", &[AbortedIndex]),
         ("tests/long/power_cut/evicted_handle.rs", &[EvictedSegment]),
-        ("tests/long/power_cut/negative_controls.rs", &[RecoveredNames, TopicFileRemoved]),
+        (
+            "tests/long/power_cut/negative_controls.rs",
+            &[FollowedSegmentName, ProducerIds, RecoveredNames, TopicFileRemoved],
+        ),
         (
             "tests/long/power_cut/scenarios.rs",
             &[
@@ -56,6 +59,7 @@ const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
                 CleanedSegmentName,
                 CreationTakenBack,
                 DeferredJournal,
+                LeaderEpochs,
                 LeaderEpochsName,
                 PartitionRenamed,
                 PossibleLoss,
