@@ -10,8 +10,6 @@ mod directory_lock;
 mod directory_scope;
 mod file_system_sync;
 mod file_system_type;
-#[cfg(target_os = "linux")]
-#[allow(unsafe_code, reason = "a map of a memory file; see the SAFETY comment")]
 mod held_directory;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment")]
