@@ -138,7 +138,7 @@ impl Disk for CopyOnWriteDisk {
             Node::NewDirectory => (true, 0),
             Node::ChangedFile(content) => (false, content.lock().len),
         };
-        Ok(DiskEntry { name, is_dir, len, inode: 0, names: 1 })
+        Ok(DiskEntry { name, is_dir, len, inode: 0, device: 0, names: 1 })
     }
 
     /// A file that was opened for reading before its first change does not show the changes.

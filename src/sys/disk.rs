@@ -306,6 +306,8 @@ pub(crate) struct DiskEntry {
     pub(crate) len: u64,
     /// The inode number, which distinguishes this file from one that later replaces it at the same path.
     pub(crate) inode: u64,
+    /// The number of the file system's device, or 0 if it is unknown.
+    pub(crate) device: u64,
     /// Number of hard links to the file.
     pub(crate) names: u64,
 }

@@ -5,6 +5,7 @@
 //! the process did not close the directory, and reads return everything it wrote, synced or not. After a reboot or a
 //! remount, or in a copy of the directory, the content does not match or is missing.
 //!
+//! - The file proves nothing for a directory with a partition on another file system, which may have been remounted.
 //! - The file is never synced, because it is meaningless once the page cache is lost.
 //! - The next open deletes the file before trusting it. If the deletion fails, as on a read-only disk, the file is not
 //!   trusted.
@@ -75,12 +76,16 @@ impl RunningMarker {
         disk.remove_file(&dir.join(RUNNING_MARKER_FILE)).is_ok() && is_intact
     }
 
-    /// Returns whether `dir` has a valid `thalweg.running` file, of a running or a killed process.
+    /// Returns whether `dir` has a valid `thalweg.running` file, of a running or a killed process, that covers all its entries.
     pub(crate) fn is_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
         let path = dir.join(RUNNING_MARKER_FILE);
         let found = read_head(disk, &path, 1024).unwrap_or_default(); // longer than any valid content
-        marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found)
+        marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found) && is_on_one_file_system(disk, dir)
     }
+}
+
+fn is_on_one_file_system(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(dir).is_ok_and(|entries| entries.windows(2).all(|pair| pair[0].device == pair[1].device))
 }
 
 /// Returns the valid content of the `thalweg.running` file at `path`: the `Disk::page_cache_identity` of its directory
@@ -177,6 +182,17 @@ mod tests {
             fs::File::open(copy.join(RUNNING_MARKER_FILE)).unwrap().set_modified(times).unwrap();
             assert!(!take(&copy), "{at_same_path}");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn marker_file_does_not_cover_a_partition_on_another_file_system() {
+        let Some((dir, _mark)) = dir_with_marker() else { return };
+        fs::create_dir(dir.path().join("t-0")).unwrap();
+        std::os::unix::fs::symlink(dir.path().join("t-0"), dir.path().join("t-1")).unwrap();
+        assert!(RunningMarker::is_page_cache_intact(&RealDisk::default(), dir.path()));
+        std::os::unix::fs::symlink("/proc", dir.path().join("t-2")).unwrap();
+        assert!(!take(dir.path()));
     }
 
     #[test]

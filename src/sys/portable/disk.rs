@@ -79,6 +79,7 @@ impl Disk for RealDisk {
             is_dir: metadata.is_dir(),
             len: metadata.len(),
             inode,
+            device: 0,
             names,
         })
     }
