@@ -1,6 +1,6 @@
 //! Work that one call spreads over several threads: the files of many partitions, or a replica's requests.
 //!
-//! Each partition has its own files, so creating, syncing or closing hundreds of them is mostly system calls that do not
+//! Each partition has its own files, so syncing or closing hundreds of them is mostly system calls that do not
 //! depend on each other. The threads exist only for the duration of a call, which suits work of at least half a millisecond.
 
 use std::num::NonZero;
@@ -11,9 +11,6 @@ use tracing::{Span, dispatcher};
 use crate::error::Result;
 use crate::sync::native::{Mutex, OnceLock};
 use crate::sync::{AtomicUsize, Ordering, thread};
-
-/// A thread starts only for this many items. Starting it costs about as much as writing to ten files.
-const ITEMS_PER_THREAD_MIN: usize = 48;
 
 /// More threads would take too many processors from the application, and contend for the file system's locks.
 const THREADS_MAX: usize = 4;
@@ -34,13 +31,8 @@ pub(crate) struct ParallelParts<'a, T> {
 }
 
 impl<'a, T: Sync> ParallelParts<'a, T> {
-    /// Divides `items` among at most `threads_max` threads. A short list stays in one part.
+    /// Divides `items` among at most `threads_max` threads. The caller decides how many items are worth a thread.
     pub(crate) fn new(items: &'a [T], threads_max: usize) -> Self {
-        ParallelParts { items, count: (items.len() / ITEMS_PER_THREAD_MIN).min(threads_max).max(1) }
-    }
-
-    /// Like [`new`](ParallelParts::new), for items that each wait for a device, so that a single one is worth a thread.
-    pub(crate) fn for_waits(items: &'a [T], threads_max: usize) -> Self {
         ParallelParts { items, count: items.len().min(threads_max).max(1) }
     }
 
@@ -169,8 +161,7 @@ mod tests {
 
     #[test]
     fn every_item_is_handled_once_and_results_keep_their_order() {
-        for (len, threads_max, expected) in
-            [(0, 4, 1), (95, 4, 1), (96, 4, 2), (1001, 4, 4), (1001, 1, 1), (1001, 0, 1)]
+        for (len, threads_max, expected) in [(0, 4, 1), (1, 4, 1), (2, 4, 2), (1001, 4, 4), (1001, 1, 1), (1001, 0, 1)]
         {
             let items: Vec<usize> = (0..len).collect();
             let parts = ParallelParts::new(&items, threads_max);

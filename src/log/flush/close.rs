@@ -24,6 +24,9 @@ use crate::segment::Segment;
 use crate::sync::{Arc, RankedGuard};
 use crate::sys::{DirectoryScope, Disk, DiskFile, IoContext, ParallelParts, SyncPoint};
 
+/// Each thread of a close must sync enough files at once for `syncfs` to replace their individual syncs.
+const LOGS_PER_THREAD_MIN: usize = 80;
+
 impl Log {
     /// Closes logs of the same data directory: rejects further appends, syncs everything, and writes the index files
     /// and the checkpoints. Returns one result per log, in order. A failure of one log does not affect the others.
@@ -95,7 +98,8 @@ fn seal_in_parallel(logs: &[&Log]) {
     let (disk, open_files) = (&*first.context.disk, &first.context.open_files);
     // A trimmed segment can match its checkpoint before it is synced, so a kill from now on must count as a crash.
     open_files.running_marker.remove();
-    let parts = ParallelParts::new(logs, open_files.max_threads_for_syncs(disk, logs.len()));
+    let threads_max = open_files.max_files_per_sync().min(logs.len()) / LOGS_PER_THREAD_MIN;
+    let parts = ParallelParts::new(logs, threads_max.min(disk.parallelism()));
     parts.map(|logs| seal_together(disk, logs, open_files.max_files_per_sync() / parts.count()));
 }
 

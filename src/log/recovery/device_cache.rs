@@ -55,7 +55,7 @@ impl DeviceCheck<'_> {
         let compare = |part: &[io::Result<OpenedFile<'_>>]| {
             Vec::from_iter(part.iter().map(|opened| opened.as_ref().map_or(Ok(false), |it| self.matches_device(it))))
         };
-        let matches = ParallelParts::for_waits(&opened, self.disk.parallelism()).map(compare);
+        let matches = ParallelParts::new(&opened, self.disk.parallelism()).map(compare);
         let finish = |(opened, matches): (io::Result<_>, io::Result<bool>)| {
             let opened = opened?;
             if matches? { Ok(()) } else { self.write_again(opened, copy_points) }

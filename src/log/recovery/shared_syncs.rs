@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::{Log, sync_failure_error};
 use crate::segment::{SegmentFile, segment_bases, segment_path};
-use crate::sys::{OpenMode, ParallelParts, SyncPoint};
+use crate::sys::{OpenMode, SyncPoint};
 use crate::types::TopicPartition;
 
 /// The sync points of recovery's [check against the device](DeviceCheck::run).
@@ -48,14 +48,11 @@ impl SharedSyncs {
 
     /// Performs the first step for the logs in `dirs`.
     pub(crate) fn sync_before_recovery(&mut self, check: DeviceCheck<'_>, dirs: &[PathBuf]) {
-        let inspect = |dirs: &[PathBuf]| {
-            // The recovery of the log meets the same error, and reports it.
-            Vec::from_iter(dirs.iter().map(|dir| unverified_segments(check, dir).unwrap_or_default()))
-        };
-        let found = ParallelParts::new(dirs, check.disk.parallelism()).map(inspect);
         let mut files = Vec::new();
         let mut unsynced_dirs = Vec::new();
-        for (dir, segments) in dirs.iter().zip(found.into_iter().flatten()) {
+        for dir in dirs {
+            // The recovery of the log meets the same error, and reports it.
+            let segments = unverified_segments(check, dir).unwrap_or_default();
             if !segments.is_empty() && !self.synced.contains(dir) {
                 unsynced_dirs.push(dir.as_path());
             }
@@ -84,11 +81,18 @@ impl SharedSyncs {
     ) -> Vec<Error> {
         let mut errors = Vec::new();
         for group in check.groups(&self.trimmed) {
-            let opened = Vec::from_iter(group.iter().map(|(_, path)| check.disk.open(path, OpenMode::Write)));
-            let handles = Vec::from_iter(opened.iter().flatten().map(|handle| &**handle));
-            let mut synced = check.disk.sync_together(&handles, SyncPoint::CutSegment).into_iter();
-            for ((partition, path), opened) in group.iter().zip(opened) {
-                let Err(error) = opened.and_then(|_| synced.next().unwrap_or(Ok(()))) else { continue };
+            let (mut opened, mut failed) = (Vec::new(), Vec::new());
+            for file in group {
+                match check.disk.open(&file.1, OpenMode::Write) {
+                    Ok(handle) => opened.push((file, handle)),
+                    Err(error) => failed.push((file, error)),
+                }
+            }
+            let handles = Vec::from_iter(opened.iter().map(|(_, handle)| &**handle));
+            for ((file, _), synced) in opened.iter().zip(check.disk.sync_together(&handles, SyncPoint::CutSegment)) {
+                failed.extend(synced.err().map(|error| (*file, error)));
+            }
+            for ((partition, path), error) in failed {
                 errors.extend(log_of(partition).map(|log| log.mark_failed(sync_failure_error(path, error))));
             }
         }

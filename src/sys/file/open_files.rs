@@ -231,13 +231,6 @@ impl OpenFiles {
         (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX.get())
     }
 
-    /// Returns how many threads may share an operation that syncs `file_count` files. Each thread must still sync enough
-    /// files at once for `syncfs` to replace their individual syncs.
-    pub(crate) fn max_threads_for_syncs(&self, disk: &dyn crate::sys::Disk, file_count: usize) -> usize {
-        const FILES_PER_THREAD_MIN: usize = 80;
-        disk.parallelism().min(self.max_files_per_sync().min(file_count) / FILES_PER_THREAD_MIN)
-    }
-
     /// Frees the memory that the queues still hold of dropped descriptors and maps. That can be megabytes before a limit is reached.
     pub(crate) fn forget_dropped(&self) {
         [&self.handles, &self.sealed_segment_maps, &self.active_segment_maps]

@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::log::{Checkpoint, LeaderEpochs, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{DirectoryScope, DiskFile, OpenMode, ParallelParts, SyncPoint, is_out_of_handles};
+use crate::sys::{DirectoryScope, DiskFile, OpenMode, SyncPoint, is_out_of_handles};
 use crate::topic::partition::Partition;
 use crate::types::TopicPartition;
 
@@ -61,19 +61,8 @@ impl DirectoryLayout {
 
     /// Creates the directories of `logs` with their files, and makes all of that durable.
     fn create_directories(&self, logs: &[LogContext], topic: &TopicFile) -> Result<()> {
-        let partitions_per_sync = self.open_files.max_files_per_sync() / FILES_TO_SYNC;
-        let parts =
-            ParallelParts::new(logs, self.open_files.max_threads_for_syncs(&*self.disk, logs.len() * FILES_TO_SYNC));
-        let partitions_per_sync = (partitions_per_sync / parts.count()).max(1);
-        let create = |logs| self.write_and_sync_files(logs, topic, partitions_per_sync);
-        for (logs, created) in parts.map(|logs| (logs, create(logs))) {
-            let created = match created {
-                // The other threads may have held the last descriptors, and have closed them by now.
-                Err((_, error)) if parts.count() > 1 && is_out_of_handles(&error) => create(logs),
-                created => created,
-            };
-            created.map_err(|(log, error)| log.io_error("create the partition", &log.dir, error))?;
-        }
+        self.write_and_sync_files(logs, topic)
+            .map_err(|(log, error)| log.io_error("create the partition", &log.dir, error))?;
         let dirs: Vec<_> = logs.iter().map(|log| &*log.dir).collect();
         for (log, synced) in logs.iter().zip(self.disk.sync_dirs_together(&dirs, SyncPoint::PartitionFileName)) {
             synced.map_err(|error| log.io_error("create the partition", &log.dir, error))?;
@@ -82,12 +71,8 @@ impl DirectoryLayout {
     }
 
     /// Creates the directories of `logs`, and makes the content of their files durable.
-    fn write_and_sync_files<'a>(
-        &self,
-        logs: &'a [LogContext],
-        topic: &TopicFile,
-        partitions_per_sync: usize,
-    ) -> CreationResult<'a> {
+    fn write_and_sync_files<'a>(&self, logs: &'a [LogContext], topic: &TopicFile) -> CreationResult<'a> {
+        let partitions_per_sync = (self.open_files.max_files_per_sync() / FILES_TO_SYNC).max(1);
         let mut unsynced = Vec::new();
         for logs in logs.chunks(partitions_per_sync) {
             for log in logs {

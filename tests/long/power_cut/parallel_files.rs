@@ -1,4 +1,4 @@
-//! Creating, writing and closing so many partitions that several threads share their creation and their close.
+//! Creating, writing and closing so many partitions that several threads share their close.
 //!
 //! The order of the disk operations differs between runs. The failure of a cut therefore names only its position.
 
@@ -14,7 +14,7 @@ use thalweg::{TopicConfig, TopicPartition};
 use super::scenario::Scenario;
 use crate::search_size::search_size;
 
-/// Enough for two threads in each of the operations.
+/// Enough for a close on two threads.
 const PARTITIONS: i32 = 160;
 const EMFILE: i32 = 24;
 const ENOSPC: i32 = 28;
@@ -218,7 +218,7 @@ fn queues_that_are_retired_during_the_writes_of_a_commit_complete_all_records() 
 }
 
 #[test]
-fn creation_on_several_threads_is_undone_on_a_full_disk() {
+fn creation_of_many_partitions_is_undone_on_a_full_disk() {
     let scenario = Scenario::begin(None);
     let broker = open(&scenario);
     scenario.disk.fail(Fault::of(OperationKind::Write).after(100).errno(ENOSPC));
@@ -228,12 +228,11 @@ fn creation_on_several_threads_is_undone_on_a_full_disk() {
     assert_eq!(fs::read_dir(&scenario.data).unwrap().flatten().filter(is_partition).count(), 0);
 }
 
-/// A thread that fails at its first partition has no files of its own to close.
 #[test]
-fn creation_on_several_threads_outlasts_a_brief_lack_of_descriptors() {
+fn creation_of_many_partitions_outlasts_a_brief_lack_of_descriptors() {
     let scenario = Scenario::begin(None);
     let broker = open(&scenario);
-    scenario.disk.fail(Fault::of(OperationKind::CreateDir).errno(EMFILE));
+    scenario.disk.fail(Fault::of(OperationKind::CreateDir).after(1).errno(EMFILE));
     broker.create_topic("t", PARTITIONS, TopicConfig::new()).unwrap();
     let cut = Cut { at: scenario.now(), survival: Survival::Nothing, seed: 0 };
     assert_eq!(lowest_end_after(&scenario, &cut), Ok(Some(0)));
