@@ -91,7 +91,8 @@ fn repeated_repair_makes_the_steps_of_an_interrupted_one_durable() {
     let options = RepairOptions::new().drop_damaged(true);
     for syncs in 0.. {
         let dir = tempfile::tempdir().unwrap();
-        let (data, after, disk) = (dir.path().join("data"), dir.path().join("after"), SimulatedDisk::new());
+        let [data, after] = ["data", "after"].map(|name| dir.path().join(name));
+        let disk = SimulatedDisk::new();
         write_damaged(&data);
         disk.create_dir(&data).unwrap(); // shows it all files
         disk.fail(Fault::of(crate::sys::OperationKind::SyncDir).after(syncs));

@@ -7,6 +7,7 @@ use std::thread;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::log_context;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
@@ -22,20 +23,6 @@ fn open(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     let faults = disk.faults();
     let context = LogContext { disk: Arc::new(disk), ..log_context(dir, config) };
     (Log::open(context, crate::log::LastShutdown::Crash).unwrap().0, faults)
-}
-
-fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
-    LogContext {
-        partition: TopicPartition::new("t", 0),
-        dir: dir.into(),
-        disk: Arc::new(RealDisk::default()),
-        open_files: crate::sys::OpenFiles::new(4, 4),
-        disk_usage: Arc::default(),
-        disk_space_reserve: Arc::default(),
-        may_use_disk_space_reserve: false,
-        config,
-        offset_gaps_allowed_below: Offset::MAX,
-    }
 }
 
 fn append(log: &Log, values: &[&[u8]]) -> Result<crate::log::AppendInfo> {

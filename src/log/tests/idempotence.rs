@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::log_context;
 use crate::config::TopicConfig;
 use crate::entries::{SNAPSHOT_FILE, offset_in_name};
 use crate::error::{ErrorKind, Result};
@@ -11,23 +12,9 @@ use crate::log::{AppendInfo, LastShutdown, Log, LogContext, parse_snapshot};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Faults, FaultyDisk, RealDisk};
-use crate::types::{Offset, TimestampType, TopicPartition};
+use crate::types::{Offset, TimestampType};
 
 const NOW: i64 = 5000;
-
-fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
-    LogContext {
-        partition: TopicPartition::new("t", 0),
-        dir: dir.into(),
-        disk: Arc::new(RealDisk::default()),
-        open_files: crate::sys::OpenFiles::new(4, 4),
-        disk_usage: Arc::default(),
-        disk_space_reserve: Arc::default(),
-        may_use_disk_space_reserve: false,
-        config,
-        offset_gaps_allowed_below: Offset::MAX,
-    }
-}
 
 fn open(dir: &Path, left_by: LastShutdown) -> Log {
     open_with(dir, TopicConfig::new(), left_by)
@@ -701,4 +688,24 @@ fn snapshot_whose_rewrite_found_no_space_is_synced_again() {
         disk.count(SyncPoint::ProducerSnapshot)
     });
     assert_eq!(syncs, [2, 4, 4]);
+}
+
+/// The file cannot be rewritten in place, and a sync alone would prove nothing after an earlier process has failed to sync it.
+#[test]
+#[cfg(unix)]
+fn snapshot_with_another_link_is_written_again_before_a_deletion() {
+    use std::os::unix::fs::MetadataExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
+    for sequence in 0..12 {
+        append_from(&log, 8, 0, sequence * 4, 4).unwrap();
+    }
+    log.sync_to(log.log_end()).unwrap();
+    log.seal_rolled_segments().unwrap();
+    let (snapshot, link) = (dir.path().join(snapshot_name(log.active_segment_base_offset())), dir.path().join("link"));
+    std::fs::hard_link(&snapshot, &link).unwrap();
+    log.delete_records(log.active_segment_base_offset(), NOW).unwrap();
+    assert_eq!(snapshot.metadata().unwrap().nlink(), 1);
+    assert_eq!(std::fs::read(snapshot).unwrap(), std::fs::read(link).unwrap());
 }

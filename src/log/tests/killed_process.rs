@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use super::log_context;
 use crate::config::TopicConfig;
-use crate::log::{FetchBudget, LastShutdown, Log, LogContext, PartitionRecovery};
+use crate::log::{FetchBudget, LastShutdown, Log, PartitionRecovery};
 use crate::record::{BatchBuilder, Compression};
 use crate::segment::{SegmentFile, segment_path};
-use crate::sync::Arc;
-use crate::sys::RealDisk;
-use crate::types::{Durability, Offset, TopicPartition};
+use crate::types::{Durability, Offset};
 
 /// Size of each record's value in bytes.
 const VALUE_LEN: usize = 100_000;
@@ -19,18 +18,7 @@ fn config() -> TopicConfig {
 }
 
 fn open_with(dir: &Path, config: TopicConfig, left_by: LastShutdown) -> (Log, PartitionRecovery) {
-    let context = LogContext {
-        partition: TopicPartition::new("t", 0),
-        dir: dir.into(),
-        disk: Arc::new(RealDisk::default()),
-        open_files: crate::sys::OpenFiles::new(4, 4),
-        disk_usage: Arc::default(),
-        disk_space_reserve: Arc::default(),
-        may_use_disk_space_reserve: false,
-        config,
-        offset_gaps_allowed_below: Offset::MAX,
-    };
-    Log::open(context, left_by).unwrap()
+    Log::open(log_context(dir, config), left_by).unwrap()
 }
 
 fn open(dir: &Path, left_by: LastShutdown) -> (Log, PartitionRecovery) {

@@ -109,7 +109,8 @@ mod tests {
         broker
             .create_topic("t", 1, TopicConfig::new().durability(Durability::Os).internal_segment_bytes(1000))
             .unwrap();
-        let (name, mut batch) = (TopicPartition::new("t", 0), BatchBuilder::new());
+        let name = TopicPartition::new("t", 0);
+        let mut batch = BatchBuilder::new();
         for _ in 0..3 {
             batch.begin(Default::default());
             batch.push(0, None, Some(&[1; 400]), std::iter::empty());
