@@ -497,10 +497,15 @@ impl AppendFile {
     /// length, by which programs such as `rsync` decide whether to copy a file. The next call repeats a failed update.
     pub(crate) fn update_modification_time(&self) {
         let len = self.published_len();
-        if self.len_at_last_touch.load(Ordering::Relaxed) < len
-            && self.handle.get().and_then(|file| file.touch()).is_ok()
-        {
-            self.len_at_last_touch.store(len, Ordering::Relaxed);
+        if len <= self.len_at_last_touch.load(Ordering::Relaxed) {
+            return;
+        }
+        match self.handle.get().and_then(|file| file.touch()) {
+            Ok(()) => self.len_at_last_touch.store(len, Ordering::Relaxed),
+            Err(error) => tracing::warn!(
+                "cannot update the modification time of {}, so programs such as rsync may miss its last records: {error}",
+                self.handle.path.display()
+            ),
         }
     }
 

@@ -147,6 +147,7 @@ fn hard_linked_copy_keeps_every_byte_whatever_the_original_does() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn mapped_appends_change_the_modification_time_of_an_idle_broker() {
     use std::time::{Duration, UNIX_EPOCH};
 
@@ -157,6 +158,10 @@ fn mapped_appends_change_the_modification_time_of_an_idle_broker() {
     let segment = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     segment.set_modified(UNIX_EPOCH).unwrap();
     send_to(&broker, 0..1, 1);
+    let is_write_map = |line: &str| line.contains(" rw-s ") && line.contains(dir.path().to_str().unwrap());
+    if !fs::read_to_string("/proc/self/maps").unwrap().lines().any(is_write_map) {
+        return println!("skipped: segments are not mapped for appends on this file system");
+    }
     let has_changed = (0..1500).any(|_| {
         std::thread::sleep(Duration::from_millis(20));
         segment.metadata().unwrap().modified().unwrap() != UNIX_EPOCH
