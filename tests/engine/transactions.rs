@@ -568,6 +568,26 @@ fn transactions_are_atomic_in_backups() {
 }
 
 #[test]
+fn failed_sync_of_a_backup_does_not_blame_the_broker() {
+    let mut blamed_copies = 0;
+    for syncs in 0.. {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker(dir.path().join("data"), BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let producer = begin(&broker, "id");
+        write(&producer, 0, "open");
+        Background::of(&broker).flush();
+        disk.fail(Fault::of(OperationKind::Sync).after(syncs));
+        let Err(error) = broker.backup(dir.path().join("copy")) else { break };
+        if producer.commit_transaction().is_ok() {
+            assert!(!error.to_string().contains("open it again"), "{error}");
+            blamed_copies += usize::from(error.to_string().contains("write the copy"));
+        }
+    }
+    assert!(blamed_copies > 0);
+}
+
+#[test]
 fn open_sets_aside_transaction_state_written_by_kafka() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();

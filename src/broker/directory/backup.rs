@@ -1,5 +1,6 @@
 //! The content of a backup: a consistent cut of all topics, recovered and closed like a directory after a kill.
 
+use std::error::Error as _;
 use std::io;
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use crate::broker::Engine;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::entries::{BACKUP_MARKER, META_PROPERTIES, RESTORES_FILE, copied_files, parse_partition_dir};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, write_backup_file};
 use crate::sync::Arc;
 use crate::sys::{Disk, IoContext, OpenFiles, SyncPoint, if_exists, read_up_to};
@@ -85,7 +86,18 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
     let closed = topics.close();
     topics.flusher().stop();
     topics.close_files();
-    ended.and(closed)
+    ended.and(closed).map_err(as_error_of_copy)
+}
+
+/// Replaces the error of a failed sync, which advises to reopen the broker, with its cause. Only the copy is affected.
+fn as_error_of_copy(error: Error) -> Error {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    match (error.kind(), error.file(), causes.find_map(|cause| cause.downcast_ref::<io::Error>())) {
+        (ErrorKind::Storage { .. }, Some(file), Some(cause)) => {
+            Error::io("write the copy", file, io::Error::new(cause.kind(), cause.to_string()))
+        }
+        _ => error,
+    }
 }
 
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
@@ -121,7 +133,6 @@ mod tests {
     use crate::client_types::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
-    use crate::error::ErrorKind;
     use crate::sync::Ordering;
     use crate::sys::{Faults, FaultyDisk};
     use crate::topic::OFFSETS_TOPIC;
