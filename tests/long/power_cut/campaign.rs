@@ -1,10 +1,5 @@
 //! The randomized search: seeded workloads, each checked after many simulated power cuts.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::thread;
-use std::time::Instant;
-
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 
 use super::crash_state::check_cut;
@@ -13,31 +8,12 @@ use super::workload_kind::WorkloadKind;
 use crate::random::Random;
 use crate::search_size::{is_full_search, search_size};
 
-/// Number of worker threads.
-const WORKERS: usize = 2;
-
 /// Number of power cuts that are checked per workload.
 const CUTS_PER_WORKLOAD: usize = 60;
 
-/// The counters and failures of a search.
-#[derive(Default)]
-pub(crate) struct SearchResult {
-    pub(crate) states: AtomicUsize,
-    pub(crate) workloads: AtomicUsize,
-    pub(crate) operations: AtomicUsize,
-    pub(crate) failures: Mutex<Vec<String>>,
-}
-
-/// Restricts a search to one workload kind, and optionally disables one sync point.
-pub(crate) type SearchRestriction = Option<(Option<SyncPoint>, WorkloadKind)>;
-
 /// Generates and runs the workload for `seed`.
-pub(crate) fn run(dir: &tempfile::TempDir, seed: u64, control: SearchRestriction) -> Workload {
-    let mut random = Random(seed);
-    let kind = if random.percent(40) { WorkloadKind::Mixed } else { random.pick(&WorkloadKind::ALL) };
-    let kind = control.map_or(kind, |(_, kind)| kind);
-    let steps = if kind == WorkloadKind::Large { 6 } else { random.pick(&[10, 25, 50]) };
-    Workload::run(control.and_then(|(point, _)| point), &dir.path().join("data"), seed, kind, steps)
+fn run(dir: &tempfile::TempDir, seed: u64, kind: WorkloadKind, skipped_sync: Option<SyncPoint>) -> Workload {
+    Workload::run(skipped_sync, &dir.path().join("data"), seed, kind, Random(seed).pick(&[10, 25, 50]))
 }
 
 /// Chooses the power cuts for a workload. Some are at random operations, and some directly after an acknowledgement.
@@ -57,55 +33,21 @@ fn cuts(workload: &Workload, seed: u64) -> Vec<Cut> {
     positions.into_iter().map(|at| Cut { at, survival: survival(&mut random), seed: random.next() }).collect()
 }
 
-/// Checks workloads with consecutive seeds from `seed`, until `states` power cuts have been checked or one fails.
-pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> SearchResult {
-    let (outcome, next) = (SearchResult::default(), AtomicU64::new(seed));
+/// Checks workloads with consecutive seeds from `seed`, until `count` power cuts have been checked or one fails.
+pub(crate) fn search(
+    seed: u64,
+    count: usize,
+    kind: WorkloadKind,
+    skipped_sync: Option<SyncPoint>,
+) -> Result<(), String> {
     // The sample spreads its few cuts over more workloads. Negative controls and reruns of a seed check every cut.
-    let is_negative_control = control.is_some_and(|(point, _)| point.is_some());
-    let stride = if is_full_search() || is_negative_control || std::env::var_os(super::SEED).is_some() { 1 } else { 7 };
-    let is_finished =
-        || outcome.states.load(Ordering::Relaxed) >= states || !outcome.failures.lock().unwrap().is_empty();
-    thread::scope(|scope| {
-        for _ in 0..WORKERS {
-            scope.spawn(|| {
-                while !is_finished() {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let dir = crate::temp_dir();
-                    let workload = run(&dir, seed, control);
-                    outcome.workloads.fetch_add(1, Ordering::Relaxed);
-                    outcome.operations.fetch_add(workload.disk.operations(), Ordering::Relaxed);
-                    for cut in cuts(&workload, seed).into_iter().step_by(stride) {
-                        if is_finished() {
-                            break;
-                        }
-                        outcome.states.fetch_add(1, Ordering::Relaxed);
-                        if let Err(failure) = check_cut(&workload, seed, cut) {
-                            outcome.failures.lock().unwrap().push(failure);
-                        }
-                    }
-                }
-            });
-        }
-    });
-    outcome
-}
-
-#[test]
-fn acknowledged_writes_survive_power_cuts() {
-    let (seed, states) = (super::env_number(super::SEED, 1), super::cuts() as usize);
-    println!("{}={seed}", super::SEED);
-    #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
-    let began = Instant::now();
-    let outcome = search(seed, states, None);
-    let (states, workloads) = (outcome.states.into_inner(), outcome.workloads.into_inner());
-    let elapsed = began.elapsed().as_secs_f64();
-    println!(
-        "{states} states of {workloads} workloads with {} operations in {elapsed:.1} s: {:.0} states/s",
-        outcome.operations.into_inner(),
-        states as f64 / elapsed
-    );
-    let wrong = outcome.failures.into_inner().unwrap();
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    let stride =
+        if is_full_search() || skipped_sync.is_some() || std::env::var_os(super::SEED).is_some() { 1 } else { 7 };
+    (seed..).take(count.div_ceil(CUTS_PER_WORKLOAD.div_ceil(stride))).try_for_each(|seed| {
+        let dir = crate::temp_dir();
+        let workload = run(&dir, seed, kind, skipped_sync);
+        cuts(&workload, seed).into_iter().step_by(stride).try_for_each(|cut| check_cut(&workload, seed, cut))
+    })
 }
 
 /// Masks the random ids in the names of backup staging directories, deleted partitions and journal markers.
@@ -122,7 +64,7 @@ fn without_ids(text: &str) -> String {
 fn same_seed_produces_same_disk_operations() {
     let history = |seed| {
         let dir = crate::temp_dir();
-        let operations = run(&dir, seed, None).disk.history();
+        let operations = run(&dir, seed, WorkloadKind::ShareGroup, None).disk.history();
         let text = |operation: &thalweg::simulation::Operation| {
             let text = operation.to_string().replace(&dir.path().display().to_string(), "");
             without_ids(&text)

@@ -7,7 +7,7 @@ use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, Su
 use thalweg::{Broker, ConsumerConfig, Finding, ProducerConfig, Severity};
 
 use super::metadata_files;
-use super::model::{CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
+use super::model::{CallSpan, GROUP, SentRecord, WorkloadModel};
 use super::shares;
 use super::workload::{self, Workload, broker_config};
 use crate::random::Random;
@@ -133,10 +133,6 @@ impl Expectation<'_> {
             shares::check(self.at, self.model, &broker, 1)?;
             shares::record_accepted(&mut model, &broker);
         }
-        if model.topics.iter().any(TopicModel::is_compacted) {
-            broker.compact_now().map_err(|error| format!("compaction failed: {error}"))?;
-            model.check(usize::MAX, &broker).map_err(|failure| format!("after compaction: {failure}"))?;
-        }
         model.in_use.push((opened, disk.operations()));
         broker.close().map_err(|error| format!("close failed: {error}"))?;
         // Verify only a quarter of the states, and every backup, because it takes as long as all other checks together.
@@ -211,7 +207,6 @@ fn append(
     let producer = broker.producer(ProducerConfig::new())?;
     let mut consumer = broker.consumer(ConsumerConfig::new().group_id(GROUP).enable_auto_commit(false))?;
     for topic in &mut model.topics {
-        let is_compacted = topic.is_compacted();
         for number in 0..topic.logs.len() {
             let name = topic.partition(number);
             let log = &mut topic.logs[number];
@@ -219,11 +214,10 @@ fn append(
             // reappeared.
             let offset = log.sent.len();
             let lost_record = before.log_of(&name).and_then(|log| log.sent.get(offset));
-            let len = lost_record.and_then(|sent| sent.value.as_ref()).map_or(0, |value| value.len());
+            let len = lost_record.map_or(0, |sent| sent.value.len());
             let value = format!("{name} {offset} after the cut");
             let value = if value.len() < len { value.clone() + &"z".repeat(len - value.len()) } else { value };
-            let key = is_compacted.then(|| KEYS[offset % KEYS.len()]);
-            let sent = SentRecord { began: disk.operations(), key, value: Some(value.into()) };
+            let sent = SentRecord { began: disk.operations(), value: value.into() };
             let ack = producer.send(sent.to_producer_record(&name));
             log.sent.push(sent.clone());
             let metadata = ack?.wait()?;

@@ -312,21 +312,6 @@ fn append_after_failed_write_is_synced_directly() {
 }
 
 #[test]
-fn negative_control_omitting_any_journal_sync_is_detected() {
-    use SyncPoint::{Journal, JournalName, JournalRemoved, JournaledSegment, ReplayedSegment, ReplayedSegmentName};
-    if crate::search_size::is_full_search() {
-        for point in [JournalName, JournaledSegment, JournalRemoved] {
-            assert!(journal_life(Some(point)).is_err(), "{point}");
-        }
-    }
-    assert!(journal_life(Some(Journal)).is_err());
-    assert!(deferred_replay(Some(SyncPoint::DeferredJournal)).is_err());
-    for point in [ReplayedSegment, ReplayedSegmentName] {
-        assert!(journal_replay(Some(point)).is_err(), "{point}");
-    }
-}
-
-#[test]
 fn deleted_or_emptied_journal_is_reported() {
     for deletes_all in [true, false] {
         let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());

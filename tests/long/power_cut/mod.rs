@@ -5,8 +5,8 @@
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
-//! | `THALWEG_LONG` | | if set, checks 1500 power cuts, and runs all negative controls instead of a sample |
-//! | `THALWEG_POWER_CUTS` | 500 | number of power cuts to check |
+//! | `THALWEG_LONG` | | if set, triples the random searches, and runs all negative controls instead of a sample |
+//! | `THALWEG_POWER_CUTS` | 500 | the size of the random searches: a sixth as many power cuts of share groups, and a twelfth as many histories with failed syncs |
 //! | `THALWEG_POWER_CUTS_SEED` | 1 | seed of the first workload |
 //!
 //! A failure prints its workload's seed and its power cuts. Set `THALWEG_POWER_CUTS_SEED` to that seed to reproduce it.
@@ -32,7 +32,6 @@ mod possible_losses;
 mod removed_segments;
 mod scenario;
 mod scenarios;
-mod scripts;
 mod shares;
 mod stale_data;
 mod workload;
@@ -40,7 +39,7 @@ mod workload_kind;
 
 use crate::search_size::search_size;
 
-/// The environment variable for the number of power cuts to check.
+/// The environment variable for the size of the random searches.
 const CUTS: &str = "THALWEG_POWER_CUTS";
 
 /// The environment variable for the seed of the first workload.
@@ -51,7 +50,7 @@ fn is_long() -> bool {
     std::env::var("THALWEG_LONG").is_ok_and(|long| !long.is_empty())
 }
 
-/// Returns the number of power cuts to check.
+/// Returns the size of the random searches.
 fn cuts() -> u64 {
     env_number(CUTS, if is_long() { 1500 } else { search_size(48, 500) })
 }

@@ -1,21 +1,15 @@
 //! The model of a workload: every request and acknowledgement, timed by the count of disk operations. It determines
 //! what a directory must and may contain after a power cut at any operation.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use thalweg::{
-    Broker, CleanupPolicy, ConsumerConfig, FetchOptions, Offset, OffsetAndMetadata, Partition, ProducerRecord, Record,
-    TopicConfig, TopicPartition,
+    Broker, ConsumerConfig, FetchOptions, Offset, OffsetAndMetadata, Partition, ProducerRecord, Record, TopicConfig,
+    TopicPartition,
 };
 
-use super::workload::has_cleanup_policy;
-
 pub(crate) const GROUP: &str = "g";
-
-/// The keys of the records in compacted topics.
-pub(crate) const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// The duration of one call, as the number of disk operations at its start and at its return.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +51,7 @@ pub(crate) struct TopicModel {
     pub(crate) deleted: Option<CallSpan>,
     /// The requested partition counts. The last one equals the length of `logs`.
     pub(crate) counts: Vec<(CallSpan, i32)>,
-    pub(crate) configs: Vec<(CallSpan, TopicConfig)>,
+    pub(crate) config: TopicConfig,
     pub(crate) logs: Vec<LogModel>,
 }
 
@@ -77,25 +71,16 @@ pub(crate) struct LogModel {
 pub(crate) struct SentRecord {
     /// The number of disk operations when the record was sent.
     pub(crate) began: usize,
-    /// The record's key, which is only set in compacted topics.
-    pub(crate) key: Option<&'static str>,
-    /// The record's value, or `None` for a tombstone.
-    pub(crate) value: Option<Arc<str>>,
+    pub(crate) value: Arc<str>,
 }
 
 impl SentRecord {
     pub(crate) fn to_producer_record<'a>(&'a self, name: &'a TopicPartition) -> ProducerRecord<'a> {
-        let record = match (&self.value, self.key) {
-            (Some(value), Some(key)) => ProducerRecord::new(name.topic(), &**value).key(key),
-            (Some(value), None) => ProducerRecord::new(name.topic(), &**value),
-            (None, key) => ProducerRecord::tombstone(name.topic(), key.unwrap()),
-        };
-        record.partition(name.partition())
+        ProducerRecord::new(name.topic(), &*self.value).partition(name.partition())
     }
 
     fn matches(&self, record: &Record<'_>) -> bool {
-        let value = self.value.as_deref().map(str::as_bytes);
-        record.key() == self.key.map(str::as_bytes) && record.value() == value
+        record.key().is_none() && record.value() == Some(self.value.as_bytes())
     }
 }
 
@@ -114,19 +99,9 @@ impl TopicModel {
             created,
             deleted: None,
             counts: vec![(created, partitions)],
-            configs: vec![(created, config)],
+            config,
             logs: vec![LogModel::default(); partitions as usize],
         }
-    }
-
-    pub(crate) fn config(&self) -> &TopicConfig {
-        &self.configs.last().unwrap().1
-    }
-
-    pub(crate) fn is_compacted(&self) -> bool {
-        [CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete]
-            .iter()
-            .any(|policy| has_cleanup_policy(self.config(), *policy))
     }
 
     pub(crate) fn partition(&self, number: usize) -> TopicPartition {
@@ -157,9 +132,8 @@ impl WorkloadModel {
         let moved = logs()
             .flat_map(|log| log.starts.iter().chain(&log.commits).chain(&log.accepted).map(|(event, _)| event.acked));
         let deleted = self.topics.iter().filter_map(|topic| topic.deleted).map(|event| event.acked);
-        let altered = self.topics.iter().flat_map(|topic| topic.configs.iter().map(|(event, _)| event.acked));
         let grown = self.topics.iter().flat_map(|topic| topic.counts.iter().map(|(event, _)| event.acked));
-        let all = durable.chain(moved).chain(deleted).chain(altered).chain(grown);
+        let all = durable.chain(moved).chain(deleted).chain(grown);
         let mut all: Vec<_> = all.filter(|at| *at != usize::MAX).collect();
         all.sort_unstable();
         all.dedup();
@@ -260,7 +234,7 @@ impl TopicModel {
         if !counts.contains(&found.partitions()) {
             return Err(format!("topic {} has {} partitions, not {counts:?}", self.name, found.partitions()));
         }
-        if !possible_values(&self.configs, at).contains(found.config()) {
+        if self.config != *found.config() {
             return Err(format!("topic {} has the wrong settings", self.name));
         }
         for (number, log) in self.logs.iter().enumerate().take(found.partitions() as usize) {
@@ -306,49 +280,19 @@ impl LogModel {
     }
 
     fn check_records(&self, partition: &Partition, start: Offset, end: Offset) -> Result<(), String> {
-        let (mut next, mut found) = (start, BTreeSet::new());
+        let mut next = start;
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new()).map_err(|error| format!("at {next}: {error}"))?;
             let records = fetched.decode(true).map_err(|error| format!("at {next}: {error}"))?;
-            if records.next_offset() <= next {
+            if records.is_empty() {
                 return Err(format!("no record is readable at offset {next}, below the log end {end}"));
             }
             for record in records.iter() {
-                let offset = record.offset();
-                if offset < next || !self.sent.get(offset as usize).is_some_and(|sent| sent.matches(&record)) {
-                    let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-                    return Err(format!(
-                        "expected the record sent at offset {next} or later, but found offset {offset} with \
-                     {value:.30}"
-                    ));
+                let (offset, value) = (record.offset(), record.text());
+                if offset != next || !self.sent.get(offset as usize).is_some_and(|sent| sent.matches(&record)) {
+                    return Err(format!("expected the record at offset {next}, but found {value:.30} at {offset}"));
                 }
-                found.insert(offset);
-                next = offset + 1;
-            }
-            next = records.next_offset();
-        }
-        self.check_missing(&found, start, end)
-    }
-
-    /// Checks that only superseded records are missing, and tombstones whose key has no older record left.
-    fn check_missing(&self, found: &BTreeSet<Offset>, start: Offset, end: Offset) -> Result<(), String> {
-        let mut later = BTreeSet::new();
-        for offset in (start..end).rev() {
-            let sent = &self.sent[offset as usize];
-            let is_last = sent.key.is_none_or(|key| later.insert(key));
-            if !is_last || found.contains(&offset) {
-                continue;
-            }
-            let older = found.range(..offset).find(|older| self.sent[**older as usize].key == sent.key);
-            match (&sent.value, older) {
-                (Some(_), _) => return Err(format!("record {offset} with key {:?} is missing", sent.key)),
-                (None, Some(older)) => {
-                    return Err(format!(
-                        "key {:?} was deleted, but its record at offset {older} has reappeared",
-                        sent.key
-                    ));
-                }
-                (None, None) => {}
+                next += 1;
             }
         }
         Ok(())

@@ -21,8 +21,8 @@ fn negative_control_each_scenario_needs_its_syncs() {
 
 #[test]
 fn negative_control_kills_need_the_sync_of_recovered_names() {
-    let outcome = search(1, 2000, Some((Some(SyncPoint::RecoveredNames), WorkloadKind::Kills)));
-    assert!(!outcome.failures.into_inner().unwrap().is_empty());
+    search(1, search_size(8, 60), WorkloadKind::Kills, None).unwrap();
+    search(1, 2000, WorkloadKind::Kills, Some(SyncPoint::RecoveredNames)).unwrap_err();
 }
 
 /// The file of a deleted topic would make the next open delete partitions of that name which an operator has copied in.

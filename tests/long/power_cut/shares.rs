@@ -92,11 +92,7 @@ fn existing(broker: &Broker, name: &TopicPartition) -> Vec<Offset> {
     found
 }
 
-/// The main search generates few share group workloads, so this one runs only those.
 #[test]
 fn share_group_redelivers_exactly_the_unaccepted_records_after_a_power_cut() {
-    let states = super::cuts() as usize / 6;
-    let outcome = search(super::env_number(super::SEED, 1), states, Some((None, WorkloadKind::ShareGroup)));
-    let failures = outcome.failures.into_inner().unwrap();
-    assert!(failures.is_empty(), "{failures:#?}");
+    search(super::env_number(super::SEED, 1), super::cuts() as usize / 6, WorkloadKind::ShareGroup, None).unwrap();
 }

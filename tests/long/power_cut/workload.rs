@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::queue::AcknowledgeType;
-use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk, SyncPoint};
+use thalweg::simulation::{Background, SimulatedDisk, SyncPoint};
 use thalweg::{
-    Ack, Broker, BrokerConfig, CleanupPolicy, ConsumerConfig, Durability, Producer, ProducerConfig, TopicConfig,
-    TopicPartition,
+    Ack, Broker, BrokerConfig, ConsumerConfig, Durability, Producer, ProducerConfig, TopicConfig, TopicPartition,
 };
 
-use super::model::{BackupModel, CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
+use super::model::{BackupModel, CallSpan, GROUP, SentRecord, TopicModel, WorkloadModel};
 use super::workload_kind::{WorkloadKind, WorkloadStep};
 use crate::random::Random;
 
@@ -53,7 +52,7 @@ fn producer(broker: &Broker) -> Producer {
 
 impl Workload {
     /// Opens a new broker in `dir`.
-    pub(crate) fn begin(skipped_sync: Option<SyncPoint>, dir: &Path, seed: u64, kind: WorkloadKind) -> Self {
+    fn begin(skipped_sync: Option<SyncPoint>, dir: &Path, seed: u64, kind: WorkloadKind) -> Self {
         let mut workload = Workload {
             kind,
             disk: disk(skipped_sync),
@@ -107,7 +106,7 @@ impl Workload {
         workload
     }
 
-    pub(crate) fn broker(&self) -> &Broker {
+    fn broker(&self) -> &Broker {
         &self.open.as_ref().unwrap().0
     }
 
@@ -133,12 +132,10 @@ impl Workload {
             WorkloadStep::WaitForAcks => self.wait_for_acks(),
             WorkloadStep::Flush => self.flush(),
             WorkloadStep::Timers => self.run_timers(),
-            WorkloadStep::Retain => self.enforce_retention(),
             WorkloadStep::DeleteRecords => self.delete_records(),
             WorkloadStep::Commit => self.commit(),
             WorkloadStep::CreateTopic => self.create_topic(),
             WorkloadStep::DeleteTopic => self.delete_topic(),
-            WorkloadStep::AlterTopic => self.alter_topic(),
             WorkloadStep::CreatePartitions => self.create_partitions(),
             WorkloadStep::BackUp => self.back_up(),
             WorkloadStep::Reopen => {
@@ -149,33 +146,17 @@ impl Workload {
                 self.kill();
                 self.reopen();
             }
-            WorkloadStep::KillAfterLostWritebackError => {
-                if let Some(name) = self.pick_partition() {
-                    let dir = self.dir.join(name.to_string());
-                    let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-                    let last = names.filter(|path| path.extension().is_some_and(|kind| kind == "log")).max().unwrap();
-                    self.disk.fail_writeback(&last).unwrap();
-                    let _ = self.disk.sync_elsewhere(&last);
-                }
-                self.kill();
-                self.reopen();
-            }
-            WorkloadStep::Tick => Background::of(self.broker()).tick(),
-            WorkloadStep::Compact => self.compact(),
-            WorkloadStep::ExhaustInodes => self.run_without_inodes(),
-            WorkloadStep::Large => self.send_large_records(),
             WorkloadStep::Share => self.share(),
         }
         self.record_visible_as_durable();
     }
 
-    /// Records the visible records as durable in topics that have always had the durability `fsync`.
+    /// Records the visible records as durable in topics with the durability `fsync`.
     fn record_visible_as_durable(&mut self) {
         let now = self.now();
         let Some((broker, _)) = &self.open else { return };
         for topic in self.model.live_mut() {
-            let always = topic.configs.iter().all(|(_, config)| has_durability(config, Durability::Fsync));
-            if !always {
+            if !has_durability(&topic.config, Durability::Fsync) {
                 continue;
             }
             for number in 0..topic.logs.len() {
@@ -211,15 +192,11 @@ impl Workload {
         }
     }
 
-    /// Sends a record whose value has a little more than `padding` bytes. In a compacted topic, it has one of a few
-    /// keys and may be a tombstone.
-    pub(crate) fn send_to(&mut self, name: &TopicPartition, padding: usize) {
+    /// Sends a record whose value has a little more than `padding` bytes.
+    fn send_to(&mut self, name: &TopicPartition, padding: usize) {
         self.count += 1;
         let value: Arc<str> = format!("{name} {} {}", self.count, "x".repeat(padding)).into();
-        let began = self.now();
-        let key = self.topic(name.topic()).is_compacted().then(|| self.random.pick(&KEYS));
-        let is_tombstone = key.is_some() && self.random.percent(20);
-        let sent = SentRecord { began, key, value: (!is_tombstone).then_some(value) };
+        let sent = SentRecord { began: self.now(), value };
         let ack = self.producer().send(sent.to_producer_record(name)).unwrap();
         let number = name.partition() as usize;
         self.topic(name.topic()).logs[number].sent.push(sent);
@@ -227,7 +204,7 @@ impl Workload {
     }
 
     /// Waits for all pending acknowledgements, and records them in the model.
-    pub(crate) fn wait_for_acks(&mut self) {
+    fn wait_for_acks(&mut self) {
         for (name, ack) in std::mem::take(&mut self.pending) {
             let metadata = ack.wait().unwrap();
             let now = self.now();
@@ -237,11 +214,11 @@ impl Workload {
         }
     }
 
-    pub(crate) fn flush(&mut self) {
+    fn flush(&mut self) {
         Background::of(self.broker()).flush();
         let now = self.now();
         let (broker, _) = self.open.as_ref().unwrap();
-        for topic in self.model.live_mut().filter(|topic| !has_durability(topic.config(), Durability::Os)) {
+        for topic in self.model.live_mut().filter(|topic| !has_durability(&topic.config, Durability::Os)) {
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().log_end().unwrap();
                 topic.logs[number].record_durable(now, end);
@@ -249,26 +226,9 @@ impl Workload {
         }
     }
 
-    pub(crate) fn run_timers(&mut self) {
+    fn run_timers(&mut self) {
         self.disk.clock().advance(20 * MS);
         Background::of(self.broker()).run_timers();
-    }
-
-    fn enforce_retention(&mut self) {
-        let began = self.now();
-        if self.random.percent(30) {
-            self.disk.clock().advance(Duration::from_secs(40));
-        }
-        Background::of(self.broker()).enforce_retention().unwrap();
-        self.record_log_starts(began);
-    }
-
-    pub(crate) fn compact(&mut self) {
-        if self.random.percent(50) {
-            self.broker().compact_now().unwrap();
-        } else {
-            Background::of(self.broker()).compact();
-        }
     }
 
     fn record_log_starts(&mut self, began: usize) {
@@ -287,9 +247,6 @@ impl Workload {
 
     fn delete_records(&mut self) {
         let Some(name) = self.pick_partition() else { return };
-        if has_cleanup_policy(self.topic(name.topic()).config(), CleanupPolicy::Compact) {
-            return; // a compact-only topic rejects `delete_records`
-        }
         let partition = self.broker().partition(&name).unwrap();
         let before = self.random.below(partition.high_watermark().unwrap() as usize + 1);
         let began = self.now();
@@ -344,14 +301,10 @@ impl Workload {
         }
     }
 
-    fn config(&mut self, is_compacted: bool) -> TopicConfig {
+    fn config(&mut self) -> TopicConfig {
         let (kind, random) = (self.kind, &mut self.random);
         let durability = random.pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]);
-        let durability = match kind {
-            WorkloadKind::Kills => Durability::Fsync,
-            WorkloadKind::UnsyncedKills => random.pick(&[Durability::Os, Durability::Interval]),
-            _ => durability,
-        };
+        let durability = if kind == WorkloadKind::Kills { Durability::Fsync } else { durability };
         let config = TopicConfig::new()
             .durability(durability)
             .preallocate(random.percent(40))
@@ -361,12 +314,6 @@ impl Workload {
                 &[2000, 4000, 20_000]
             }))
             .index_interval_bytes(random.pick(&[0, 500, 4096]));
-        let config = if is_compacted {
-            let policy = random.pick(&[CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete]);
-            config.cleanup_policy(policy).delete_retention(Duration::ZERO)
-        } else {
-            config
-        };
         match random.below(3) {
             0 => config.retention_bytes(Some(6000)),
             1 => config.retention(Some(Duration::from_secs(60))),
@@ -377,13 +324,7 @@ impl Workload {
     fn create_topic(&mut self) {
         let free = ["a", "b", "c"].into_iter().find(|name| self.model.live().all(|topic| topic.name != *name));
         let Some(name) = free else { return };
-        let percent = self.kind.compacted_percent();
-        let is_compacted = percent > 0 && self.random.percent(percent);
-        let (partitions, config) = (1 + self.random.below(2) as i32, self.config(is_compacted));
-        self.create_topic_as(name, partitions, config);
-    }
-
-    pub(crate) fn create_topic_as(&mut self, name: &str, partitions: i32, config: TopicConfig) {
+        let (partitions, config) = (1 + self.random.below(2) as i32, self.config());
         let began = self.now();
         self.broker().create_topic(name, partitions, config.clone()).unwrap();
         let created = CallSpan { began, acked: self.now() };
@@ -392,26 +333,11 @@ impl Workload {
 
     fn delete_topic(&mut self) {
         let Some(name) = self.pick_topic() else { return };
-        self.delete_topic_named(&name);
-    }
-
-    pub(crate) fn delete_topic_named(&mut self, name: &str) {
         self.wait_for_acks();
         let began = self.now();
-        self.broker().delete_topic(name).unwrap();
+        self.broker().delete_topic(&name).unwrap();
         let acked = self.now();
-        self.topic(name).deleted = Some(CallSpan { began, acked });
-    }
-
-    fn alter_topic(&mut self) {
-        let Some(name) = self.pick_topic() else { return };
-        self.wait_for_acks();
-        let is_compacted = self.topic(&name).is_compacted();
-        let config = self.config(is_compacted);
-        let began = self.now();
-        self.broker().alter_topic(&name, config.clone()).unwrap();
-        let event = CallSpan { began, acked: self.now() };
-        self.topic(&name).configs.push((event, config));
+        self.topic(&name).deleted = Some(CallSpan { began, acked });
     }
 
     fn create_partitions(&mut self) {
@@ -428,7 +354,7 @@ impl Workload {
         topic.logs.resize_with(count, Default::default);
     }
 
-    pub(crate) fn back_up(&mut self) {
+    fn back_up(&mut self) {
         let path = self.dir.with_file_name(format!("backup-{}", self.model.backups.len()));
         let mut model = WorkloadModel { topics: self.model.live().cloned().collect(), ..WorkloadModel::default() };
         let (broker, _) = self.open.as_ref().unwrap();
@@ -444,50 +370,7 @@ impl Workload {
         self.model.backups.push(BackupModel { path, created, model });
     }
 
-    /// Writes pending records, and then runs one operation while no file can be created.
-    fn run_without_inodes(&mut self) {
-        const ENOSPC: i32 = 28;
-        self.send(15, false);
-        self.producer().flush().unwrap();
-        self.send(15, false);
-        self.run_timers();
-        self.disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).for_ever());
-        match self.random.below(3) {
-            0 => self.wait_for_acks(),
-            1 => self.flush(),
-            _ => {
-                let Some(name) = self.pick_partition() else { return };
-                let partition = self.broker().partition(&name).unwrap();
-                let (before, began) = (partition.high_watermark().unwrap(), self.now());
-                let outcome = partition.delete_records(before);
-                let acked = if outcome.is_ok() { self.now() } else { usize::MAX };
-                let number = name.partition() as usize;
-                self.topic(name.topic()).logs[number].starts.push((CallSpan { began, acked }, before));
-            }
-        }
-        self.disk.heal();
-    }
-
-    /// Appends enough data to trigger a periodic checkpoint, and then runs the periodic maintenance.
-    fn send_large_records(&mut self) {
-        const NAME: &str = "large";
-        if self.model.live().all(|topic| topic.name != NAME) {
-            let began = self.now();
-            let config = TopicConfig::new().durability(Durability::Os);
-            self.broker().create_topic(NAME, 1, config.clone()).unwrap();
-            let created = CallSpan { began, acked: self.now() };
-            self.model.topics.push(TopicModel::new(NAME, created, 1, config));
-        }
-        for _ in 0..5 {
-            let (began, value): (_, Arc<str>) = (self.now(), "y".repeat(900_000).into());
-            let sent = SentRecord { began, key: None, value: Some(value) };
-            self.producer().send(sent.to_producer_record(&TopicPartition::new(NAME, 0))).unwrap().wait().unwrap();
-            self.topic(NAME).logs[0].sent.push(sent);
-        }
-        Background::of(self.broker()).tick();
-    }
-
-    pub(crate) fn close(&mut self) {
+    fn close(&mut self) {
         self.wait_for_acks();
         let (broker, producer) = self.open.take().unwrap();
         drop(producer);
@@ -504,7 +387,7 @@ impl Workload {
     }
 
     /// Kills the process. Its unsynced writes stay in the page cache.
-    pub(crate) fn kill(&mut self) {
+    fn kill(&mut self) {
         let (broker, producer) = self.open.take().unwrap();
         self.disk.kill();
         self.pending.clear();
@@ -513,7 +396,7 @@ impl Workload {
         self.disk.restart();
     }
 
-    pub(crate) fn reopen(&mut self) {
+    fn reopen(&mut self) {
         let now = self.now();
         if let Some((_, reopened)) = self.model.closed.last_mut() {
             *reopened = now.min(*reopened);
@@ -546,10 +429,6 @@ impl Workload {
 /// Returns whether `config` has this durability. `TopicConfig` has no public getter for it.
 fn has_durability(config: &TopicConfig, durability: Durability) -> bool {
     config.clone().durability(durability) == *config
-}
-
-pub(crate) fn has_cleanup_policy(config: &TopicConfig, policy: CleanupPolicy) -> bool {
-    config.clone().cleanup_policy(policy) == *config
 }
 
 impl super::model::LogModel {
