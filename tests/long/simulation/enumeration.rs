@@ -113,7 +113,12 @@ fn interrupted_syncs_keep_all_promises() {
         assert!(!report.has_missed_aim, "this seed does not reach THALWEG_AIM; the code may have changed since");
         return variables.assert_no_failures();
     }
-    let sites = Vec::from_iter(histories());
+    let mut sites = Vec::from_iter(histories());
+    if !variables.has_seeds {
+        // The short search interrupts each sync point only at its rarest site.
+        sites.sort_by_key(|(site, reaching)| (site.point, reaching.len()));
+        sites.dedup_by_key(|(site, _)| site.point);
+    }
     let runs = if variables.has_seeds { variables.seeds.clone().count() } else { search_size(10, sites.len()) };
     for number in 0..runs {
         let (round, index) = (number / sites.len(), number % sites.len());

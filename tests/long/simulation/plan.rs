@@ -110,6 +110,9 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
     if has_logs && has_short_lives && one_in(2) {
         features.extend([Retention, Expiry]); // timers are what a short life can miss
     }
+    if features.contains(&MappedAppends) && one_in(2) {
+        features.insert(AlteredTopics); // maps suit only some settings
+    }
     features.extend((has_jobs && one_in(4)).then_some(StoreLimit));
     features.extend(scenario.focus);
     if scenario.is_on_real_disk {

@@ -203,7 +203,9 @@ impl Actors<'_> {
     /// Appends to every partition of `topic` without waiting for a sync, and checks what a reader sees then.
     pub(super) fn append_and_read(&self, topic: usize) {
         for place in self.places().filter(|place| place.0 == topic) {
-            self.append(&self.new_batch(place, 1, NO_STAMP, self.process.now()), Acks::Leader, |_| false);
+            for _ in 0..pick(&[1, 2, 6]) {
+                self.append(&self.new_batch(place, 1, NO_STAMP, self.process.now()), Acks::Leader, |_| false);
+            }
             let read = self.read_whole_log(place, false);
             read.inspect(|read| self.process.models().logs.check_read(read, self.process.now()));
         }

@@ -138,11 +138,12 @@ impl<'a> Actors<'a> {
         }
     }
 
-    /// Waits until `remaining` finds no more work.
+    /// Waits until `remaining` finds no more work. A long backlog may take longer than usual while it shrinks.
     fn wait_until_none(&self, mut remaining: impl FnMut() -> Option<String>) {
-        let mut waited = Duration::ZERO;
+        let (mut waited, mut previous) = (Duration::ZERO, String::new());
         while let Some(work) = remaining().filter(|_| self.process.phase() != Phase::Dead) {
-            assert!(waited < SETTLING_TIME, "{work} after {waited:.0?}");
+            assert!(waited < SETTLING_TIME || work != previous, "{work} after {waited:.0?}");
+            previous = work;
             let time = Duration::from_millis(100) + waited;
             thread::sleep(time);
             waited += time;

@@ -213,6 +213,7 @@ impl Actors<'_> {
         self.write_settings(topic, settings, "alter", || self.broker.alter_topic(TOPICS[topic], settings.config()))?;
         self.process.world().branches().on_disturbance("new settings");
         self.append_and_read(topic);
+        self.process.world().branches().on_rare_event("a read with new settings", PowerCuts);
         Some(())
     }
 

@@ -64,7 +64,7 @@ impl Jobs {
     /// Returns the payload with which a process that has started at `now` declares the recurring entry.
     pub(crate) fn declare_recurring(&mut self, now: i64) -> String {
         if self.environment.plan.has(Feature::NewPayloads) {
-            self.downtimes.push(self.last_process_end..now);
+            self.downtimes.push(self.last_process_end.saturating_add(1)..now); // a process can push in its last millisecond
         }
         format!("version {}", self.downtimes.len())
     }
