@@ -106,6 +106,29 @@ fn repeated_repair_makes_the_steps_of_an_interrupted_one_durable() {
     }
 }
 
+#[test]
+fn journaled_record_survives_after_a_repair_that_has_not_written_its_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, after] = ["data", "after"].map(|name| dir.path().join(name));
+    write_damaged(&data);
+    let checkpoints = ["thalweg-checkpoint", "thalweg-checkpoint.copy"].map(|name| data.join("t-0").join(name));
+    let outdated = checkpoints.map(|path| (fs::read(&path).unwrap(), path));
+    repair_with_disk(&data, Arc::new(SimulatedDisk::new()), &RepairOptions::new().drop_damaged(true)).unwrap();
+    outdated.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
+
+    let disk = SimulatedDisk::new();
+    let broker = disk.open_broker(&data, crate::BrokerConfig::new()).unwrap();
+    broker.alter_topic("t", TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("t", &[7; 1000])).unwrap().wait().unwrap();
+    crate::simulation::Background::of(&broker).start_journal();
+    producer.send(ProducerRecord::new("t", &[7; 1000])).unwrap().wait().unwrap();
+    disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&data, &after).unwrap();
+    let broker = Broker::open(&after).unwrap();
+    assert_eq!(broker.partition(&TopicPartition::new("t", 0)).unwrap().log_end().unwrap(), COUNT + 2);
+    assert!(broker.recovery().possible_losses.is_empty(), "{}", broker.recovery());
+}
+
 /// A negative control: it shows that the power cut test detects a missing sync.
 #[test]
 fn repair_without_its_syncs_fails_the_power_cut_test() {

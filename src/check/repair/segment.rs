@@ -7,7 +7,7 @@
 //! The new segment is written to a temporary file and then renamed. Only that rename changes the log's batches. After a
 //! crash before the rename, the segment is still damaged, but its `.txnindex` may already list the restored abort
 //! markers. After a crash following the rename, the indexes and the checkpoint may hold file positions of the old
-//! segment. Those positions are validated before they are used.
+//! segment. The indexes are validated before they are used, and the next open replaces such a checkpoint.
 
 use std::io;
 use std::ops::Range;

@@ -52,6 +52,11 @@ impl LogRecovery<'_> {
             scanned = self.scan_batches(&context, &*file, beginning, len)?;
         }
         let (found, indexes) = scanned;
+        // An interrupted repair leaves the position of the old file. A later replay would start there, inside a new batch.
+        if let Some(position) = self.recovery_point_position(context.base).filter(|_| indexes.is_some()) {
+            let holds = position.file_pos == 0 || position.file_pos <= found.valid_end && ends_there(position)?;
+            self.is_checkpoint_stale |= !holds;
+        }
         let (file_len, len) = (len, self.len_without_preallocated_tail(&found, len));
         Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
     }
