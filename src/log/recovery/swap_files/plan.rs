@@ -53,7 +53,9 @@ impl SwapRecoveryPlan {
         let mut superseded = checkpoint.map_or(Ok(Vec::new()), find_discarded)?;
         bases.retain(|base| !superseded.contains(base));
         let gaps_below = checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below);
-        superseded.extend(find_superseded_segments(disk, dir, &bases, gaps_below)?);
+        let swap_base = |name: &String| SegmentFile::Log.parse_base_offset(name.strip_suffix(SWAP_SUFFIX)?);
+        let swap_bases: Vec<_> = names.iter().filter_map(swap_base).collect();
+        superseded.extend(find_superseded_segments(disk, dir, &bases, &swap_bases, gaps_below)?);
         bases.retain(|base| !superseded.contains(base));
         let plan = SwapRecoveryPlan {
             superseded_base_offsets: superseded,

@@ -16,19 +16,20 @@ use crate::sys::{Disk, is_out_of_handles};
 use crate::types::Offset;
 
 /// Returns the base offsets of the old segments that compaction has already merged into an earlier segment. `bases`
-/// lists all segments in ascending order. Only segments below `gaps_below` are examined, because compaction has not
-/// touched later ones.
+/// lists all segments in ascending order, and `swap_bases` the `.swap` files. Only segments below `gaps_below` are examined,
+/// because compaction has not touched later ones.
 pub(super) fn find_superseded_segments(
     disk: &dyn Disk,
     dir: &Path,
     bases: &[Offset],
+    swap_bases: &[Offset],
     gaps_below: Offset,
 ) -> io::Result<Vec<Offset>> {
     let (mut found, mut rest) = (Vec::new(), bases);
     while let [base, later @ ..] = rest
         && later.first().is_some_and(|next| *next < gaps_below)
     {
-        let count = match count_segments_replaced_by(disk, dir, *base, later) {
+        let count = match count_segments_replaced_by(disk, dir, *base, later, swap_bases) {
             Err(error) if is_out_of_handles(&error) => return Err(error),
             count => count.unwrap_or(0), // reading the segment reports the error, and the others stay available
         };
@@ -41,11 +42,21 @@ pub(super) fn find_superseded_segments(
 
 /// Counts how many of the segments that directly follow the one at `base` were merged into it by compaction.
 /// `later_bases` lists the base offsets of all later segments.
-fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_bases: &[Offset]) -> io::Result<usize> {
+fn count_segments_replaced_by(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: Offset,
+    later_bases: &[Offset],
+    swap_bases: &[Offset],
+) -> io::Result<usize> {
     // Compaction keeps the last batch of the segments that it merges, so a merged segment ends exactly where another
-    // segment begins.
+    // segment begins. That one may exist only as a `.swap` file, if its own replacement was interrupted.
     let Some(end) = end_offset(disk, dir, base)? else { return Ok(0) };
-    let Ok(count) = later_bases.binary_search(&end) else { return Ok(0) };
+    let count = match later_bases.binary_search(&end) {
+        Ok(count) => count,
+        Err(count) if swap_bases.contains(&end) => count,
+        Err(_) => return Ok(0),
+    };
     let Some(last_inside) = count.checked_sub(1).and_then(|at| later_bases.get(at)) else { return Ok(0) };
     // The segment at `base` seems to overlap later segments, but a corrupt base offset in a batch header could cause
     // that too, because no checksum covers it. To rule that out, check that its last batch matches the batch at the
@@ -77,7 +88,9 @@ fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io
 
 #[cfg(test)]
 mod tests {
+    use super::super::SwapRecoveryPlan;
     use super::*;
+    use crate::log::flush::checkpoint::Checkpoint;
     use crate::record::{BatchBuilder, Compression, assign_offsets};
     use crate::sys::RealDisk;
 
@@ -104,9 +117,30 @@ mod tests {
             with_hole.iter_mut().skip(at).take(5).for_each(|byte| *byte = 0);
             for content in [&old[..at], &with_hole] {
                 write(10, content).unwrap();
-                let found = find_superseded_segments(&RealDisk::default(), dir.path(), &[0, 10, 20], 20).unwrap();
+                let found = find_superseded_segments(&RealDisk::default(), dir.path(), &[0, 10, 20], &[], 20).unwrap();
                 assert_eq!(found, [10], "byte {at} of {}", content.len());
             }
         }
+    }
+
+    #[test]
+    fn merged_segment_that_returns_before_a_swap_file_is_superseded() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [
+            (0, "log", vec![3, 19]),
+            (10, "log", Vec::from_iter(10..20)),
+            (20, "log.swap", vec![29]),
+            (30, "log", vec![30]),
+        ];
+        let names = files.map(|(base, suffix, offsets)| {
+            let name = format!("{base:020}.{suffix}");
+            std::fs::write(dir.path().join(&name), segment(offsets)).unwrap();
+            name
+        });
+        let checkpoint = Checkpoint { log_start: 0, ..Checkpoint::of_empty_log(30) };
+        let plan =
+            SwapRecoveryPlan::from_directory(&RealDisk::default(), dir.path(), &names, Some(checkpoint)).unwrap();
+        assert_eq!(plan.superseded_base_offsets, [10]);
+        assert!(plan.installs_swap_file_at(20));
     }
 }
