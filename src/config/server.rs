@@ -89,7 +89,8 @@ settings! {
         /// is used up, the server reads one large request at a time. Responses that clients have not read yet have a
         /// separate budget of the same size, and so does a batch that is being decompressed. Group members, fetch
         /// sessions and the buffered records of share groups each have a budget of half this size.
-        /// Default 268435456 (256 MiB), range 1048576 to 2147483647.
+        /// Default 268435456 (256 MiB), range 1048576 to 2147483647. At the default, it is at most an eighth of the process's memory
+        /// limit, or `socket.request.max.bytes` if that is more.
         "queued.max.request.bytes" in "1048576 to 2147483647 bytes" if |bytes| (1_048_576..=I32_MAX as usize).contains(bytes);
         queued_max_request_bytes(bytes): usize = 256 << 20, get_queued_max_request_bytes;
 

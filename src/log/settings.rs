@@ -21,11 +21,6 @@ impl Log {
         &self.context.disk_usage
     }
 
-    /// Returns the bytes of memory that the process may use, including the page cache.
-    pub(crate) fn memory_limit(&self) -> u64 {
-        self.context.open_files.memory_limit()
-    }
-
     /// Replaces the settings. Fetches, retention and all appends that start after this call use the new ones.
     ///
     /// Visible records stay visible. After a change to `fsync`, new records become visible once they are durable. After

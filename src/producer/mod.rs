@@ -62,6 +62,8 @@ pub(crate) use self::ack::DeliveryReport;
 pub(crate) use self::ipc::calls;
 pub use self::partition_writer::PartitionWriter;
 pub use self::producer::{Producer, TrySendError};
+#[cfg(feature = "kafka")]
+pub(crate) use self::record_limits::buffer_bytes_max;
 pub use self::send_all::SentAll;
 pub use self::send_future::SendFuture;
 pub use self::stats::ProducerStats;

@@ -5,10 +5,19 @@ use crate::config::{ProducerConfig, TopicCompression, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchBuilder;
 use crate::sync::Arc;
+use crate::sys::fit_default_in_memory;
 use crate::types::{Compression, Timestamp, TimestampType, whole_millis};
 
 /// A size limit in bytes, and the name of the setting that imposes it.
 pub(super) type SizeLimit = (usize, &'static str);
+
+/// Returns `buffer.memory` in bytes. Its default shrinks under a memory limit, but keeps room for two of the largest records.
+pub(crate) fn buffer_bytes_max(config: &ProducerConfig) -> usize {
+    let bytes_of = |config: &ProducerConfig| usize::try_from(config.get_buffer_memory()).unwrap_or(usize::MAX);
+    let configured = bytes_of(config);
+    let fitted = fit_default_in_memory(configured, bytes_of(&ProducerConfig::new()));
+    fitted.max(config.get_max_request_size().saturating_mul(2)).min(configured)
+}
 
 /// The limits that a record must meet for a topic.
 #[derive(Debug)]

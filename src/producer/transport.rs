@@ -11,6 +11,7 @@ use super::local::callbacks::is_in_callback;
 use super::local::sending::negative_error;
 use super::partitioner::{StickyPartitioner, choose_partition};
 use super::producer::{Producer, ProducerBackend};
+use super::record_limits::buffer_bytes_max;
 use super::schedule::{check_can_schedule, must_choose_partition_when_scheduling};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
@@ -250,7 +251,7 @@ impl TransportProducer {
     /// Returns the statistics. Values that only a local producer can measure are 0.
     pub(super) fn stats(&self) -> ProducerStats {
         let age = SystemClock.instant().saturating_duration_since(self.created_at);
-        ProducerStats { buffer_total_bytes: self.config.get_buffer_memory(), ..self.counters.snapshot(age, 0, 0) }
+        ProducerStats { buffer_total_bytes: buffer_bytes_max(&self.config) as u64, ..self.counters.snapshot(age, 0, 0) }
     }
 
     pub(super) fn flush(&self) -> Result<()> {
@@ -341,7 +342,7 @@ impl TransportProducer {
         delivery.on_complete(Box::new(move |outcome| counters.record_delivery(outcome.is_ok())));
         while !self.transport.enqueue(record, choice.partition, &delivery)? {
             let size = record.payload_len() as u64;
-            let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
+            let (now, limit) = (SystemClock.instant(), buffer_bytes_max(&self.config) as u64);
             // Never wait for buffer space inside a delivery callback. Callbacks run on the thread that frees buffer
             // space.
             if !may_wait || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {

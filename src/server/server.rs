@@ -71,6 +71,7 @@ impl Server {
     pub fn bind(broker: &Broker, config: ServerConfig) -> Result<Self> {
         config.check()?;
         broker.engine().check_open()?;
+        let config = with_budget_that_fits_in_memory(config);
         let access = AccessControl::load(&config)?;
         let listeners = Listener::open_all(&config)?;
         let (cluster_id, id) = broker.cluster_and_node_id()?;
@@ -151,6 +152,14 @@ impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server").field("addresses", &self.addresses).finish_non_exhaustive()
     }
+}
+
+/// Lowers the default of `queued.max.request.bytes` under a memory limit, but not below the size of one request.
+fn with_budget_that_fits_in_memory(config: ServerConfig) -> ServerConfig {
+    let configured = config.get_queued_max_request_bytes();
+    let fitted = crate::sys::fit_default_in_memory(configured, ServerConfig::new().get_queued_max_request_bytes());
+    let bytes = fitted.max(config.get_socket_request_max_bytes()).min(configured);
+    config.queued_max_request_bytes(bytes)
 }
 
 async fn reload_access_files_periodically(node: Arc<ServerContext>) {

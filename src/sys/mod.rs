@@ -87,8 +87,8 @@ pub use sync::sync_times::SyncStats;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use system::error_from_errno;
 pub(crate) use system::{
-    FileOwner, access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, is_out_of_handles,
-    is_readable_by_owner_of, owner, restrict_to_readers_of,
+    FileOwner, access, file_id_at, fit_default_in_memory, fit_in_memory, free_bytes, give_to_owner_of, handles_allowed,
+    is_out_of_handles, is_readable_by_owner_of, memory_allowed, owner, restrict_to_readers_of,
 };
 #[cfg(test)]
 pub(crate) use test_host::HostFeature;

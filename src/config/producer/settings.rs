@@ -94,7 +94,8 @@ settings! {
         linger(time): Duration = Duration::from_millis(5);
 
         /// `buffer.memory`: the maximum total size of unwritten batches. A record larger than this is rejected. Default
-        /// 33554432 (32 MiB), range 0 to 9223372036854775807.
+        /// 33554432 (32 MiB), range 0 to 9223372036854775807. At the default, it takes at most an eighth of the process's memory limit,
+        /// or twice `max.request.size` if that is more.
         ///
         /// Smaller: `send` blocks sooner when the disk is slow. Larger: more memory use, and a crash of the process can lose
         /// more unacknowledged records.

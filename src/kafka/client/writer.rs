@@ -191,10 +191,10 @@ impl KafkaWriter {
         }
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.
-        let messages = (config.get_buffer_memory() / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
+        let buffer_bytes = crate::producer::buffer_bytes_max(config) as u64;
+        let messages = (buffer_bytes / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
         client.set("queue.buffering.max.messages", messages.to_string());
-        client
-            .set("queue.buffering.max.kbytes", (config.get_buffer_memory() / 1024).clamp(1, 2_000_000_000).to_string());
+        client.set("queue.buffering.max.kbytes", (buffer_bytes / 1024).clamp(1, 2_000_000_000).to_string());
         let transactional_id = config.get_transactional_id().unwrap_or_default().to_owned();
         if !transactional_id.is_empty() {
             // librdkafka requires a transaction timeout of at least 1 s, and a delivery timeout that does not exceed

@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{CallId, Client};
 use crate::producer::ack::DeliveryReport;
 use crate::producer::local::accumulator::push_record;
-use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
+use crate::producer::record_limits::{RecordLimits, batch_size_max, buffer_bytes_max, stored_compression};
 use crate::producer::transactions::{TxnOperation, is_fatal, not_transactional_error};
 use crate::producer::transport::{PartitionCount, ProducerTransport};
 use crate::record::BatchBuilder;
@@ -42,6 +42,7 @@ pub(super) struct IpcTransport(Arc<Sender>);
 struct Sender {
     client: Arc<Client>,
     config: ProducerConfig,
+    buffer_bytes_max: usize,
     /// The queue whose handle owns this producer, if one does.
     queue: Option<Arc<str>>,
     /// Requests are submitted under this lock, which keeps the batches of a partition in order. No application code runs
@@ -98,6 +99,7 @@ impl IpcTransport {
         let transaction = config.get_transactional_id().map(|_| Transaction::default());
         IpcTransport(Arc::new(Sender {
             client: Arc::clone(client),
+            buffer_bytes_max: buffer_bytes_max(&config),
             config,
             queue,
             state: Mutex::new(SenderState { transaction, ..SenderState::default() }),
@@ -112,7 +114,7 @@ impl Sender {
         let name: Arc<str> = topic.name().into();
         let overhead = REQUEST_OVERHEAD_BYTES + self.config.get_transactional_id().map_or(0, str::len);
         let other_limits = [
-            (usize::try_from(self.config.get_buffer_memory()).unwrap_or(usize::MAX), "buffer.memory"),
+            (self.buffer_bytes_max, "buffer.memory"),
             (self.client.request_bytes_max().saturating_sub(overhead), "local.socket.request.max.bytes"),
         ];
         let limits = RecordLimits::new(&name, topic.config(), &self.config, other_limits);
@@ -297,7 +299,7 @@ impl ProducerTransport for IpcTransport {
         let unknown = || Error::unknown_topic(record.topic);
         let (topic, timestamp) = (state.topics.get(record.topic).ok_or_else(unknown)?, record.timestamp.unwrap_or(now));
         let size = RECORD_OVERHEAD_BYTES + topic.limits.validate_record_and_estimate_size(record, timestamp, now)?;
-        if 0 < state.buffered_bytes && sender.config.get_buffer_memory() < (state.buffered_bytes + size) as u64 {
+        if 0 < state.buffered_bytes && sender.buffer_bytes_max < state.buffered_bytes + size {
             return Ok(false);
         }
         state.buffered_bytes += size;

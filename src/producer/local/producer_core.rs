@@ -53,7 +53,7 @@ static NEXT_PRODUCER_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 impl ProducerCore {
     pub(in crate::producer) fn new(engine: Arc<Engine>, config: ProducerConfig) -> Arc<Self> {
-        let limit = usize::try_from(config.get_buffer_memory()).unwrap_or(usize::MAX);
+        let limit = crate::producer::record_limits::buffer_bytes_max(&config);
         Arc::new_cyclic(|this| ProducerCore {
             weak_self: Weak::clone(this),
             number: NEXT_PRODUCER_NUMBER.fetch_add(1, Ordering::Relaxed),

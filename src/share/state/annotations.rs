@@ -94,11 +94,12 @@ impl AnnotationMap {
 
     /// Records why a delivery failed. A long reason is shortened.
     pub(in crate::share) fn set_failure_reason(&mut self, first: Offset, last: Offset, reason: &str) {
-        let is_full = FULL_LENGTH_REASON_BYTES_MAX <= self.reasons.size().stored_bytes;
+        let bytes_max = crate::sys::fit_in_memory(FULL_LENGTH_REASON_BYTES_MAX);
+        let is_full = bytes_max <= self.reasons.size().stored_bytes;
         if !std::mem::replace(&mut self.has_logged_shortening, is_full) && is_full {
             crate::wait::contain_panic(|| {
                 tracing::warn!(
-                    "the failure reasons of a partition take {FULL_LENGTH_REASON_BYTES_MAX} bytes, so further ones are shortened to \
+                    "the failure reasons of a partition take {bytes_max} bytes, so further ones are shortened to \
                      {TRUNCATED_FAILURE_REASON_BYTES} bytes"
                 );
             });

@@ -84,11 +84,11 @@ impl Evict for EvictableFile {
         if self.used.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;
         }
-        if self.syncs_before_close.load(Ordering::Acquire)
-            && self.dirty.load(Ordering::Acquire)
-            && self.try_sync().is_none()
-        {
-            return Eviction::Keep;
+        if self.syncs_before_close.load(Ordering::Acquire) && self.dirty.load(Ordering::Acquire) {
+            self.open_files.on_sync_for_eviction();
+            if self.try_sync().is_none() {
+                return Eviction::Keep;
+            }
         }
         let Some(mut file) = self.file.try_lock() else { return Eviction::Keep };
         // Keep the descriptor open if another thread still uses it, because that thread may be making a write

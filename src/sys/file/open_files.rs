@@ -146,8 +146,8 @@ pub(crate) struct OpenFiles {
     pub(crate) sealed_segment_maps: EvictionQueue,
     /// The bytes that sealed segments have loaded since their memory was last checked.
     unchecked_memory_bytes: native::AtomicU64,
-    /// See [`memory_limit`](OpenFiles::memory_limit).
-    memory_limit: native::OnceLock<u64>,
+    /// Whether the warning of [`on_sync_for_eviction`](OpenFiles::on_sync_for_eviction) has been logged.
+    has_warned_of_handles: native::AtomicBool,
     /// Maps of active segments.
     pub(crate) active_segment_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
@@ -194,7 +194,7 @@ impl OpenFiles {
             handles,
             sealed_segment_maps,
             unchecked_memory_bytes: native::AtomicU64::new(0),
-            memory_limit: native::OnceLock::new(),
+            has_warned_of_handles: native::AtomicBool::new(false),
             active_segment_maps,
             drop_queue: DropQueue::default(),
             running_marker: RunningMarker::default(),
@@ -211,17 +211,24 @@ impl OpenFiles {
         self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_mmap_ever_failed()
     }
 
-    /// Returns the bytes of memory that the process may use, including the page cache. The first call asks the system.
-    pub(crate) fn memory_limit(&self) -> u64 {
-        *self.memory_limit.get_or_init(memory_allowed)
+    /// Logs once that the limit on descriptors costs syncs.
+    pub(super) fn on_sync_for_eviction(&self) {
+        if !self.has_warned_of_handles.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "more partitions are being written than the {} files of max.open.files, so the broker syncs a file each time \
+                 that it needs its descriptor, which is slow; the default is a quarter of `ulimit -n`, so raise that \
+                 (LimitNOFILE in systemd), or raise the setting",
+                self.handles.limit
+            );
+        }
     }
 
     /// Records that an open segment holds `bytes` of memory, and closes sealed segments if they hold too much.
     pub(crate) fn on_segment_memory_added(&self, bytes: u64) {
         if SEGMENT_MEMORY_CHECK_BYTES.get() <= self.unchecked_memory_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes {
             self.unchecked_memory_bytes.store(0, Ordering::Relaxed);
-            let bytes_max = SEGMENT_MEMORY_BYTES_MAX.get().min(self.memory_limit() / 4);
-            let unreused_bytes_max = SCANNED_SEGMENT_MEMORY_BYTES_MAX.get().min(self.memory_limit() / 16);
+            let bytes_max = SEGMENT_MEMORY_BYTES_MAX.get().min(memory_allowed() / 4);
+            let unreused_bytes_max = SCANNED_SEGMENT_MEMORY_BYTES_MAX.get().min(memory_allowed() / 16);
             self.sealed_segment_maps.limit_memory(bytes_max, unreused_bytes_max);
         }
     }

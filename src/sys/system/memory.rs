@@ -2,11 +2,24 @@
 
 use std::path::Path;
 
+use crate::sync::native::OnceLock;
+
 /// Returns the bytes of memory that the process may use, including the page cache: the lowest limit of its control groups, or the
-/// machine's memory. Returns `u64::MAX` where neither is known.
+/// machine's memory. Returns `u64::MAX` where neither is known. Only the first call asks the system.
 pub(crate) fn memory_allowed() -> u64 {
+    static LIMIT: OnceLock<u64> = OnceLock::new();
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    if cfg!(target_os = "linux") { lowest_limit(&read) } else { u64::MAX }
+    *LIMIT.get_or_init(|| if cfg!(target_os = "linux") { lowest_limit(&read) } else { u64::MAX })
+}
+
+/// Returns the size for a buffer whose default is `bytes`. No such buffer takes more than an eighth of the process's memory.
+pub(crate) fn fit_in_memory(bytes: usize) -> usize {
+    usize::try_from(memory_allowed() / 8).map_or(bytes, |share| share.min(bytes))
+}
+
+/// Like [`fit_in_memory`], for a buffer whose setting is `configured`. A value other than the default stays as it is.
+pub(crate) fn fit_default_in_memory(configured: usize, default: usize) -> usize {
+    if configured == default { fit_in_memory(default) } else { configured }
 }
 
 fn lowest_limit(read: &dyn Fn(&Path) -> String) -> u64 {
@@ -40,6 +53,13 @@ mod tests {
     fn limit_with(files: &[(&str, &str)]) -> u64 {
         let find = |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path);
         lowest_limit(&|path| find(path).map_or_else(String::new, |(_, text)| (*text).to_owned()))
+    }
+
+    #[test]
+    fn only_a_default_shrinks_to_an_eighth_of_the_memory() {
+        let eighth = usize::try_from(memory_allowed() / 8).unwrap();
+        assert_eq!(fit_default_in_memory(usize::MAX, usize::MAX), eighth);
+        assert_eq!([fit_default_in_memory(usize::MAX, 1), fit_default_in_memory(1, 1)], [usize::MAX, 1]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod windows;
 
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use errno::error_from_errno;
-pub(super) use memory::memory_allowed;
+pub(crate) use memory::{fit_default_in_memory, fit_in_memory, memory_allowed};
 #[cfg(unix)]
 pub(crate) use unix::{
     access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, inode, is_out_of_handles,

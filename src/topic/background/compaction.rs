@@ -9,6 +9,7 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutcome, CleanerStats, CleanerThrottle};
 use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering};
+use crate::sys::fit_default_in_memory;
 use crate::topic::partition::Partition;
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
@@ -115,8 +116,10 @@ pub struct FailedCompaction {
 
 impl CompactionManager {
     pub(crate) fn new(config: &BrokerConfig) -> Self {
+        let [configured, default] =
+            [config, &BrokerConfig::new()].map(BrokerConfig::get_log_cleaner_dedupe_buffer_size);
         let memory = CleanerMemoryLimit {
-            dedupe_buffer_bytes: Cap::new(config.get_log_cleaner_dedupe_buffer_size(), 200).get(),
+            dedupe_buffer_bytes: Cap::new(fit_default_in_memory(configured, default), 200).get(),
             load_factor: config.get_log_cleaner_io_buffer_load_factor(),
         };
         CompactionManager {
@@ -231,6 +234,11 @@ impl CompactionManager {
                 state.failed.insert(partition.clone(), CompactionFailure { report, since, next_try: now + wait });
             }
         }
+    }
+
+    /// Lets a failed compaction of `partition` be retried now.
+    pub(super) fn end_backoff(&self, partition: &TopicPartition) {
+        self.state.lock().failed.get_mut(partition).into_iter().for_each(|failure| failure.next_try = failure.since);
     }
 
     /// Discards the recorded failures of a deleted topic.

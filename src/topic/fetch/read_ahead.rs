@@ -85,7 +85,7 @@ fn window_bytes(memory_limit: u64, readers: u64) -> u64 {
 impl ReadAheadQueue {
     fn window_bytes(&self, partition: &Partition) -> u64 {
         let readers = Arc::strong_count(&self.cold_readers) as u64 - 1;
-        partition.opened_log().map_or(0, |log| window_bytes(log.memory_limit(), readers))
+        partition.opened_log().map_or(0, |_| window_bytes(crate::sys::memory_allowed(), readers))
     }
 
     fn request(self: &Arc<Self>, partition: &Arc<Partition>, offset: Offset) {
