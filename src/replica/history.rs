@@ -60,15 +60,25 @@ pub(super) struct History {
 impl History {
     /// Lists the epochs up to that of `newest`, and reads the head of each kept manifest.
     pub(super) fn read(objects: &Objects, newest: Chain) -> Result<Self> {
+        History::read_with(objects, newest.last.epoch, Some(newest), None)
+    }
+
+    /// Like [`read`](History::read), but lists up to `last_epoch`. `limits` replace those of the newest manifest.
+    pub(super) fn read_with(
+        objects: &Objects,
+        last_epoch: Epoch,
+        newest: Option<Chain>,
+        limits: Option<Limits>,
+    ) -> Result<Self> {
         let mut history = History { epochs: objects.list_epochs()?, ..History::default() };
-        history.epochs.retain(|epoch| *epoch <= newest.last.epoch);
+        history.epochs.retain(|epoch| *epoch <= last_epoch);
         let kinds = |epoch| [Kind::Manifest, Kind::Increment, Kind::Pack].map(|kind| (kind, epoch));
         let directories: Vec<(Kind, Epoch)> = history.epochs.iter().copied().flat_map(kinds).collect();
         for listing in map_in_parallel(&directories, objects.parallelism(), |it| objects.list(it.0, it.1, None))? {
             history.listed.extend(listing.objects);
             history.temporary.extend(listing.temporary);
         }
-        history.follow_links(objects, newest)?;
+        history.follow_links(objects, newest, limits)?;
         for ObjectRef { id, len } in history.needed() {
             let problem = match history.listed.get(&id) {
                 None => "is missing".to_owned(),
@@ -81,10 +91,10 @@ impl History {
         Ok(history)
     }
 
-    fn follow_links(&mut self, objects: &Objects, newest: Chain) -> Result<()> {
-        let (mut heads, mut limits, mut follows_unreadable) = (SortedMap::new(), None::<Limits>, false);
+    fn follow_links(&mut self, objects: &Objects, newest: Option<Chain>, mut limits: Option<Limits>) -> Result<()> {
+        let (mut heads, mut follows_unreadable) = (SortedMap::new(), false);
         // The increments of the next group, unless no manifest lists them.
-        let mut next = Some((newest, None::<Vec<PointEntry>>));
+        let mut next = newest.map(|newest| (newest, None::<Vec<PointEntry>>));
         while let Some((chain, increments)) = next.take() {
             let (head, object) = match self.read_manifest(objects, chain.manifest, &mut heads)? {
                 Ok(read) => read,

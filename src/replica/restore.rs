@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::claims::{Chain, Identity, Newest};
 use super::contents::{ChainContents, Contents, LogContents};
-use super::format::{Epoch, Extent, Kind, ObjectId};
+use super::format::{Epoch, Extent, Kind, ObjectId, PACK_BYTES_MAX};
 use super::history::{Point, describe_time};
 use super::knowledge::{Note, Snapshot};
 use super::notes::NoteFile;
@@ -26,8 +26,10 @@ use crate::sys::{Disk, IoContext, OpenMode, SyncPoint, map_in_parallel};
 use crate::topic::{ImageTopics, create_partition_copy, is_internal};
 use crate::types::{Timestamp, whole_millis};
 
-/// The number of packs in memory at a time.
-pub(super) const PACKS_AT_A_TIME: usize = 3;
+/// Returns the number of packs to have in memory at a time.
+pub(super) fn packs_at_a_time() -> usize {
+    (crate::sys::fit_in_memory(3 * PACK_BYTES_MAX) / PACK_BYTES_MAX).max(1)
+}
 
 /// Which point to restore, and how.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -282,7 +284,7 @@ impl Replica {
             Ok(())
         };
         let (packs, increments): (Vec<_>, Vec<_>) = by_source.into_iter().partition(|(id, _)| id.kind == Kind::Pack);
-        map_in_parallel(&packs, self.objects.parallelism().min(PACKS_AT_A_TIME), copy)?;
+        map_in_parallel(&packs, self.objects.parallelism().min(packs_at_a_time()), copy)?;
         map_in_parallel(&increments, self.objects.parallelism(), copy)?;
         map_in_parallel(&paths, disk.parallelism(), |path| {
             let synced = disk.open(path, OpenMode::Write).and_then(|file| file.sync(SyncPoint::Backup));

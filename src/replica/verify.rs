@@ -6,7 +6,7 @@ use super::claims::Newest;
 use super::format::{Claim, Kind, ObjectId, ObjectRef};
 use super::history::{History, Point};
 use super::reader::Replica;
-use super::restore::{PACKS_AT_A_TIME, RestoreOptions};
+use super::restore::{RestoreOptions, packs_at_a_time};
 use super::separate_damage;
 use crate::check::{Severity, verify};
 use crate::collections::SortedSet;
@@ -49,7 +49,7 @@ impl Replica {
     pub fn verify_deep(&self, scratch: impl AsRef<Path>) -> Result<ReplicaVerification> {
         let needed = self.verified_history()?.needed();
         let add_progress = self.start_progress(needed.iter().map(|object| u64::from(object.len)).sum());
-        let damaged = map_in_parallel(&needed, self.objects.parallelism().min(PACKS_AT_A_TIME), |object| {
+        let damaged = map_in_parallel(&needed, self.objects.parallelism().min(packs_at_a_time()), |object| {
             let read = separate_damage(self.objects.read_body(object.id))?;
             add_progress(object.len.into());
             Ok(read.err().map(|error| (*object, error)))

@@ -14,6 +14,9 @@ const PACK_BYTES_MIN: usize = 32 << 10;
 const PACK_BYTES_FIRST: usize = 128 << 10;
 const PACK_BYTES: Cap<usize> = Cap::new(PACK_BYTES_MAX, 4096);
 
+/// A point and a round each fill one pack, and each request may have a second copy.
+const PACKS_IN_MEMORY: usize = 4;
+
 /// How long the upload of a pack should take. That much is lost when a process ends, and a point may share the link for that long.
 const PACK_TIME: Duration = Duration::from_secs(1);
 
@@ -46,7 +49,9 @@ impl Link {
     }
 
     pub(super) fn pack_bytes(&self) -> usize {
-        self.pack_bytes.min(PACK_BYTES.get())
+        self.pack_bytes
+            .min(PACK_BYTES.get())
+            .min(crate::sys::fit_in_memory(PACKS_IN_MEMORY * PACK_BYTES_MAX) / PACKS_IN_MEMORY)
     }
 
     /// Fits the size of packs to a put. It grows in steps, because a link can pass a short burst much faster than a long one.

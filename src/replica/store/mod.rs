@@ -331,11 +331,14 @@ fn none_if<T>(kind: io::ErrorKind, result: io::Result<T>) -> io::Result<Option<T
     }
 }
 
+const FULL_STORE_ADVICE: &str = "; add space, or shorten replica.retention.ms and replica.manifest.retention.ms";
+
 fn store_error(operation: &str, url: &str, error: &io::Error) -> Error {
     use io::ErrorKind::{InvalidInput, NotADirectory, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     let failure = match error.kind() {
         PermissionDenied | InvalidInput | NotADirectory | ReadOnlyFilesystem | Unsupported => ReplicaFailure::Rejected,
         _ => ReplicaFailure::Unavailable,
     };
-    replica_error(failure, format!("could not {operation} the replica {url}: {error}"))
+    let advice = if crate::sys::is_disk_full_error(error) { FULL_STORE_ADVICE } else { "" };
+    replica_error(failure, format!("could not {operation} the replica {url}: {error}{advice}"))
 }

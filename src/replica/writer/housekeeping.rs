@@ -1,7 +1,8 @@
 //! The work that no point waits for. Each part runs on a thread of its own, and the worker collects the results.
 //!
 //! - After a start, a *check* lists the objects that the newest point needs. No flush succeeds before it has.
-//! - A *round* moves the bytes of increments, and of small or mostly dead packs, into new packs. A manifest follows it.
+//! - A *round* moves the bytes of increments, and of small or mostly dead packs, into new packs. A manifest follows it. Once for each
+//!   sweep, it empties every pack that has deleted bytes, so that those expire with the older points.
 //! - A *sweep* verifies the kept points, and deletes the objects that they do not need.
 
 use std::time::{Duration, Instant};
@@ -57,6 +58,8 @@ pub(super) struct Housekeeping {
     check: Option<Job<SortedSet<ObjectId>>>,
     /// The objects that the running round empties.
     round: Option<SortedSet<ObjectId>>,
+    /// Whether the running or the next round must also empty the packs that have deleted bytes.
+    is_erasure_due: bool,
     pack: Option<(ObjectId, Job<UploadedPack>)>,
     last_pack_at: Instant,
     failed_at: Option<Instant>,
@@ -126,6 +129,7 @@ impl Housekeeping {
             sampled_at: now,
             check: None,
             round: None,
+            is_erasure_due: state.knowledge().marks().round_due == Some(0), // an earlier process may not have finished it
             pack: None,
             last_pack_at: now,
             failed_at: None,
@@ -150,10 +154,11 @@ impl Housekeeping {
 
     fn fail(&mut self, shared: &Shared, task: &str, error: &Error) {
         self.failed_at = Some(shared.instant());
-        if shared.objects.check_not_stopped().is_ok() {
-            tracing::warn!("cannot {task}; points continue, and the writer tries again later: {error}");
-            shared.record_error(error);
-        }
+        report_failure(shared, task, error);
+    }
+
+    pub(super) fn request_erasure(&mut self) {
+        self.is_erasure_due = true;
     }
 
     /// Starts the check if it is due.
@@ -177,18 +182,19 @@ impl Housekeeping {
 
     /// Looks for the oldest object and the last pack that the newest point needs, and for the start of its chain. Those go first if a
     /// lifecycle rule or an operator deletes a part of the replica. Returns whether one is gone, in which case a check follows.
-    pub(super) fn sample(&mut self, shared: &Shared, known: &Knowledge) -> Result<bool> {
+    pub(super) fn sample(&mut self, shared: &Shared, known: &Knowledge) -> bool {
         let now = shared.instant();
         if self.needs_check || now < self.sampled_at + SAMPLE_INTERVAL {
-            return Ok(false);
+            return false;
         }
         let sources = || known.contents().extents().map(|extent| extent.source);
         let chain = known.chain().into_iter().flat_map(|chain| chain.increments().take(1).chain([chain.manifest]));
         let ids = chain.chain(sources().min()).chain(sources().filter(|id| id.kind == Kind::Pack).max());
         let (ids, objects) = (Vec::from_iter(ids.collect::<SortedSet<_>>()), &shared.urgent_objects);
-        let found = map_in_parallel(&ids, objects.parallelism(), |id| objects.exists(*id))?;
-        (self.sampled_at, self.needs_check) = (now, found.contains(&false));
-        Ok(self.needs_check)
+        let found = map_in_parallel(&ids, objects.parallelism(), |id| objects.exists(*id))
+            .inspect_err(|error| report_failure(shared, "look for the oldest objects of the replica", error));
+        (self.sampled_at, self.needs_check) = (now, found.is_ok_and(|found| found.contains(&false)));
+        self.needs_check
     }
 
     /// Takes the results of the work that has ended. No point may be pending, because it would not have the moved bytes.
@@ -255,6 +261,9 @@ impl Housekeeping {
             self.round = Some(sources_to_empty(state.knowledge(), shared.objects.pack_bytes() as u64));
         }
         let (Some(sources), mut reading) = (&mut self.round, None) else { return false };
+        if std::mem::take(&mut self.is_erasure_due) {
+            sources.extend(sources_with_deleted_bytes(state.knowledge()));
+        }
         let mut read =
             |image: &_| read_moved_bytes(shared, state.knowledge(), uploads, names, image, sources, &mut reading);
         match if sources.is_empty() { Ok(None) } else { with_image(&shared.topics, &mut read) } {
@@ -285,6 +294,13 @@ impl Housekeeping {
     }
 }
 
+fn report_failure(shared: &Shared, task: &str, error: &Error) {
+    if shared.objects.check_not_stopped().is_ok() {
+        tracing::warn!("cannot {task}; points continue, and the writer tries again later: {error}");
+        shared.record_error(error);
+    }
+}
+
 /// A round begins early enough that it has usually ended when a manifest is due.
 fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
     let loose: Vec<_> =
@@ -296,12 +312,25 @@ fn is_round_due(shared: &Shared, known: &Knowledge, epoch: Epoch) -> bool {
         || MANIFEST_INTERVAL <= shared.config.get_replica_interval().saturating_mul(increments as u32)
 }
 
+/// Returns how many bytes of the newest point each object has.
+fn live_bytes(known: &Knowledge) -> SortedMap<ObjectId, u64> {
+    let mut live = SortedMap::<ObjectId, u64>::new();
+    known.contents().extents().for_each(|extent| *live.entry(extent.source).or_default() += u64::from(extent.len));
+    live
+}
+
+/// Returns the objects that the newest point needs, although they also have bytes that it lacks. Their live bytes move segment by
+/// segment, so a topic that deletes nothing seldom shares a pack with another one again.
+fn sources_with_deleted_bytes(known: &Knowledge) -> impl Iterator<Item = ObjectId> {
+    let has_deleted_bytes =
+        |id, live| known.source(id).is_some_and(|it| live + (HEADER_LEN as u64) < u64::from(it.len));
+    live_bytes(known).into_iter().filter(move |(id, live)| has_deleted_bytes(*id, *live)).map(|(id, _)| id)
+}
+
 /// Returns all increments, and some mostly dead and small packs. A small pack is merged only with at least half as many bytes, so
 /// each byte moves a logarithmic number of times.
 fn sources_to_empty(known: &Knowledge, pack_bytes: u64) -> SortedSet<ObjectId> {
-    let mut live = SortedMap::<ObjectId, u64>::new();
-    known.contents().extents().for_each(|extent| *live.entry(extent.source).or_default() += u64::from(extent.len));
-    let mut by_size: Vec<_> = live.into_iter().collect();
+    let mut by_size: Vec<_> = live_bytes(known).into_iter().collect();
     by_size.shared_sort_by_key(|(id, live)| (id.kind == Kind::Pack, *live));
     let (mut chosen, mut smaller, mut sum, mut merged) = (SortedSet::new(), Vec::new(), 0, 0);
     for (id, live) in by_size {

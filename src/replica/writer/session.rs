@@ -8,7 +8,7 @@ use super::housekeeping::{Housekeeping, MANIFEST_INTERVAL};
 use super::packing::{MovedBytes, PackNames, read_moved_bytes, upload_new_bytes};
 use super::shared::{Position, Shared};
 use super::state::State;
-use super::sweep::Retention;
+use super::sweep::{Retention, steady_time_at_start};
 use super::uploads::Uploads;
 use crate::broker::with_image;
 use crate::entries::topic_name_from_file_name;
@@ -75,8 +75,7 @@ impl Session {
         uploads: Uploads,
     ) -> Self {
         state.note(Note::Claimed(epoch, nonce));
-        let now = shared.topics.current_time_for_retention();
-        let now = state.knowledge().base().link.as_ref().map_or(now, |link| link.steady_time.max(now));
+        let now = steady_time_at_start(shared, state.knowledge());
         Session {
             identity,
             nonce,
@@ -108,7 +107,7 @@ impl Session {
     pub(super) fn publish(&mut self, shared: &Arc<Shared>, state: &mut State, is_flush: bool) -> Result<bool> {
         let has_published = self.put_pending(shared, state)?;
         let is_busy = is_flush || self.mark != Some(shared.position().mark);
-        if is_busy && self.housekeeping.sample(shared, state.knowledge())? {
+        if is_busy && self.housekeeping.sample(shared, state.knowledge()) {
             tracing::error!("the replica {} has lost objects; the writer uploads them again", shared.objects.url());
             shared.forget_progress();
             self.needs_manifest = true;
@@ -121,7 +120,7 @@ impl Session {
         let (started, known) = (shared.instant(), state.knowledge());
         let is_sweep_due = |limits: &Limits| {
             let is_wanted = known.marks().sweep.is_none() && self.sweep_wanted_at.is_some_and(|at| at <= now);
-            is_wanted && limits.swept_at.saturating_add(retention.sweep_interval()) <= now
+            is_wanted && retention.allows_sweep(limits, now)
         };
         let limits = match known.base().limits {
             Some(limits) if !is_sweep_due(&limits) => limits,
@@ -150,6 +149,10 @@ impl Session {
         self.housekeeping.await_check();
         self.collect(shared, state);
         Ok(self.housekeeping.is_checked()? && state.knowledge().lost().is_empty())
+    }
+
+    pub(super) fn has_pending_point(&self) -> bool {
+        self.pending.is_some()
     }
 
     /// Returns whether the pending point is too large for the link. Only a new epoch can leave it out.
@@ -288,13 +291,14 @@ impl Session {
         state.record(note).map(|()| true)
     }
 
-    /// New limits begin a sweep. They also begin a round, or an idle writer would keep deleted records in its increments for ever.
+    /// New limits begin a sweep. They also begin a round, or deleted records would stay beside live ones for ever.
     fn marks_after_manifest(&mut self, state: &State, manifest: ObjectId, limits: Limits) -> Marks {
         let known = state.knowledge();
         if known.base().limits.is_none_or(|previous| previous.swept_at == limits.swept_at) {
             return known.marks();
         }
         self.sweep_wanted_at = None;
+        self.housekeeping.request_erasure();
         let next_pack = self.housekeeping.running_pack().unwrap_or(self.pack_names.peek());
         Marks { sweep: Some(Sweep { manifest, next_pack, nonce: self.nonce }), round_due: Some(0), ..known.marks() }
     }

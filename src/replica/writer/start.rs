@@ -5,9 +5,10 @@ use uuid::Uuid;
 use super::session::Session;
 use super::shared::Shared;
 use super::state::State;
+use super::sweep::sweep_without_manifest;
 use super::uploads::Uploads;
 use crate::broker::with_image;
-use crate::collections::SortedMap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{Error, Result};
 use crate::replica::claims::{Chain, Identity, Newest, fenced_error};
 use crate::replica::contents::{ChainContents, read_increments};
@@ -21,27 +22,56 @@ pub(super) type LogEnds = SortedMap<(Uuid, i32), Offset>;
 
 /// Claims the next epoch, if the replica is empty or this directory continues it.
 pub(super) fn resume(shared: &Shared, state: &mut State, ends: &LogEnds) -> Result<Session> {
-    let (layout, objects) = (shared.topics.layout(), &shared.urgent_objects);
-    let (stored, before) = (Identity::read(&*layout.disk, &layout.dir)?, find_newest(shared, state)?);
-    let identity = match (stored, before.writer(objects)?) {
-        (Some(identity), Some(writer)) if identity.writer == writer => identity,
-        _ if before.epoch == 0 => return with_new_identity(shared, state, &before),
-        (_, None) => return Err(fenced_error(objects, "its newest claim is missing or damaged")),
-        (None, _) => {
-            let cause = "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged";
-            return Err(fenced_error(objects, cause));
-        }
-        (Some(_), _) => return Err(fenced_error(objects, "another directory has taken it over, or is newer")),
-    };
-    let mut continue_from = |chain| {
-        catch_up(shared, state, chain)?;
-        let mut uploads = Uploads::new(state.knowledge(), identity);
-        check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
-    };
+    let before = find_newest(shared, state)?;
+    let Some(identity) = own_identity(shared, &before)? else { return with_new_identity(shared, state, &before) };
+    let mut continue_from = |chain| continue_from(shared, state, identity, chain, ends);
     let uploads = continue_from(before.chain)?; // before the claim, with which a stale copy would fence the original
-    let (claim, chain) = before.claim_next(objects, identity.writer)?;
+    let (claim, chain) = before.claim_next(&shared.urgent_objects, identity.writer)?;
     let uploads = if chain == before.chain { uploads } else { continue_from(chain)? };
     Ok(Session::new(shared, state, identity, claim, uploads))
+}
+
+/// Deletes the expired objects and the packs that no point will need, without a write to the store. It keeps `spared`, and does
+/// nothing unless this directory could [`resume`].
+pub(super) fn free_space(
+    shared: &Shared,
+    state: &mut State,
+    ends: &LogEnds,
+    spared: SortedSet<ObjectId>,
+) -> Result<()> {
+    let newest = find_newest(shared, state)?;
+    let Some((identity, claim)) = own_identity(shared, &newest)?.zip(newest.claim) else { return Ok(()) };
+    let mut uploads = continue_from(shared, state, identity, newest.chain, ends)?;
+    with_image(&shared.topics, &mut |image| uploads.follow(shared, state, image))?; // gives up the packs of deleted segments
+    state.change_marks(|marks| marks.sweep = None); // its manifest may expire now
+    sweep_without_manifest(shared, state.knowledge(), (newest.epoch, claim.nonce), spared)
+}
+
+/// Returns the directory's identity, or `None` if the replica is empty. Fails with `Fenced` if it has another writer.
+fn own_identity(shared: &Shared, newest: &Newest) -> Result<Option<Identity>> {
+    let (layout, objects) = (shared.topics.layout(), &shared.urgent_objects);
+    match (Identity::read(&*layout.disk, &layout.dir)?, newest.writer(objects)?) {
+        (Some(identity), Some(writer)) if identity.writer == writer => Ok(Some(identity)),
+        _ if newest.epoch == 0 => Ok(None),
+        (_, None) => Err(fenced_error(objects, "its newest claim is missing or damaged")),
+        (None, _) => {
+            let cause = "it belongs to another directory, of which this may be a copy, or thalweg.replica is damaged";
+            Err(fenced_error(objects, cause))
+        }
+        (Some(_), _) => Err(fenced_error(objects, "another directory has taken it over, or is newer")),
+    }
+}
+
+fn continue_from(
+    shared: &Shared,
+    state: &mut State,
+    identity: Identity,
+    chain: Option<Chain>,
+    ends: &LogEnds,
+) -> Result<Uploads> {
+    catch_up(shared, state, chain)?;
+    let mut uploads = Uploads::new(state.knowledge(), identity);
+    check_continues(shared, state, &mut uploads, identity, ends).map(|()| uploads)
 }
 
 pub(super) fn take_over(shared: &Shared, state: &mut State) -> Result<Session> {

@@ -9,7 +9,7 @@ use crate::ipc::encode;
 use crate::replica::claims::{Chain, check_claim};
 use crate::replica::format::{Epoch, Kind, Limits, ObjectId, ObjectRef, SteadyTime};
 use crate::replica::history::History;
-use crate::replica::knowledge::Sweep;
+use crate::replica::knowledge::{Knowledge, Sweep};
 use crate::replica::notes::NoteFile;
 use crate::replica::store::Objects;
 use crate::replica::{ReplicaFailure, failure_of};
@@ -35,8 +35,9 @@ impl Retention {
         }
     }
 
-    pub(super) fn sweep_interval(self) -> i64 {
-        self.points.min(86_400_000)
+    /// Returns whether enough time has passed since the sweep with `limits`.
+    pub(super) fn allows_sweep(self, limits: &Limits, now: SteadyTime) -> bool {
+        limits.swept_at.saturating_add(self.points.min(86_400_000)) <= now
     }
 
     /// Returns the limits of a sweep at `now`. They never fall, because what lies below them may be gone.
@@ -59,6 +60,12 @@ pub(super) struct SweepOutcome {
     pub(super) needs_manifest: bool,
     /// When another sweep can first delete a state that no later point repeats.
     pub(super) next_expiry: Option<SteadyTime>,
+}
+
+/// Returns the steady time for a writer that has no session yet. It is never before that of the newest manifest.
+pub(super) fn steady_time_at_start(shared: &Shared, known: &Knowledge) -> SteadyTime {
+    let now = shared.topics.current_time_for_retention();
+    known.base().link.as_ref().map_or(now, |link| link.steady_time.max(now))
 }
 
 /// Returns those of `needed` that the store lacks, or has with another length.
@@ -129,14 +136,9 @@ fn check_and_delete(shared: &Shared, objects: &Objects, sweep: Sweep, claim: (Ep
         let count = history.damage.len();
         tracing::error!("{first}; {count} objects are affected, and `thalweg replica verify` lists them");
     }
-    let needed: SortedSet<_> = history.needed().into_iter().map(|object| object.id).collect();
-    // Nothing shows which objects a damaged point needs, and an operator may be able to put it back.
-    let is_complete = history.damage.keys().all(|id| needed.contains(id));
     let is_old = |id: &&ObjectId| **id < if id.kind == Kind::Pack { next_pack } else { manifest };
-    let unneeded = history.listed.keys().filter(is_old).filter(|id| is_complete && !needed.contains(id));
-    check_claim(&shared.objects, claim.0, claim.1)?;
-    objects.delete(&unneeded.map(ToString::to_string).chain(history.temporary.iter().cloned()).collect::<Vec<_>>())?;
-    let in_use: SortedSet<_> = needed.iter().map(|id| id.epoch).collect();
+    let is_complete = delete_unneeded(shared, objects, &history, claim, &is_old)?;
+    let in_use: SortedSet<_> = history.needed().iter().map(|object| object.id.epoch).collect();
     let emptied = history.epochs.iter().filter(|old| **old < manifest.epoch && !in_use.contains(old));
     emptied.for_each(|old| objects.remove_if_empty(*old));
 
@@ -155,4 +157,46 @@ fn check_and_delete(shared: &Shared, objects: &Objects, sweep: Sweep, claim: (Ep
             Some(SteadyTime::MIN)
         },
     })
+}
+
+/// Returns the limits of the sweep that is due, if one is. The next manifest has at least these.
+pub(super) fn new_limits_without_manifest(shared: &Shared, known: &Knowledge) -> Option<Limits> {
+    let (retention, now) = (Retention::of(&shared.config), steady_time_at_start(shared, known));
+    let outdated = known.base().limits.filter(|limits| retention.allows_sweep(limits, now));
+    outdated.map(|limits| retention.limits_at(now, Some(limits)))
+}
+
+/// Sweeps a store that accepts no manifest with new limits, usually because it is full. The writer must have no session.
+///
+/// Until the next manifest has those limits, a reader reports the expired points as missing.
+pub(super) fn sweep_without_manifest(
+    shared: &Shared,
+    known: &Knowledge,
+    claim: (Epoch, u64),
+    mut spared: SortedSet<ObjectId>,
+) -> Result<()> {
+    crate::sync::count_rare_path("a store that accepts no object is swept", || true);
+    let limits = new_limits_without_manifest(shared, known);
+    let history = History::read_with(&shared.objects, claim.0, known.chain(), limits)?;
+    spared.extend(known.extents().map(|extent| extent.source)); // for the next point
+    let is_before_chain = |id: &ObjectId| known.chain().is_some_and(|chain| *id < chain.manifest);
+    let is_old = |id: &&ObjectId| !spared.contains(id) && (id.kind == Kind::Pack || is_before_chain(id));
+    delete_unneeded(shared, &shared.objects, &history, claim, &is_old).map(drop)
+}
+
+/// Deletes the objects that are old, and that no kept point needs. Returns false if damage has kept it from knowing those.
+fn delete_unneeded(
+    shared: &Shared,
+    objects: &Objects,
+    history: &History,
+    claim: (Epoch, u64),
+    is_old: &dyn Fn(&&ObjectId) -> bool,
+) -> Result<bool> {
+    let needed: SortedSet<_> = history.needed().into_iter().map(|object| object.id).collect();
+    // Nothing shows which objects a damaged point needs, and an operator may be able to put it back.
+    let is_complete = history.damage.keys().all(|id| needed.contains(id));
+    let unneeded = history.listed.keys().filter(is_old).filter(|id| is_complete && !needed.contains(id));
+    check_claim(&shared.objects, claim.0, claim.1)?;
+    objects.delete(&unneeded.map(ToString::to_string).chain(history.temporary.iter().cloned()).collect::<Vec<_>>())?;
+    Ok(is_complete)
 }

@@ -6,8 +6,10 @@ use super::session::Session;
 use super::shared::{Requests, Shared};
 use super::start::{self, LogEnds};
 use super::state::State;
+use super::sweep::new_limits_without_manifest;
 use crate::error::{Error, ErrorKind, Result};
 use crate::replica::claims::{check_claim, check_not_fenced};
+use crate::replica::format::{Epoch, Kind, ObjectId};
 use crate::replica::knowledge::Knowledge;
 use crate::replica::{ReplicaFailure, failure_of, replica_error};
 use crate::sync::Arc;
@@ -15,6 +17,18 @@ use crate::types::{Timestamp, duration_from_millis, whole_millis};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// The longest backoff while the store is unavailable, which bounds how soon points resume after an outage.
+const BACKOFF_MAX_FOR_OUTAGE: Duration = Duration::from_secs(5);
+
+/// A store that answers reads and fails every attempt may be full. A sweep that is due then waits only this long for its manifest.
+const FAILING_TIME_BEFORE_DUE_SWEEP: Duration = Duration::from_secs(1);
+
+/// After this time, the writer that holds the claim sweeps such a store in any case, for the packs that it has given up.
+const FAILING_TIME_BEFORE_EARLY_SWEEP: Duration = Duration::from_secs(600);
+
+/// The least time between two of those sweeps, each of which delays the next point.
+const FAILING_STORE_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The longest backoff while a caller waits for a flush.
 const BACKOFF_MAX_FOR_FLUSH: Duration = Duration::from_secs(1);
@@ -35,6 +49,9 @@ pub(super) struct Worker {
     attempted_at: Option<Instant>,
     /// Zero after a success.
     backoff: Duration,
+    /// The start of the consecutive attempts that the store has failed.
+    store_fails_since: Option<Instant>,
+    swept_failing_store_at: Option<Instant>,
     claim_checked_at: Instant,
     is_busy_since_claim_check: bool,
 }
@@ -51,6 +68,8 @@ impl Worker {
             fenced: None,
             attempted_at: None,
             backoff: Duration::ZERO,
+            store_fails_since: None,
+            swept_failing_store_at: None,
             claim_checked_at: shared.instant(),
             is_busy_since_claim_check: false,
         };
@@ -118,7 +137,7 @@ impl Worker {
         let (shared, started) = (Arc::clone(&self.shared), self.shared.instant());
         let (requests, panics) = (shared.requests(), &shared.topics.flusher().sync_thread.panics);
         self.note_lag(false);
-        let result = panics.catch("replication", || self.replicate(requests)).unwrap_or_else(|| {
+        let result = panics.catch("replication", || self.replicate_or_free_space(requests)).unwrap_or_else(|| {
             Err(replica_error(ReplicaFailure::Damaged, "the replica's writer has panicked, and starts a new epoch"))
         });
         let (is_checked, result) = (matches!(result, Ok(true)), result.map(drop).map_err(describe_local_error));
@@ -130,10 +149,14 @@ impl Worker {
             self.end_session();
         }
         if failure == Some(ReplicaFailure::Fenced) {
+            self.store_fails_since = None;
             self.fenced = result.clone().err();
         }
         (self.attempted_at, self.backoff) = match failure {
             Some(ReplicaFailure::Fenced) | None => (Some(started), Duration::ZERO),
+            Some(ReplicaFailure::Unavailable) => {
+                (Some(shared.instant()), (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX_FOR_OUTAGE))
+            }
             Some(_) => (Some(shared.instant()), (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX)),
         };
         shared.record_attempt(&self.fenced.clone().map_or(result.clone(), Err));
@@ -144,6 +167,40 @@ impl Worker {
         if let Some(requests) = requests.filter(|_| !may_pass && !may_lack_objects) {
             shared.complete(requests, &result);
         }
+    }
+
+    /// Like [`replicate`](Worker::replicate), but sweeps a store that keeps refusing writes. Stores report that they are full in many
+    /// ways, and an ordinary sweep would wait for a manifest.
+    fn replicate_or_free_space(&mut self, requests: Option<Requests>) -> Result<bool> {
+        let (shared, now) = (Arc::clone(&self.shared), self.shared.instant());
+        let is_rested = self.swept_failing_store_at.is_none_or(|at| at + FAILING_STORE_SWEEP_INTERVAL <= now);
+        let has_failed_for = |time| self.store_fails_since.is_some_and(|since| since + time <= now);
+        let is_due = || new_limits_without_manifest(&shared, self.state.knowledge()).is_some();
+        let may_sweep = is_rested
+            && !requests.is_some_and(|requests| requests.takes_over)
+            && (has_failed_for(FAILING_TIME_BEFORE_DUE_SWEEP) && is_due()
+                || has_failed_for(FAILING_TIME_BEFORE_EARLY_SWEEP) && self.session.is_some());
+        if may_sweep {
+            // An outage fails this read, so that no sweep delays the first point after it.
+            shared.urgent_objects.list(Kind::Claim, 0, Some(ObjectId::claim(Epoch::MAX)))?;
+            // Without its session, a writer could not tell a takeover by a copy of this directory from its own claim.
+            self.session.iter().try_for_each(|session| check_not_fenced(&shared.urgent_objects, session.claim().0))?;
+        }
+        let result = self.replicate(requests);
+        let failure = result.as_ref().err().and_then(failure_of);
+        let has_store_failed = matches!(failure, Some(ReplicaFailure::Unavailable | ReplicaFailure::Rejected));
+        self.store_fails_since = has_store_failed.then(|| self.store_fails_since.unwrap_or(now));
+        if may_sweep && has_store_failed {
+            self.swept_failing_store_at = Some(now);
+            // The put of a pending point may still arrive.
+            let has_pending = self.session.as_ref().is_some_and(Session::has_pending_point);
+            let spared = self.state.knowledge().extents().filter(|_| has_pending).map(|it| it.source).collect();
+            self.end_session();
+            if let Err(error) = start::free_space(&shared, &mut self.state, &self.ends, spared) {
+                tracing::warn!("cannot delete the expired objects of the failing replica: {error}");
+            }
+        }
+        result
     }
 
     /// Returns whether `requests` can be answered, because the store is known to have what the point needs.

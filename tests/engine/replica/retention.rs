@@ -126,3 +126,70 @@ fn sweep_that_the_store_interrupts_does_not_wait_for_a_day() {
     rig.pass(&broker, 15 * MINUTE, 15);
     assert!(!orphan.exists() && !rig.path("data/thalweg.replica.sweep").exists());
 }
+
+#[test]
+fn deleted_records_leave_a_pack_that_is_mostly_live_within_nine_days() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    broker.create_topic("personal", 1, TopicConfig::new()).unwrap();
+    let producer = crate::support::producer(&broker);
+    producer.send(thalweg::ProducerRecord::new("personal", "a secret")).unwrap().wait().unwrap();
+    send_each(&broker, ["x".repeat(900_000), "y".repeat(900_000)]);
+    flush(&broker);
+    rig.pass(&broker, DAY + HOUR, 25);
+    broker.delete_topic("personal").unwrap();
+    let has_secret = || rig.objects().values().any(|object| object.windows(6).any(|bytes| bytes == b"secret"));
+    assert!(has_secret());
+    rig.pass(&broker, 9 * DAY, 9 * 24 * 6);
+    assert!(!has_secret());
+    assert_eq!(rig.newest_values().len(), 2);
+    rig.assert_intact();
+}
+
+#[test]
+fn full_store_is_swept_without_a_new_point() {
+    for restarts in [false, true] {
+        let rig = Rig::new();
+        let mut broker = rig.open("data");
+        let replace_value = |broker: &Broker, value: String| {
+            let log = broker.partition(&crate::support::tp(0)).unwrap();
+            log.delete_records(log.high_watermark().unwrap()).unwrap();
+            send_each(broker, [value]);
+        };
+        for number in 0..4 {
+            replace_value(&broker, number.to_string().repeat(300_000));
+            flush(&broker);
+            rig.pass(&broker, DAY / 2, 2);
+        }
+        rig.store.set_capacity(Some(rig.store.used_bytes()));
+        replace_value(&broker, "n".repeat(300_000));
+        for day in 1..=9 {
+            if restarts {
+                rig.disk.kill_broker(broker);
+                broker = rig.open("data");
+            }
+            rig.pass(&broker, DAY, 24);
+            let expected = if broker.stats().replica.unwrap().lag < HOUR { 'n' } else { '3' };
+            assert!(rig.newest_values().last().unwrap().starts_with(expected), "day {day}");
+        }
+        assert_eq!(rig.newest_values(), values(&broker));
+        flush(&broker);
+        rig.assert_intact();
+    }
+}
+
+#[test]
+fn packs_of_a_burst_that_did_not_fit_are_deleted_once_its_records_are() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    rig.store.set_capacity(Some(rig.store.used_bytes() + (1 << 20)));
+    send_each(&broker, ["x"; 3].map(|it| it.repeat(900_000)));
+    rig.pass(&broker, HOUR / 2, 30);
+    assert_eq!(rig.newest_values(), ["a"]);
+    broker.partition(&crate::support::tp(0)).unwrap().delete_records(4).unwrap();
+    send_each(&broker, ["y".repeat(500_000)]);
+    rig.pass(&broker, HOUR, 60);
+    assert_eq!(rig.newest_values(), values(&broker));
+    rig.assert_intact();
+}

@@ -53,6 +53,22 @@ fn writer_recovers_from_a_failure_of_each_operation_of_either_disk() {
     }
 }
 
+#[test]
+fn points_continue_while_the_oldest_object_is_unreadable() {
+    let rig = Rig::new();
+    let broker = rig.open("data");
+    publish(&broker, "a");
+    let oldest = rig.objects().into_keys().find(|name| name.contains("packs")).unwrap();
+    rig.store.make_unreadable(rig.path("replica").join(oldest)).unwrap();
+    let warnings = crate::log_capture::capture_warnings(|| {
+        for value in ["b", "c", "d"] {
+            rig.disk.clock().advance(2 * MINUTE);
+            publish(&broker, value);
+        }
+    });
+    assert!(warnings.iter().any(|it| it.contains("cannot look for the oldest objects")), "{warnings:?}");
+}
+
 /// Scenario 5, with a store that fails. The next test has one that hangs.
 #[test]
 fn day_without_the_store_keeps_disk_use_bounded_and_reports_the_gap() {
@@ -71,10 +87,10 @@ fn day_without_the_store_keeps_disk_use_bounded_and_reports_the_gap() {
     let stats = broker.stats().replica.unwrap();
     // Each reading of the simulated clock advances it a little.
     assert!(stats.state == ReplicaState::Failing && (DAY..DAY + 2 * SECOND).contains(&stats.lag), "{stats:?}");
-    // The writer retries once a minute, and checks its claim with two requests once an hour.
-    assert!(144 * 300 < stats.lag_bytes && stats.requests < 1440 + 2 * 24 + 36, "{stats:?}");
+    // Each step has one attempt, which makes one request.
+    assert!(144 * 300 < stats.lag_bytes && stats.requests < 144 * 20 + 36, "{stats:?}");
     rig.store.heal();
-    rig.pass(&broker, MINUTE, 1);
+    rig.pass(&broker, 5 * SECOND, 1);
     let (stats, start) =
         (broker.stats().replica.unwrap(), broker.partition(&crate::support::tp(0)).unwrap().log_start().unwrap());
     // One record was in the point that waited for the store.

@@ -61,7 +61,8 @@ impl Failure {
             let text = "the response is not that of an S3 store: check the endpoint's URL, and any proxy".to_owned();
             return is_foreign.then_some(Failure::without_response(text));
         }
-        let is_name = |name: &&str| name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+        let is_name =
+            |name: &&str| name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
         let (status, code) = (status.as_u16(), element(&body, "Code").filter(is_name).unwrap_or_default());
         let is_conditional = sent.contains_key(IF_NONE_MATCH);
         let kind = match (status, code) {
@@ -77,6 +78,13 @@ impl Failure {
         let advice = match (status, code) {
             (_, "NoSuchBucket") => "the bucket does not exist".to_owned(),
             (_, "RequestTimeTooSkewed") => "the clock of this machine is wrong".to_owned(),
+            (_, "InvalidObjectState") => {
+                let class = element(&body, "StorageClass").filter(is_name).unwrap_or("of an archive");
+                format!(
+                    "the object is in the storage class {class}, which cannot be read: restore it, and remove the \
+                     lifecycle rule that archives objects"
+                )
+            }
             (301 | 307, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
                 match region.or(element(&body, "Region")).filter(is_name) {
                     Some(region) => format!("the bucket is in the region {region}: set replica.s3.region"),
@@ -93,6 +101,7 @@ impl Failure {
             (501, _) | (_, "NotImplemented") if is_conditional => {
                 "the store may lack conditional puts with `If-None-Match`, which keep two writers apart".to_owned()
             }
+            (507, _) => format!("the store is full{}", super::super::FULL_STORE_ADVICE),
             (429, _) | (_, "SlowDown") => "the store is throttling requests".to_owned(),
             _ => "the request has failed".to_owned(),
         };
@@ -151,5 +160,18 @@ pub(super) fn to_io_error(error: &object_store::Error) -> io::Error {
             io::Error::new(io::ErrorKind::InvalidInput, format!("no credentials were issued: {}", describe(error)))
         }
         None => io::Error::other(Failure::of_network(describe(error)).text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archived_object_is_blamed_on_its_storage_class() {
+        let request = HttpRequest::new(object_store::client::HttpRequestBody::empty());
+        let body = b"<Error><Code>InvalidObjectState</Code><StorageClass>DEEP_ARCHIVE</StorageClass></Error>";
+        let text = Failure::of_response(&request, StatusCode::FORBIDDEN, &HeaderMap::new(), body).unwrap().to_string();
+        assert!(text.contains("storage class DEEP_ARCHIVE") && !text.contains("credentials"), "{text}");
     }
 }
