@@ -246,7 +246,7 @@ impl PartitionWriter {
         }
         let batch = self.builder.finish(limits.compression, limits.level).map_err(encoding_error)?;
         core.engine.topics.make_room();
-        if !core.engine.topics.disk_usage().has_space(batch.len() as u64) {
+        if !partition.log()?.has_space_for(batch, 0) {
             ensure_store_space(&core.engine, core.max_block_deadline(), batch.len() as u64)?;
         }
         let needs_fsync = partition.requires_fsync(requested)?;

@@ -104,6 +104,9 @@ impl Delivery {
     /// Sets the result that the job's [status](super::Queue::status) shows if this attempt succeeds. It is durable before the
     /// job counts as done, and is kept for [`outcome_retention`](super::QueueConfig::outcome_retention).
     ///
+    /// If the disk or the store is full, nothing can be freed, and a small reserve is used up, the result is not stored, so that the
+    /// queue can still be worked off. The job is then done without a result, which the broker logs and [counts](crate::admin::MissCause::ResultWithoutSpace).
+    ///
     /// # Errors
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if it is larger than `queue.result.max.bytes`, and

@@ -14,8 +14,8 @@
 use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
 use crate::error::{Error, Result};
-use crate::sync::{AtomicU64, Ordering};
-use crate::topic::TopicTotals;
+use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::topic::{Partition, TopicTotals};
 
 /// The assumed allocation unit of the file system.
 const BLOCK_BYTES: u64 = 4096;
@@ -132,13 +132,26 @@ impl StoreLimit {
         count as u64 * PRODUCER_STATE_BYTES <= self.max_snapshot_bytes()
     }
 
-    /// Fails with `StoreFull` unless `len` more bytes of batches fit.
-    pub(super) fn check_space(&self, engine: &Engine, len: u64) -> Result<()> {
-        let (usage, overhead) = (engine.topics.disk_usage(), self.overhead(engine));
-        if usage.has_space(overhead + len) { Ok(()) } else { Err(usage.reject_as_full_with(overhead)) }
+    /// Fails with `StoreFull` unless `batch` fits.
+    pub(super) fn check_space(&self, engine: &Engine, partition: &Partition, batch: &[u8]) -> Result<()> {
+        let (log, overhead) = (partition.log()?, self.overhead(engine));
+        if log.has_space_for(batch, overhead) { Ok(()) } else { Err(log.disk_usage().reject_as_full_with(overhead)) }
     }
 
-    /// Like [`check_space`](Self::check_space), but first frees space if necessary, which blocks.
+    /// Like [`make_space`](Self::make_space), for the markers of `partitions`. If all are compacted, the transaction may have only
+    /// tombstones, and so may use their reserve.
+    pub(super) fn make_space_for_markers(
+        &self,
+        engine: &Engine,
+        partitions: &[Arc<Partition>],
+        len: u64,
+    ) -> Result<()> {
+        let is_compacted = |it: &Arc<Partition>| it.log().is_ok_and(|log| log.config().get_cleanup_policy().compacts());
+        let fits_in_reserve = engine.topics.disk_usage().has_space_for_tombstones(self.overhead(engine) + len);
+        if fits_in_reserve && partitions.iter().all(is_compacted) { Ok(()) } else { self.make_space(engine, len) }
+    }
+
+    /// Frees space if necessary, which blocks, and fails with `StoreFull` unless `len` more bytes of batches then fit.
     /// Evicts nothing and fails with `RecordTooLarge` if `len` bytes would not fit into an empty store either.
     pub(super) fn make_space(&self, engine: &Engine, len: u64) -> Result<()> {
         let needed = self.overhead(engine) + len;
@@ -146,7 +159,8 @@ impl StoreLimit {
             engine.topics.reclaim_space(needed, None);
         }
         if !drops_oldest(engine) {
-            return self.check_space(engine, len);
+            let (usage, overhead) = (engine.topics.disk_usage(), self.overhead(engine));
+            return if usage.has_space(overhead + len) { Ok(()) } else { Err(usage.reject_as_full_with(overhead)) };
         }
         let usage = engine.topics.disk_usage();
         let journal = usage.bytes_with_journal().saturating_sub(usage.bytes());

@@ -30,10 +30,12 @@ pub enum MissCause {
     DeletedOnCluster,
     /// They were deleted for a reason that the broker does not know, usually because an earlier process has deleted them.
     Unknown,
+    /// They were jobs that have succeeded while the disk or the store was full, so that their results were not stored.
+    ResultWithoutSpace,
 }
 
 impl MissCause {
-    pub(crate) const ALL: [MissCause; 13] = [
+    pub(crate) const ALL: [MissCause; 14] = [
         MissCause::RetentionMs,
         MissCause::RetentionBytes,
         MissCause::DropOldest,
@@ -47,6 +49,7 @@ impl MissCause {
         MissCause::Corruption,
         MissCause::DeletedOnCluster,
         MissCause::Unknown,
+        MissCause::ResultWithoutSpace,
     ];
 
     /// Returns the stable name that metrics and JSON use. It is the name of the responsible setting, if there is one.
@@ -62,6 +65,7 @@ impl MissCause {
             MissCause::DeliveryLimit => "share.delivery.count.limit",
             MissCause::RejectedWhenDue => "rejected",
             MissCause::PurgeOnFullDisk => "purge",
+            MissCause::ResultWithoutSpace => "result",
             MissCause::Corruption => "corruption",
             MissCause::DeletedOnCluster => "cluster",
             MissCause::Unknown => "unknown",
@@ -113,6 +117,10 @@ impl MissCause {
             MissCause::PurgeOnFullDisk => {
                 "a purge has removed dead jobs whose letters did not fit on the disk; free some space before a purge to \
                  keep such letters"
+            }
+            MissCause::ResultWithoutSpace => {
+                "the jobs have succeeded, but there was no space for their results; free some space, shorten the queue's \
+                 outcome_retention, or raise store.max.bytes"
             }
             MissCause::Corruption => {
                 "they cannot be read; run `thalweg verify`, and send them again or restore a backup"

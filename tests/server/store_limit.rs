@@ -104,6 +104,24 @@ fn tiny_segments_fill_the_store_until_they_are_deleted() {
 }
 
 #[test]
+fn full_store_accepts_tombstones_and_their_transactions() {
+    let (dir, batch) = (tempfile::tempdir().unwrap(), batch(b"a"));
+    serve_limited(dir.path(), StoreFullPolicy::Refuse, |broker, wire| {
+        broker.create_topic("t", 1, without_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
+        broker.create_topic("filler", 1, without_fsync()).unwrap();
+        let producer = broker.producer(thalweg::ProducerConfig::new().enable_idempotence(false)).unwrap();
+        producer.send(thalweg::ProducerRecord::tombstone("t", "key")).unwrap().wait().unwrap();
+        let partition = |topic| broker.partition(&TopicPartition::new(topic, 0)).unwrap();
+        let tombstone = partition("t").fetch(0, &Default::default()).unwrap().slices().next().unwrap();
+        while partition("filler").append_batch(&batch, Acks::Leader).is_ok() {}
+        assert_eq!(send(wire, &tombstone), Code::None);
+        let mut transactional = TransactionalClient::new(WireClient(wire.0.try_clone().unwrap()));
+        assert_eq!(transactional.add(&["filler"]), [Code::CoordinatorNotAvailable]);
+        assert_eq!(transactional.add(&["t"]), [Code::None]);
+    });
+}
+
+#[test]
 fn drop_oldest_evicts_only_as_many_tiny_segments_as_necessary() {
     let (dir, batch) = (tempfile::tempdir().unwrap(), batch(b"a"));
     serve_limited(dir.path(), StoreFullPolicy::DropOldest, |broker, wire| {

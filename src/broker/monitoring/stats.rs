@@ -100,6 +100,7 @@ impl Engine {
         let usage = self.topics.disk_usage();
         let pinned = usage.deleted_space_in_use(self.clock.now());
         let mut stats = BrokerStats {
+            bytes: usage.bytes(),
             appended_bytes: usage.total_appended_bytes(),
             bytes_max: usage.limit_bytes(),
             pinned_bytes: pinned.bytes,
@@ -127,7 +128,6 @@ impl Engine {
                 stats.read_only_partitions += usize::from(counts.is_none_or(|counts| counts.is_read_only));
                 let Some(counts) = counts else { continue };
                 stats.segments += counts.segments;
-                stats.bytes += counts.bytes;
                 stats.mapped_segments += counts.open_segments;
             }
         }

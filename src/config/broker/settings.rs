@@ -272,7 +272,8 @@ settings! {
         log_cleaner_backoff(backoff): Duration = Duration::from_secs(15), get_log_cleaner_backoff;
 
         /// `log.cleaner.dedupe.buffer.size`: the maximum memory for the keys of the log that is being compacted. Each key takes
-        /// 33 to 67 bytes. Default 134217728 (128 MiB), range 1048576 (1 MiB) to 2147483647.
+        /// 33 to 67 bytes. Default 134217728 (128 MiB), range 1048576 (1 MiB) to 2147483647. At the default, it takes at most an
+        /// eighth of the process's memory limit.
         ///
         /// Smaller: if the new keys of a log do not fit, all its keys go to a temporary file in its directory, with 20 bytes
         /// per record. If there is no space for that file, or the log has more than three records per byte of this buffer,
@@ -538,7 +539,8 @@ settings! {
         ///
         /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
         /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
-        /// progress. Their topic is compacted and stays small.
+        /// progress. Their topic is compacted and stays small. Tombstones of compacted topics, and results that are larger than their jobs, may
+        /// exceed the limit by a sixteenth, or by 4 KiB if that is more.
         ///
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.
@@ -565,7 +567,7 @@ settings! {
         ///
         /// The file is larger than this while a queue has a backlog, so that the queue can be worked off on a full disk.
         ///
-        /// Compaction may use half of the reserve. It works on a full disk if the surviving records of a segment fit into that.
+        /// Tombstones may use a quarter of the reserve, and compaction half. It works on a full disk if the surviving records of a segment fit into that.
         ///
         /// ```
         /// # use thalweg::BrokerConfig;

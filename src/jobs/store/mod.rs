@@ -109,6 +109,7 @@ impl JobStore {
     /// A transient I/O error while a loaded log is read.
     pub(super) fn open(topics: &Arc<Topics>) -> Result<(Self, Loaded)> {
         let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(16 << 20);
+        let config = config.delete_retention(Duration::ZERO); // no reader follows the log, so no tombstone needs to wait for one
         let config =
             config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
         let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);

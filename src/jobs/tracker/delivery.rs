@@ -1,7 +1,7 @@
 //! The calls that a delivery makes: admission, progress, success and death.
 
 use super::{Locked, Tracker};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::headers::Job;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::Change;
@@ -9,6 +9,9 @@ use crate::record::Record;
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, SharePartition};
 use crate::topic::PendingWrite;
 use crate::types::Offset;
+
+/// A result of this size costs little more than the other state of a finished job.
+const SMALL_RESULT_BYTES_MAX: usize = 256;
 
 impl Tracker {
     /// Implements [`QueueObserver::admit`](crate::share::QueueObserver::admit). It causes no wake-up.
@@ -50,12 +53,41 @@ impl Tracker {
     }
 
     /// Appends the result of a job and the start of its window, and overrides a cancellation. The caller must wait for the
-    /// returned write before it accepts the record.
-    pub(crate) fn record_success(&self, job: Job, result: Option<&[u8]>) -> Result<PendingWrite> {
+    /// returned write before it accepts the record, and must hold no lock.
+    ///
+    /// A lack of space must not keep a job from finishing, so the result is then omitted. The caller must report the returned error.
+    pub(crate) fn record_success(
+        &self,
+        job: Job,
+        job_len: usize,
+        result: Option<&[u8]>,
+    ) -> Result<(PendingWrite, Option<Error>)> {
         self.context.store.create()?;
-        let mut locked = self.lock();
-        let changes = locked.success_of(job, result);
-        locked.commit(changes).and_then(|()| self.context.store.pending_write())
+        let (topics, len) = (&self.context.topics, result.map_or(0, <[u8]>::len));
+        // The disk must hold a result until a whole segment of jobs is freed. The store only must not grow.
+        let needs_disk_space = (job_len / 8).max(job_len.min(SMALL_RESULT_BYTES_MAX)) < len;
+        let needs_store_space = job_len < len;
+        if needs_store_space || needs_disk_space && topics.disk_space_reserve().is_disk_full() {
+            let _ = self.make_space(len as u64); // the reserves may still have room
+        }
+        let mut locked = self.lock(); // so that no other result of the queue takes the same space
+        let mut commit = |result| {
+            let changes = locked.success_of(job, result);
+            locked.commit(changes)
+        };
+        let stored = if needs_disk_space && !topics.disk_space_reserve().can_spare(len as u64) {
+            Err(Error::new(ErrorKind::StorageFull))
+        } else if needs_store_space && !topics.disk_usage().has_space_for_result(len as u64) {
+            Err(topics.disk_usage().reject_as_full())
+        } else {
+            commit(result)
+        };
+        let lacks_space = |error: &Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
+        let refusal = match stored {
+            Err(error) if result.is_some() && lacks_space(&error) => commit(None).map(|()| Some(error)),
+            stored => stored.map(|()| None),
+        }?;
+        Ok((self.context.store.pending_write()?, refusal))
     }
 
     /// Implements [`QueueObserver::before_accept`](crate::share::QueueObserver::before_accept).

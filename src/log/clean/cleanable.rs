@@ -88,10 +88,14 @@ impl Log {
         }))
     }
 
+    /// Returns the first offset whose compaction is neither done nor requested.
+    pub(crate) fn first_unrequested_offset(&self) -> Offset {
+        self.cleaner_state.first_dirty_offset().max(self.cleaner_state.requested_end())
+    }
+
     /// Returns the bytes of a compacted log, including its active segment, whose compaction is neither done nor requested.
     pub(crate) fn unrequested_dirty_bytes(&self) -> u64 {
-        let from = self.cleaner_state.first_dirty_offset().max(self.cleaner_state.requested_end());
-        let view = self.view.load();
+        let (from, view) = (self.first_unrequested_offset(), self.view.load());
         let ends = view.segments().iter().map(|segment| segment.written_end()).filter(|end| from < end.offset);
         if self.config().get_cleanup_policy().compacts() { ends.map(|end| u64::from(end.file_pos)).sum() } else { 0 }
     }

@@ -22,5 +22,6 @@ pub(super) mod delete_segments;
 pub(super) mod history;
 mod segment_size;
 mod spool;
+mod tombstones;
 pub(super) mod usage;
 mod workspace;

@@ -8,6 +8,9 @@ use crate::segment::ReaderLivenessToken;
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Timestamp, TopicPartition, duration_from_millis};
 
+/// Tombstones may exceed the limit by a sixteenth, or by this many bytes if that is more.
+const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
+
 /// The total size of all logs in a data directory, shared by those logs.
 ///
 /// A log adds its size to the total when it is opened, adds each batch that it appends, and subtracts what it deletes.
@@ -102,6 +105,17 @@ impl DiskUsage {
     /// Returns whether `size` more bytes fit within the limit.
     pub(crate) fn has_space(&self, size: u64) -> bool {
         self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= limit)
+    }
+
+    /// Returns whether `size` more bytes of tombstones fit within the limit and their reserve.
+    pub(crate) fn has_space_for_tombstones(&self, size: u64) -> bool {
+        let with_reserve = |limit: u64| limit.saturating_add((limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN));
+        self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= with_reserve(limit))
+    }
+
+    /// Returns whether a job's result of `size` bytes fits. Results leave half of that reserve to tombstones.
+    pub(crate) fn has_space_for_result(&self, size: u64) -> bool {
+        self.has_space_for_tombstones(size.saturating_add(self.limit_bytes.map_or(0, |limit| limit / 32)))
     }
 
     pub(crate) fn bytes_with_journal(&self) -> u64 {
@@ -226,7 +240,12 @@ impl DiskUsage {
 
     /// Returns a number that changes with every append and every deletion of records.
     pub(crate) fn change_count(&self) -> u64 {
-        self.total_appended_bytes().wrapping_add(self.deletion_count.load(Ordering::Relaxed))
+        self.total_appended_bytes().wrapping_add(self.deletion_count())
+    }
+
+    /// Returns how often the start of a log has advanced.
+    pub(crate) fn deletion_count(&self) -> u64 {
+        self.deletion_count.load(Ordering::Relaxed)
     }
 
     /// Adds an appended batch of `bytes` to the total.

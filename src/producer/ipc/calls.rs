@@ -100,7 +100,9 @@ impl Produce {
                 (batch.base_offset()..batch.end_offset(), has_append_time.then_some(batch.timestamp))
             }
             None => {
-                make_space(engine, self.batch.len())?;
+                if !partition.log()?.has_space_for(&self.batch, 0) {
+                    make_space(engine, self.batch.len())?;
+                }
                 let appended = self.append(engine, &partition, producer)?;
                 (appended.base_offset..appended.last_offset + 1, appended.log_append_time)
             }

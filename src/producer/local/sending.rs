@@ -393,8 +393,13 @@ impl ProducerCore {
             self.engine.topics.make_room();
         }
         let usage = self.engine.topics.disk_usage();
-        if usage.limit_bytes().is_some() && !usage.has_space(size as u64 + queue.queued_bytes()) {
-            return Err(Box::new(SendFailure::NeedsStoreSpace(size as u64 + queue.queued_bytes())));
+        if usage.limit_bytes().is_some() {
+            let bytes = size as u64 + queue.queued_bytes();
+            let is_tombstone = record.value.is_none() && queues.limits.needs_key();
+            let fits = if is_tombstone { usage.has_space_for_tombstones(bytes) } else { usage.has_space(bytes) };
+            if !fits {
+                return Err(Box::new(SendFailure::NeedsStoreSpace(bytes)));
+            }
         }
         if self.config.get_partitioner().is_some() {
             attempt.chosen_partition = Some(choice.partition);

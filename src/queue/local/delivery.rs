@@ -108,6 +108,12 @@ impl LocalDelivery {
         // On a full disk, a write of the group's state can prune that state. Creating the store syncs too.
         if !engine.linger_timer.has_thread()
             || engine.topics.disk_space_reserve().is_disk_full()
+            || self
+                .reports
+                .get_mut()
+                .result
+                .as_ref()
+                .is_some_and(|it| !engine.topics.disk_usage().has_space(it.len() as u64))
             || success.as_ref().is_some_and(|(tracker, _)| tracker.lacks_store())
         {
             return engine.offload.run(move || self.end(end)).await;
@@ -147,7 +153,11 @@ impl LocalDelivery {
         let result = self.reports.get_mut().result.take();
         let record =
             self.record.record().ok_or_else(|| Error::illegal_state("internal error: a delivery has no record"))?;
-        tracker.record_success(Job::of_record(tracker.topic_id(), location, &record), result.as_deref())
+        let (job, job_len) =
+            (Job::of_record(tracker.topic_id(), location, &record), record.value().map_or(0, <[u8]>::len));
+        let (write, refusal) = tracker.record_success(job, job_len, result.as_deref())?;
+        refusal.inspect(|error| self.share_partition.report_dropped_result(self.range.first, error));
+        Ok(write)
     }
 
     /// Converts the end of the handler to an acknowledgement, and logs a failure.

@@ -233,7 +233,7 @@ fn append(
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| {
         let (store, len) = (client.server_context.store_limit.as_ref(), checked.len() as u64);
         if let Some(store) = store {
-            store.check_space(client.engine(), len)?;
+            store.check_space(client.engine(), partition, checked)?;
         }
         let appended = match id {
             Some(id) => transactions::append(client.engine(), id, partition, checked),

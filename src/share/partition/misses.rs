@@ -66,6 +66,11 @@ impl SharePartition {
         reporter.log_due_warnings();
     }
 
+    /// Reports that the result of the job at `offset` is not stored.
+    pub(crate) fn report_dropped_result(&self, offset: Offset, error: &Error) {
+        self.report_dropped(std::iter::once(offset), MissCause::ResultWithoutSpace, error);
+    }
+
     /// Returns the name of the group, unless it is the engine's own group for handled dead letters.
     fn reader_name(&self) -> Option<&str> {
         let is_redrive_group = *self.group.name == *redrive_tracking_group_id(self.name().topic());

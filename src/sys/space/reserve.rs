@@ -76,6 +76,8 @@ enum DiskReserveAllowance {
     Move,
     /// For appending new jobs to a queue. The operation may use a quarter of the disk space reserved for job queues.
     Push,
+    /// For appending tombstones. The operation may use a quarter of `store.reserve.bytes`, and leaves the rest to their compaction.
+    Tombstones,
 }
 
 impl DiskSpaceReserve {
@@ -148,6 +150,12 @@ impl DiskSpaceReserve {
         self.retry_within_allowance(DiskReserveAllowance::Push, work, |error| *error.kind() == ErrorKind::StorageFull)
     }
 
+    /// Runs `work`, which appends tombstones. If the disk is full, releases up to a quarter of `store.reserve.bytes`, and retries.
+    pub(crate) fn run_tombstone_append<T>(&self, work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        let is_out_of_space = |error: &Error| *error.kind() == ErrorKind::StorageFull;
+        self.retry_within_allowance(DiskReserveAllowance::Tombstones, work, is_out_of_space)
+    }
+
     fn retry_within_allowance<T, E>(
         &self,
         allowance: DiskReserveAllowance,
@@ -186,6 +194,15 @@ impl DiskSpaceReserve {
         released_inode || released_space
     }
 
+    /// Returns whether a write of `bytes` that is not essential may use the reserve. Such writes get a quarter of it together.
+    pub(crate) fn can_spare(&self, bytes: u64) -> bool {
+        if !self.is_depleted.load(Ordering::Relaxed) {
+            return true;
+        }
+        let held = self.resources.lock();
+        held.space.as_ref().is_none_or(|file| file.target_len() / 4 * 3 + bytes <= file.len)
+    }
+
     /// Records that a write has found the disk full.
     pub(crate) fn mark_depleted(&self) {
         self.is_depleted.store(true, Ordering::Relaxed);
@@ -212,6 +229,13 @@ impl DiskSpaceReserve {
     #[cold]
     pub(crate) fn reacquire(&self) -> io::Result<()> {
         self.reacquire_locked(&mut self.resources.lock())
+    }
+
+    /// Like [`reacquire`](DiskSpaceReserve::reacquire), but leaves alone what was released for an operation that is being retried.
+    pub(crate) fn reacquire_unless_depleted(&self) {
+        if !self.is_depleted.load(Ordering::Relaxed) {
+            let _ = self.reacquire(); // the caller's own write reports a full disk
+        }
     }
 
     fn reacquire_locked(&self, held: &mut ReservedResources) -> io::Result<()> {
@@ -317,6 +341,7 @@ impl ReserveFile {
             DiskReserveAllowance::Half => self.base_bytes / 2,
             DiskReserveAllowance::Move => self.base_bytes / 2 + self.disk_workspace_bytes / 4,
             DiskReserveAllowance::Push => self.target_len() - self.disk_workspace_bytes / 4,
+            DiskReserveAllowance::Tombstones => self.target_len() - self.base_bytes / 4,
         };
         let len = self.len.saturating_sub(RELEASE_STEP_BYTES);
         if self.len <= kept || self.file.set_len(len).is_err() {

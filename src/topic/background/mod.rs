@@ -23,6 +23,7 @@ pub(super) mod cleaner_signal;
 mod clock_file;
 pub(super) mod clock_jump;
 pub(super) mod compaction;
+mod compaction_requests;
 pub(super) mod eviction;
 pub(super) mod flusher;
 pub(super) mod reclaimer;

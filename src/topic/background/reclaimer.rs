@@ -10,21 +10,22 @@
 //!
 //! 1. Remove the finished jobs of queues, and delete the segments that retention gives up.
 //! 2. Trim the first segments of the logs, starting with the one that frees most.
-//! 3. Compact, regardless of the dirty ratio.
+//! 3. Compact the logs in which that is [worth its cost](super::compaction_requests).
 //!
 //! Only then may `store.full.policy` refuse a record or [evict](super::eviction) live ones.
 //!
-//! An application must be able to read expired records, or to change its settings, before the first retention check. Until then, a log
-//! expires by age only if this process has written all of it, and has run for its whole `retention.ms`.
+//! An application must be able to read expired records, or to change its settings, before the first retention check. Until then,
+//! records expire by age only when a writer lacks space.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use super::compaction_requests::{CompactionRequests, Shortage};
 use crate::cap::Cap;
 use crate::collections::SharedSort;
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::Result;
 use crate::log::{Log, SpaceReclaimUrgency};
 use crate::random::random_u64;
@@ -37,17 +38,14 @@ use crate::topic::topics::Topics;
 /// How much to free on a full disk, whose free space is unknown.
 const FULL_DISK_TARGET_BYTES: u64 = 4 << 20;
 
+/// A disk with less free space at the open may refuse the first batch.
+const FULL_AT_OPEN_BYTES_MAX: Cap<u64> = Cap::new(1 << 20, 512);
+
 /// The logs are not searched again within this time, unless they have changed.
 const SEARCH_REUSE_TIME: Duration = Duration::from_millis(100);
 
 /// How long a writer compacts or waits for compaction even if it has no time, since the alternative is to refuse its record.
 const WRITER_COMPACTION_TIME: Duration = Duration::from_secs(1);
-
-/// An internal log with few new bytes is compacted for space at most this often, because it grows even while the store is full.
-const SMALL_COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
-
-/// On a full disk, a log with fewer new bytes is not compacted for space, because its roll would use up the disk space reserve.
-const FULL_DISK_DIRTY_BYTES_MIN: Cap<u64> = Cap::new(256 << 10, 1024);
 
 /// Problems with freeing space are logged at most this often, because every refused record can meet them again.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -84,6 +82,8 @@ pub(crate) struct SpaceReclaimer {
     is_behind: NativeAtomicBool,
     /// Whether an append has found the disk full since the last search.
     has_found_disk_full: AtomicBool,
+    /// Whether the disk had no room for a batch at the open, and no writer has searched for space since.
+    was_full_at_open: NativeAtomicBool,
     /// Whether a retention check has run in this process.
     has_checked_retention: AtomicBool,
     /// Held while the logs are searched for space. No waiter is woken meanwhile, because a woken task may need space too.
@@ -95,7 +95,7 @@ pub(crate) struct SpaceReclaimer {
 struct ReclaimContext {
     topics: Weak<Topics>,
     queues: Weak<dyn QueueSpace>,
-    opened_at: Instant,
+    drops_oldest: bool,
     /// Whether retention and compaction may run without being asked for.
     applies_retention: bool,
     compacts: bool,
@@ -105,7 +105,7 @@ struct ReclaimContext {
 struct SearchHistory {
     /// The time of the last search if it has freed too little, and the counts of changes to the logs and the topics that it has seen.
     last_search: Option<(Instant, [u64; 2])>,
-    last_compaction_request: Option<Instant>,
+    compaction_requests: CompactionRequests,
 }
 
 impl SpaceReclaimer {
@@ -167,22 +167,29 @@ impl Topics {
         let _ = self.reclaimer().context.set(ReclaimContext {
             topics: Arc::downgrade(self),
             queues,
-            opened_at,
+            drops_oldest: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             applies_retention: config.has_background_retention() && !config.is_for_tool(),
             compacts: config.has_background_compaction() && !config.is_for_tool(),
         });
         self.compaction.on_opened(opened_at);
-        self.measure_free_disk_space();
+        let is_full = self.measure_free_disk_space().is_some_and(|bytes| bytes < FULL_AT_OPEN_BYTES_MAX.get());
+        self.reclaimer().was_full_at_open.store(is_full, Ordering::Relaxed);
     }
 
-    /// Lets the size of segments follow the free space, which other programs change too. Call it about once a second.
-    pub(crate) fn measure_free_disk_space(&self) {
-        self.disk_usage().set_free_disk_bytes(self.layout.disk.free_bytes(&self.layout.dir));
+    /// Lets the size of segments follow the free space, which other programs change too. Call it about once a second. Returns
+    /// the free bytes, if they are known.
+    pub(crate) fn measure_free_disk_space(&self) -> Option<u64> {
+        let free_bytes = self.layout.disk.free_bytes(&self.layout.dir);
+        self.disk_usage().set_free_disk_bytes(free_bytes);
+        free_bytes
     }
 
     /// Returns whether a writer should call [`make_room`](Topics::make_room) before it appends.
     pub(crate) fn needs_room(&self) -> bool {
-        self.disk_space_reserve().is_disk_full() || self.reclaimer().is_behind()
+        let reclaimer = self.reclaimer();
+        self.disk_space_reserve().is_disk_full()
+            || reclaimer.is_behind()
+            || reclaimer.was_full_at_open.load(Ordering::Relaxed)
     }
 
     /// Frees space if the disk is full, or if the writers have outpaced retention. The caller must hold no lock.
@@ -190,6 +197,11 @@ impl Topics {
         if self.reclaimer().is_behind() {
             let _hurry = self.pacer().hurry();
             self.delete_segments_of_oversized_logs(None);
+        }
+        // A program that exits at its first error would never get as far as the cleaner thread.
+        let was_full_at_open = &self.reclaimer().was_full_at_open;
+        if was_full_at_open.load(Ordering::Relaxed) && was_full_at_open.swap(false, Ordering::Relaxed) {
+            self.disk_space_reserve().mark_depleted();
         }
         if self.disk_space_reserve().is_disk_full() {
             self.reclaim_space(0, None);
@@ -209,7 +221,7 @@ impl Topics {
 
     /// Like [`reclaim_space`](Topics::reclaim_space), but leaves the queues alone.
     pub(super) fn reclaim_from_logs(&self, bytes: u64, is_disk_full: bool, deadline: Option<Instant>) {
-        self.search_logs(bytes, is_disk_full);
+        self.search_logs(bytes, is_disk_full, true);
         let has_space = || self.disk_usage().has_space(bytes);
         if has_space() && !is_disk_full {
             return;
@@ -255,8 +267,8 @@ impl Topics {
         outcome.ok()
     }
 
-    /// Runs the steps for the logs, but only requests the compaction.
-    fn search_logs(&self, bytes: u64, is_disk_full: bool) {
+    /// Runs the steps for the logs, but only requests the compaction. `is_for_writer` says that a record depends on the result.
+    fn search_logs(&self, bytes: u64, is_disk_full: bool, is_for_writer: bool) {
         let (reclaimer, usage, mut changed) = (self.reclaimer(), self.disk_usage(), Vec::new());
         let is_disk_full = reclaimer.has_found_disk_full.swap(false, Ordering::Relaxed) || is_disk_full;
         let is_short = || is_disk_full || !usage.has_space(bytes);
@@ -274,14 +286,15 @@ impl Topics {
         let has_enough = || usage.has_space(bytes) && (!is_disk_full || usage.bytes() <= for_disk);
         let partitions = self.all_partitions();
         self.current_time_for_retention(); // passes the current expiry time to the logs
-        self.delete_expired_segments(&partitions, &mut changed);
+        let expires_by_age = is_for_writer || reclaimer.has_checked_retention.load(Ordering::Relaxed);
+        self.delete_expired_segments(&partitions, expires_by_age, &mut changed);
         if !has_enough() {
             self.trim_logs(&partitions, bytes_to_keep, &mut changed);
         }
         if !has_enough() {
-            self.request_compactions(&partitions, is_disk_full, &mut history, &mut changed);
+            self.request_compactions(&partitions, is_disk_full, &mut history.compaction_requests, &mut changed);
         }
-        history.last_search = (!has_enough()).then(|| (self.layout.clock.instant(), changes));
+        history.last_search = (expires_by_age && !has_enough()).then(|| (self.layout.clock.instant(), changes));
         drop(history);
         if is_disk_full {
             self.unpin_removed_segments();
@@ -291,16 +304,9 @@ impl Topics {
         changed.iter().for_each(|partition| partition.wake_all());
     }
 
-    fn delete_expired_segments(&self, partitions: &[Arc<Partition>], changed: &mut Vec<Arc<Partition>>) {
-        let reclaimer = self.reclaimer();
-        let Some(context) = reclaimer.context.get().filter(|context| context.applies_retention) else { return };
-        let has_checked = reclaimer.has_checked_retention.load(Ordering::Relaxed);
-        let uptime = self.layout.clock.instant().saturating_duration_since(context.opened_at);
-        let may_expire =
-            |log: &Log| has_checked || has_retention_within(log, uptime) && !log.has_records_of_earlier_process();
-        for partition in partitions {
-            let delete =
-                || partition.log().and_then(|log| log.enforce_retention(self.layout.clock.now(), may_expire(log)));
+    fn delete_expired_segments(&self, partitions: &[Arc<Partition>], by_age: bool, changed: &mut Vec<Arc<Partition>>) {
+        for partition in partitions.iter().filter(|_| self.reclaimer().applies_retention()) {
+            let delete = || partition.log()?.enforce_retention(self.layout.clock.now(), by_age);
             if self.try_to_free(partition, "delete segments", delete).is_none_or(|removed| 0 < removed.segments) {
                 changed.push(Arc::clone(partition));
             }
@@ -325,24 +331,20 @@ impl Topics {
         &self,
         partitions: &[Arc<Partition>],
         is_disk_full: bool,
-        history: &mut SearchHistory,
+        requests: &mut CompactionRequests,
         changed: &mut Vec<Arc<Partition>>,
     ) {
-        if !self.reclaimer().context.get().is_some_and(|context| context.compacts) {
-            return;
-        }
-        let now = self.layout.clock.instant();
-        let is_rested = history.last_compaction_request.is_none_or(|at| at + SMALL_COMPACTION_INTERVAL <= now);
-        let dirty_bytes_min = if is_disk_full { FULL_DISK_DIRTY_BYTES_MIN.get() } else { 1 };
-        let is_worthwhile = |log: &Log| {
-            let dirty_bytes = log.unrequested_dirty_bytes();
-            dirty_bytes_min <= dirty_bytes
-                && (is_rested || log.size() / 16 <= dirty_bytes || !is_internal(log.partition().topic()))
+        let Some(context) = self.reclaimer().context.get().filter(|context| context.compacts) else { return };
+        let shortage = match is_disk_full {
+            true => Shortage::Disk { has_reserve: self.disk_space_reserve().can_spare(0) },
+            false => Shortage::Store { evictable_bytes: if context.drops_oldest { self.evictable_bytes() } else { 0 } },
         };
-        for partition in partitions.iter().filter(|partition| partition.log().is_ok_and(is_worthwhile)) {
+        for partition in requests.select(partitions, shortage, self.layout.clock.instant()) {
             let request = || partition.log().and_then(|log| log.request_compaction().and(log.sync_to(log.log_end())));
             self.try_to_free(partition, "start a compaction", request);
-            history.last_compaction_request = Some(now);
+            if is_disk_full {
+                self.compaction.end_backoff(partition.name()); // an earlier run may have had more to copy
+            }
             changed.push(Arc::clone(partition));
             self.flusher().cleaner_signal.notify_segment_sealed();
         }
@@ -356,10 +358,11 @@ impl Topics {
         let is_disk_full = self.disk_space_reserve().is_disk_full();
         // Some writers only retry a rejected append: producer batches, the record scheduler and the mirror.
         let was_rejected = usage.take_rejected_append_flag();
-        if was_rejected || is_disk_full || reclaimer.has_found_disk_full.load(Ordering::Relaxed) {
+        let has_failed_writer = was_rejected || reclaimer.has_found_disk_full.load(Ordering::Relaxed);
+        if has_failed_writer || is_disk_full {
             let _ = queues.delete_finished_records(SpaceReclaimUrgency::Full, &|_| true);
             let headroom = usage.limit_bytes().filter(|_| was_rejected).map_or(0, |limit| limit / 20);
-            self.search_logs(headroom, is_disk_full);
+            self.search_logs(headroom, is_disk_full, has_failed_writer);
         } else if queues.has_omitted_queues() {
             let _ = queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| true);
         }

@@ -115,7 +115,7 @@ impl Partition {
         let rebuilt = validate(batch, &rules, &mut PooledDecompressor::take());
         let mut rebuilt = rebuilt.map_err(|rejection| self.rejection_to_error(rejection))?;
         let checked = rebuilt.as_deref_mut().unwrap_or(batch);
-        if !log.disk_usage().has_space(checked.len() as u64) {
+        if !log.has_space_for(checked, 0) {
             return Err(log.disk_usage().reject_as_full().in_partition(self.name()));
         }
         let appended = append(checked);

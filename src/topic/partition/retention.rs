@@ -42,7 +42,8 @@ impl Partition {
     /// The result is larger than `before` if the log already started after it. The deletion is durable when the call returns.
     ///
     /// Records that were already fetched stay readable. The space of a deleted segment is freed when its last reader drops it. A
-    /// partly deleted segment keeps its space until the rest of it is deleted.
+    /// partly deleted segment keeps its space until the rest of it is deleted. The file of a small active segment can stay until the
+    /// next retention check.
     ///
     /// The call marks the partition as a [spool](crate::manual::retention#a-spool), also for later processes. If retention or
     /// `store.full.policy` then deletes one of the remaining records, the broker logs a warning and counts it. The mark is the file

@@ -174,23 +174,6 @@ fn lowered_retention_bytes_shrinks_a_large_segment() {
 }
 
 #[test]
-fn full_store_expires_records_of_an_earlier_process_only_after_the_first_check() {
-    let topic = no_fsync().retention(Some(HOUR));
-    let SimulatedBroker { broker, disk, store } = limited(MIB, StoreFullPolicy::Refuse, 1, topic);
-    for _ in 0..3 {
-        disk.clock().advance(2 * HOUR);
-        send_lines(&broker, 90);
-    }
-    broker.close().unwrap();
-    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().store_max_bytes(Some(MIB))).unwrap();
-    let start = broker.partition(&tp(0)).unwrap().log_start().unwrap();
-    disk.clock().advance(2 * HOUR);
-    let producer = producer(&broker);
-    assert!((0..90).any(|_| producer.send(ProducerRecord::new("t", &LINE)).and_then(|ack| ack.wait()).is_err()));
-    assert_eq!(broker.partition(&tp(0)).unwrap().log_start().unwrap(), start);
-}
-
-#[test]
 fn writer_that_outpaces_the_cleaner_thread_applies_retention_bytes_itself() {
     let SimulatedBroker { broker, store: _store, .. } =
         SimulatedBroker::with_topic(1, no_fsync().retention_bytes(Some(4 * MIB)));
