@@ -1,11 +1,13 @@
 //! Disk use and memory with default settings, apart from the one limit that each row names.
 //!
-//! The arguments `retention`, `shipper`, `runs`, `memory` and `cold` select rows. `THALWEG_BENCH_LOG_GIB` is the size of the data, 10 by
+//! The arguments `retention`, `shipper`, `runs`, `memory`, `cold` and `full` select rows. `THALWEG_BENCH_LOG_GIB` is the size of the data, 10 by
 //! default. The row `retention` is meant for a `THALWEG_BENCH_DIR` on a file system of 256 MiB, and `cold` for a control group with a
 //! memory limit of 64 MiB.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, clippy::print_stdout, reason = "a benchmark")]
 
+#[path = "limits/full_store.rs"]
+mod full_store;
 mod support;
 
 use std::fs::{self, File};
@@ -30,8 +32,14 @@ type Row = fn(&Path, u64);
 
 fn main() {
     let gibibytes = env::var("THALWEG_BENCH_LOG_GIB").map_or(size(10.0, 0.005), |text| text.parse::<f64>().unwrap());
-    let rows: [(_, Row); 5] =
-        [("retention", retention), ("shipper", shipper), ("runs", runs), ("memory", memory), ("cold", cold)];
+    let rows: [(_, Row); 6] = [
+        ("retention", retention),
+        ("shipper", shipper),
+        ("runs", runs),
+        ("memory", memory),
+        ("cold", cold),
+        ("full", full_store::compare),
+    ];
     let is_named = |name: &str| env::args().any(|argument| argument == name);
     let runs_all = !rows.iter().any(|(name, _)| is_named(name));
     for (name, row) in rows.iter().filter(|(name, _)| runs_all || is_named(name)) {

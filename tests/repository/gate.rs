@@ -34,12 +34,13 @@ fn only_a_release_run_fails_on_an_unlisted_skip() {
 #[test]
 fn entry_allows_a_skip_only_with_its_step_its_text_and_a_reason() {
     for (entry, is_allowed) in [
-        ("# A comment.\n\ntests wine | no disk | It is not needed.", true),
-        ("tests wines | no disk | It is not needed.", false),
-        ("wine | no tape | It is not needed.", false),
+        ("# A comment.\n\ntests wine | there is no disk here | It is not needed.", true),
+        ("tests wines | there is no disk here | It is not needed.", false),
+        ("wine | there is no tape here | It is not needed.", false),
+        ("wine | no disk | It is not needed.", false),
         ("wine | | It is not needed.", false),
-        ("wine | no disk |", false),
-        ("wine | no disk | It is not needed.\nwine | no tape", false),
+        ("wine | there is no disk here |", false),
+        ("wine | there is no disk here | It is not needed.\nwine | there is no tape here", false),
     ] {
         let (has_passed, summary) = run_gate(true, entry, "echo 'skip: there is no disk here'");
         assert_eq!(has_passed, is_allowed, "{entry}: {summary}");

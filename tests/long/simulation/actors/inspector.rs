@@ -34,6 +34,9 @@ const BATCH_OVERHEAD_BYTES: u64 = 75;
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
 
+/// The bytes by which tombstones may exceed a small `store.max.bytes`.
+const TOMBSTONE_RESERVE_BYTES: u64 = 4096;
+
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
@@ -215,6 +218,9 @@ impl Actors<'_> {
     pub(super) fn note_store_usage(&self, bytes: u64) -> bool {
         let is_nearly_full = self.process.plan.store_bytes_max.is_some_and(|limit| limit < bytes + limit / 2);
         is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
+        if let Some(limit) = self.process.plan.store_bytes_max {
+            self.process.models().space.count_write(limit < bytes + limit / 5);
+        }
         is_nearly_full
     }
 
@@ -223,6 +229,7 @@ impl Actors<'_> {
         &self,
         topic: usize,
         bytes: usize,
+        is_tombstone: bool,
         send: impl FnOnce() -> thalweg::Result<()>,
     ) -> thalweg::Result<()> {
         let Some(limit) = self.process.plan.store_bytes_max.filter(|_| self.has_successor) else { return send() };
@@ -234,8 +241,11 @@ impl Actors<'_> {
             Ok(()) => {
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
                 let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
+                let reserve = if is_tombstone { TOMBSTONE_RESERVE_BYTES } else { 0 };
+                (is_tombstone && limit < before.bytes.min(after.bytes))
+                    .then(|| reach("a full store admits a tombstone"));
                 assert!(
-                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic,
+                    before.bytes.min(after.bytes) <= limit + reserve || has_freed || may_await_topic,
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

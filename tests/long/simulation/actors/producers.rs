@@ -194,7 +194,7 @@ impl Actors<'_> {
             what,
             |error| unconfirmed.is_expected(process, error),
             || {
-                self.with_store_limit(place.0, sent.bytes_max(), || {
+                self.with_store_limit(place.0, sent.bytes_max(), value.is_none(), || {
                     send().and_then(unless_refused).map(|sent| ack = Some(sent))
                 })
             },

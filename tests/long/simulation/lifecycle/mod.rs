@@ -22,7 +22,7 @@ use crate::models::faults::{Need, Part};
 use crate::models::{Restart, Span};
 use crate::offline::{self, LinkedCopy};
 use crate::plan::Feature;
-use crate::process::{Phase, Process};
+use crate::process::{Phase, Process, lock};
 use crate::random::{below, millis, one_in, pick};
 use crate::world::World;
 
@@ -81,6 +81,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }
     machine.run_process(None, if plan.endings.is_empty() { CALLS } else { 1 + below(40) }, false);
     machine.verify_replica();
+    lock(&world.models).space.end_run();
 }
 
 impl Machine {

@@ -135,9 +135,10 @@ impl Schedule {
         self.interruptions += usize::from(is_interrupted);
         self.has_had_failure |= is_disturbed;
         for entry in &mut self.entries {
-            // At the end of an hour, the entries of its slot that are not due are copied to another.
+            // At the end of an hour, the entries of its slot that are not due are copied to another. A wheel that follows the
+            // clock back passes later hours too.
             let latest = clock.latest_since(entry.added);
-            let may_be_in_progress = entry.due <= latest || clock.has_jumped_since(entry.added);
+            let may_be_in_progress = entry.due <= latest || clock.has_jumped_since(entry.added) || clock.was_ahead();
             entry.possible_repeats += usize::from(is_interrupted && may_be_in_progress);
             entry.possible_repeats += usize::from(faults.disturbs(Need::Schedule, entry.added));
             (entry.acknowledged, entry.cancelled) = (restart.keep(entry.acknowledged), restart.keep(entry.cancelled));

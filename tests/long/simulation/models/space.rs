@@ -70,17 +70,32 @@ pub(crate) struct Space {
     first_enforcement: Moment,
     /// Whether the store may have come close to `store.max.bytes`.
     may_have_been_full: bool,
+    /// Whether a writer of this process may have lacked space in the store.
+    may_have_lacked_space: bool,
+    /// The writes under `store.max.bytes`, and those of them that have found the store at its limit.
+    write_counts: [usize; 2],
 }
 
 impl Space {
     pub(super) fn new(environment: &Arc<Environment>) -> Self {
         let (environment, starts, overdue) = (Arc::clone(environment), BTreeMap::new(), BTreeMap::new());
         let (process_start, opened, first_enforcement) = Default::default();
-        Space { environment, starts, overdue, process_start, opened, first_enforcement, may_have_been_full: false }
+        let (may_have_been_full, may_have_lacked_space, write_counts) = Default::default();
+        Space {
+            environment,
+            starts,
+            overdue,
+            process_start,
+            opened,
+            first_enforcement,
+            may_have_been_full,
+            may_have_lacked_space,
+            write_counts,
+        }
     }
 
     pub(crate) fn on_open(&mut self, start: Moment) {
-        (self.opened, self.first_enforcement) = (start, Moment::NEVER);
+        (self.opened, self.first_enforcement, self.may_have_lacked_space) = (start, Moment::NEVER, false);
     }
 
     pub(crate) fn on_enforcement(&mut self, now: Moment) {
@@ -88,7 +103,19 @@ impl Space {
     }
 
     pub(crate) fn on_nearly_full_store(&mut self) {
-        self.may_have_been_full = true;
+        (self.may_have_been_full, self.may_have_lacked_space) = (true, true);
+    }
+
+    pub(crate) fn count_write(&mut self, is_at_limit: bool) {
+        self.write_counts = [self.write_counts[0] + 1, self.write_counts[1] + usize::from(is_at_limit)];
+    }
+
+    /// Counts the run if most of its writes have found the store at its limit.
+    pub(crate) fn end_run(&self) {
+        let ([all, at_limit], plan) = (self.write_counts, &self.environment.plan);
+        if plan.has_jobs && plan.has(Feature::Transactions) && 30 <= at_limit && all < 2 * at_limit {
+            reach("a run with jobs and transactions is mostly at the store's limit");
+        }
     }
 
     /// Checks a whole log of the second topic. `size` is its size at a time when it had the same start.
@@ -129,8 +156,10 @@ impl Space {
         let has_only_grown = !plan.has(Feature::Compaction) && self.process_start < previous.last_seen;
         let kept = if has_only_grown { size } else { logs.bytes_from(place, start) };
         let is_old = |limit: Duration| limit <= logs.age_for_retention(number).saturating_add(LINGER_MAX);
-        // A program can always read the records of its earlier runs, until the first retention check.
+        // A program can always read the records of its earlier runs, until the first retention check, or until a writer lacks space.
         let is_protected = sent.at < self.opened
+            && !self.may_have_lacked_space
+            && !(plan.has(Feature::FullDisk) && self.environment.faults.disturbs(Need::Everything, self.opened))
             && self.opened < previous.last_seen
             && now.time < self.opened.time + plan.retention_interval
             && now < self.first_enforcement;
@@ -157,7 +186,10 @@ impl Space {
         }
         let has_expired = |first: &&Seen| {
             let limits = settings.iter().map(|it| it.retention.map_or(Duration::MAX, |age| age + 2 * EXPIRY_STEP));
-            limits.max().is_some_and(|limit| self.is_older_than(logs, first, limit, now))
+            // A segment that compaction has emptied expires by its modification time, which the disk after a restart lacks.
+            let follows_empty_batches = plan.has(Feature::Compaction) && read.offsets.start < first.offset;
+            let is_held_back = |limit| follows_empty_batches && now.time.saturating_sub(self.opened.time) < limit;
+            limits.max().is_some_and(|limit| self.is_older_than(logs, first, limit, now) && !is_held_back(limit))
         };
         let expired = read.records.first().filter(has_expired);
         if self.is_overdue(Waste::BeyondAge(place), expired.map(|it| it.offset), Need::Append(place), bound, now) {
