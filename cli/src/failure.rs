@@ -64,12 +64,11 @@ impl From<thalweg::Error> for CommandError {
             }
             thalweg::ErrorKind::CorruptRecord { .. }
             | thalweg::ErrorKind::Replica { failure: thalweg::replica::ReplicaFailure::Damaged, .. } => {
-                CommandError::Damage(Some(with_directory(&error)))
+                CommandError::Damage(Some(error.to_string()))
             }
-            thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
-                CommandError::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
+            thalweg::ErrorKind::Replica { failure: thalweg::replica::ReplicaFailure::Fenced, .. } => {
+                CommandError::Failed(with_directory(&error))
             }
-            thalweg::ErrorKind::Replica { .. } => CommandError::Failed(with_directory(&error)),
             _ => CommandError::Failed(error.to_string()),
         }
     }

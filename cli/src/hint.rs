@@ -10,9 +10,6 @@ use crate::cli::{Cli, Command, DEFAULT_DIR};
 /// The start of every suggested command line.
 static PROGRAM: OnceLock<String> = OnceLock::new();
 
-/// The starts of the command lines that the library's messages suggest.
-const SUGGESTED_BY_LIBRARY: [&str; 2] = ["replica ", "log repair"];
-
 /// Sets the directory that hints name. They leave out the default one.
 pub(crate) fn set_directory(cli: &Cli) {
     let dir = &cli.common.dir;
@@ -36,11 +33,12 @@ pub(crate) fn hint(arguments: impl Display) -> String {
     format!("`{}`", command_line(arguments))
 }
 
-/// Adds the directory to the hints in a message of the library.
+/// Returns a message of the library that suggests commands, and then the way to run them on this directory.
 pub(crate) fn with_directory(message: impl Display) -> String {
-    SUGGESTED_BY_LIBRARY.iter().fold(message.to_string(), |message, start| {
-        message.replace(&format!("`thalweg {start}"), &format!("`{}", command_line(start)))
-    })
+    match PROGRAM.get() {
+        Some(program) => format!("{message}; for this directory, begin such a command with `{program}`"),
+        None => message.to_string(),
+    }
 }
 
 /// Quotes `word` for a POSIX shell, if necessary. It adds no backslash, because messages on a terminal escape those.

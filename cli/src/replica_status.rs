@@ -24,14 +24,18 @@ impl ReplicaStatus {
         let error = last_error.as_ref().filter(|_| matches!(state, ReplicaState::Failing | ReplicaState::Fenced));
         let damage =
             || format!("the daily check has found {}", pluralize(*damaged_objects, "missing or damaged object"));
-        error.map(|(_, error)| with_directory(error)).or_else(|| (0 < *damaged_objects).then(damage))
+        error.map(|(_, error)| self.error_text(error)).or_else(|| (0 < *damaged_objects).then(damage))
     }
 
     pub(crate) fn last_error_text(&self) -> Option<String> {
         self.0
             .last_error
             .as_ref()
-            .map(|(time, error)| format!("last error, at {}: {}", time_text(*time), with_directory(error)))
+            .map(|(time, error)| format!("last error, at {}: {}", time_text(*time), self.error_text(error)))
+    }
+
+    fn error_text(&self, error: impl std::fmt::Display) -> String {
+        if self.0.state == ReplicaState::Fenced { with_directory(error) } else { error.to_string() }
     }
 
     pub(crate) fn lag_text(&self) -> String {

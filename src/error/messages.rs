@@ -65,6 +65,7 @@ impl fmt::Display for ErrorKind {
             }
             ErrorKind::InvalidConfig { key, value, expected } => match expected.strip_prefix("another key: ") {
                 Some(which) => write!(f, "unknown setting {key}: {which}"),
+                None if value.is_empty() => write!(f, "{key} cannot be empty: expected {expected}"),
                 None => write!(f, "{key} cannot be {value}: expected {expected}"),
             },
             ErrorKind::RecordTooLarge { size, limit } => {

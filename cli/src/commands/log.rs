@@ -164,16 +164,10 @@ fn run_repair(
         }
         report => report?,
     };
-    let flags = [
-        ("the option to drop damaged batches", "--drop-damaged"),
-        ("the option to cut at damage", "--cut-damage"),
-        ("the option to accept the loss", "--accept-loss"),
-        ("the option to rebuild topics", "--rebuild-topics"),
-    ];
-    let with_flags = |text: String| flags.iter().fold(text, |text, (ours, flag)| text.replace(ours, flag));
     let describe = |steps: &[RepairStep]| -> Vec<_> {
         let partition = |step: &RepairStep| step.partition.as_ref().map(ToString::to_string);
-        let describe = |step| json!({"partition": partition(step), "file": step.file.to_string_lossy(), "what": with_flags(step.what.clone())});
+        let describe =
+            |step| json!({"partition": partition(step), "file": step.file.to_string_lossy(), "what": step.what});
         steps.iter().map(describe).collect()
     };
     let lost = report.lost.iter().map(|lost| {
@@ -182,7 +176,7 @@ fn run_repair(
     });
     let object = json!({"executed": !report.dry_run, "steps": describe(&report.steps), "left": describe(&report.left),
         "lost": lost.collect::<Vec<_>>()});
-    let printed = out.report(&object, with_flags(report.to_string()));
+    let printed = out.report(&object, &report);
     let printed = printed.and_then(|()| if report.dry_run { out.preview_note() } else { Ok(()) });
     // A preview also counts as corruption if the repair would drop records.
     let is_damaged = !report.left.is_empty() || (drops_damage && report.dry_run && !report.lost.is_empty());

@@ -10,7 +10,7 @@ use thalweg::{Connection, ErrorKind, Offset, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
-use crate::hint::with_directory;
+use crate::hint::hint;
 use crate::output::Output;
 
 /// Read all data and report corruption. The output also names whatever could not be checked
@@ -39,7 +39,11 @@ impl Verify {
         let totals = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
             "records": found.records, "bytes": found.bytes, "findings": found.findings.len(), "live": found.live,
             "complete": found.unchecked.is_empty(), "unchecked": found.unchecked});
-        out.report(&totals, with_directory(found)).and_then(|()| out.flush())
+        out.report(&totals, found)?;
+        if found.worst() == Some(Severity::Error) {
+            out.text(format!("to see what a repair would do, run {}", hint("log repair")))?;
+        }
+        out.flush()
     }
 }
 

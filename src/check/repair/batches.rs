@@ -105,7 +105,7 @@ impl<'a> CorruptBatchRepair<'a> {
             let what = format!(
                 "a transaction marker at offset {offset} is lost, and the repair cannot tell which of several \
                  open transactions it ended; restore the segment from a backup, or use the option to cut at \
-                 damage"
+                 damage (--cut-damage)"
             );
             context.record_unrepaired(Some(self.name), self.log.dir, what);
             return Ok(false);

@@ -179,7 +179,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if !self.context.options.accept_loss && !is_resuming {
             self.record_unrepaired(
                 self.dir,
-                &format!("{reason}; to reset it to an empty log at offset {offset}, use the option to accept the loss"),
+                &format!("{reason}; to reset it to an empty log at offset {offset}, use the option to accept the loss (--accept-loss)"),
             );
             return Ok(());
         }
@@ -394,14 +394,14 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let path = self.segment_path(log_scan.last_segment);
         let advice = match found {
             DamageKind::Gap => {
-                "to keep all other records, use the option to drop damaged batches together with the option to \
-                 accept the loss"
+                "to keep all other records, use the option to drop damaged batches (--drop-damaged) together with the option to \
+                 accept the loss (--accept-loss)"
             }
-            _ => "to keep all other records, use the option to drop damaged batches",
+            _ => "to keep all other records, use the option to drop damaged batches (--drop-damaged)",
         };
         self.record_unrepaired(
             &path,
-            &format!("{reason}; {advice}; to truncate the log there, use the option to cut at damage"),
+            &format!("{reason}; {advice}; to truncate the log there, use the option to cut at damage (--cut-damage)"),
         );
         None
     }
@@ -476,7 +476,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if end < checkpoint.recovery_point.max(checkpoint.log_start) && !may_end_early {
             let what = format!(
                 "the log ends at offset {end}, below its recovery point or log start {}; to continue without \
-                 the missing records, use the option to accept the loss",
+                 the missing records, use the option to accept the loss (--accept-loss)",
                 checkpoint.recovery_point.max(checkpoint.log_start)
             );
             self.record_unrepaired(&file, &what);
@@ -485,7 +485,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if checkpoint.log_start < first_base && !accepts {
             let what = format!(
                 "the segments from the log start {} to offset {first_base} are missing; to move the log start \
-                 to {first_base}, use the option to accept the loss",
+                 to {first_base}, use the option to accept the loss (--accept-loss)",
                 checkpoint.log_start
             );
             self.record_unrepaired(&file, &what);
@@ -556,7 +556,10 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let missing = missing.map_err(|error| self.io_error("look for missing segments", dir, error))?;
         let Some(last) = missing.into_iter().find(|segment| segment.end.is_none()) else { return Ok(()) };
         if !self.context.options.accept_loss {
-            let what = format!("{}; to continue without it, use the option to accept the loss", last.describe());
+            let what = format!(
+                "{}; to continue without it, use the option to accept the loss (--accept-loss)",
+                last.describe()
+            );
             self.record_unrepaired(&last.path, &what);
         } else if self.begin_step(&last.path, format!("{}: a new leader epoch starts there", last.describe()))? {
             self.context.before_dropping_records(self.name, last.base)?;

@@ -63,7 +63,7 @@ pub(super) fn rebuild_topic_file(
         context.record_unrepaired(
             None,
             &path,
-            format!("{damage}; to recreate the file, use the option to rebuild topics"),
+            format!("{damage}; to recreate the file, use the option to rebuild topics (--rebuild-topics)"),
         );
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub(super) fn report_missing_partitions(
         let name = TopicPartition::new(topic, number);
         if existing.binary_search(&name).is_err() && !reported.contains(&name) {
             let what = "the partition directory is missing: restore it, or create an empty one and use the option to \
-                 accept the loss";
+                 accept the loss (--accept-loss)";
             context.record_unrepaired(Some(&name), &path.join(name.to_string()), what);
         }
     }

@@ -104,8 +104,10 @@ impl MissingSegment {
 
     /// Returns the error for calls that need the segment.
     pub(in crate::log) fn error(&self, context: &LogContext) -> Error {
-        let reason =
-            format!("{}: restore it, or repair the directory with the option to accept the loss", self.describe());
+        let reason = format!(
+            "{}: restore it, or repair the directory with the option to accept the loss (--accept-loss)",
+            self.describe()
+        );
         corruption_error(context, &self.path, SegmentEnd::start_of(self.base), reason)
     }
 

@@ -50,7 +50,7 @@ impl ExpectedTopic {
 
     pub(crate) fn describe_absence(self) -> String {
         format!(
-            "all files of the topic {} are missing: restore them, or repair the directory with the option to accept the loss",
+            "all files of the topic {} are missing: restore them, or repair the directory with the option to accept the loss (--accept-loss)",
             self.name
         )
     }

@@ -103,7 +103,7 @@ impl Replayer<'_> {
         if let Some(problem) = content.missing_part().filter(|_| self.on_missing_files == OnMissingFiles::Wait) {
             let reason = format!(
                 "{problem}; the journal may have acknowledged records there, so its topics stay closed: restore it and open \
-                 the directory again, or repair the directory with the option to accept the loss"
+                 the directory again, or repair the directory with the option to accept the loss (--accept-loss)"
             );
             return self.leave_in_place(journal, Error::storage(reason).at_file(journal.path()));
         }
