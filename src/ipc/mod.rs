@@ -51,4 +51,4 @@ pub(crate) use frame::{FrameReader, FrameWriter, RequestHeader, encode_response}
 pub(crate) use frame::{decode_response, encode_request};
 pub(crate) use pending_append::PendingAppend;
 pub(crate) use values::{Properties, to_owned_properties, with_borrowed_properties};
-pub(crate) use wire::{Decoder, Wire, encode, wire_enum, wire_struct};
+pub(crate) use wire::{Added, Decoder, Wire, encode, wire_enum, wire_struct};

@@ -93,6 +93,20 @@ impl<'a> Decoder<'a> {
     }
 }
 
+/// A field that a later release has added at the end of a response. It has its default in the response of an older owner.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Added<T>(pub(crate) T);
+
+impl<T: Wire + Default> Wire for Added<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn decode(input: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        if input.reader.remaining() == 0 { Ok(Added(T::default())) } else { input.read().map(Added) }
+    }
+}
+
 /// Implements [`Wire`] for a struct, with the given order of fields. Fields after a semicolon are not sent, and get their default.
 macro_rules! wire_struct {
     ($($type:ident { $($field:ident),* $(,)? $(; $($unsent:ident),*)? })*) => {$(

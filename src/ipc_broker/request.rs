@@ -143,6 +143,7 @@ requests! { |call, session, engine|
     ListJobs => blocking(call),
     SetPaused => blocking(call),
     WhyWaiting => blocking(call),
+    GetQueueSettings => blocking(call),
     RunJobNow => blocking(call),
     RunJobsNow => blocking(call),
     PurgeQueue => blocking(call),

@@ -37,7 +37,6 @@ pub(crate) struct StoredQueueView {
     lost: Arc<LostJobs>,
     read_at: Timestamp,
     queue: StoredQueue,
-    #[cfg(feature = "kafka")]
     settings: Result<Option<crate::config::ShareConsumerConfig>>,
     skips_aborted_jobs: bool,
     /// The partition of `__thalweg_jobs`, if it exists.
@@ -120,7 +119,6 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<SortedMap<S
             lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
             queue: loaded.queues.remove(&topic_id).unwrap_or_else(|| StoredQueue::new(topic_id)),
-            #[cfg(feature = "kafka")]
             settings,
             skips_aborted_jobs: limits.as_ref().is_ok_and(|limits| limits.skips_aborted_jobs),
             store: store.clone(),
@@ -342,7 +340,6 @@ impl QueueView for StoredQueueView {
             .try_for_each(|(_, position)| read_entry_at(position, &mut *visit))
     }
 
-    #[cfg(feature = "kafka")]
     fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
         self.settings.clone()
     }

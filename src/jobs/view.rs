@@ -66,7 +66,6 @@ pub(crate) trait QueueView {
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()>;
 
     /// Returns the stored settings, or `None` if the queue has none.
-    #[cfg(feature = "kafka")]
     fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>>;
 
     /// Returns the number of finished jobs that hold a unique key.

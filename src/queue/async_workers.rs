@@ -165,6 +165,7 @@ async fn run_worker<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(set: Arc<WorkerSet<H
                 set.deliveries.sleep(ERROR_BACKOFF).await;
             }
             Err(error) => {
+                set.deliveries.log_stop(&error);
                 set.first_error.lock().get_or_insert(error);
                 let _ = set.deliveries.close_async(Duration::ZERO).await;
                 return;

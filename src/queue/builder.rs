@@ -58,6 +58,7 @@ impl Queue {
 
 impl<'a> JobBuilder<'a> {
     pub(crate) fn new(queue: &'a Queue, record: Result<OwnedRecord>) -> Self {
+        queue.note_push();
         JobBuilder { queue, record, priority: Priority::Normal, due_at: None, job_key: None, max_attempts: None }
     }
 

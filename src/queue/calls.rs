@@ -3,7 +3,9 @@
 use std::cell::Cell;
 
 use super::browser::JobState;
-pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
+pub(crate) use super::browser::calls::{
+    BrowseDeadLetter, BrowseJob, BrowsePage, GetQueueSettings, SummarizeQueue, SummarizeQueues,
+};
 use super::builder::new_job;
 use super::control::{JobInfo, copy_job};
 pub(crate) use super::ipc::calls::{ClosePool, EndJob, ReclaimJobs, RenewJob, SetJobProgress, TakeJob, WatchJobs};

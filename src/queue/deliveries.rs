@@ -12,7 +12,7 @@ use super::source::Pool;
 use super::yielding::BusyWorker;
 #[cfg(doc)]
 use crate::error::ErrorKind;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
@@ -192,7 +192,10 @@ impl Deliveries {
                         Arc::<Waiter>::default().wait_until(Some(self.pool().clock().instant() + ERROR_BACKOFF));
                         continue;
                     }
-                    Err(error) => return Err(error),
+                    Err(error) => {
+                        self.log_stop(&error);
+                        return Err(error);
+                    }
                 },
             };
             let end = run_handler(&job, &mut handler);
@@ -272,6 +275,17 @@ impl Deliveries {
     /// Returns whether a record was ever asked for.
     pub(super) fn is_used(&self) -> bool {
         self.pool().gate().is_used()
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.pool().gate().is_closing()
+    }
+
+    /// Logs the error that ends the workers, because a service may await them only at its shutdown.
+    pub(super) fn log_stop(&self, error: &Error) {
+        if !self.is_closing() {
+            tracing::warn!(queue = self.pool().group_name(), "the workers stop: {error}");
+        }
     }
 
     /// Stops new deliveries. Returns `self`, a waiter that is woken when the last delivery has ended, and the end of

@@ -25,7 +25,7 @@ const MAX_PROGRESS_BYTES: usize = 256;
 ///
 /// Dropping a delivery without acknowledging it [fails](Delivery::fail) the record, so that it is retried. That
 /// includes an early return with `?`, a panic and a cancelled task. The lock lasts for `max.poll.interval.ms`, and
-/// [`renew`](Delivery::renew) restarts it. A [timeout, a cancellation or a close](super::StopCause) can override any end but success.
+/// [`renew`](Delivery::renew) restarts it. A [timeout, a cancellation or a close](super::StopCause) can override a failure.
 #[derive(Debug)]
 pub struct Delivery(pub(super) Acquired);
 
@@ -123,6 +123,12 @@ impl Delivery {
         self.lease().delivery_count()
     }
 
+    /// Returns whether a failure of this attempt makes the job dead. The [delivery count](Delivery::delivery_count) does not show that,
+    /// because a crash can raise it without using an attempt. It is always false if the directory's owner runs release 0.1.7 or older.
+    pub fn is_last_attempt(&self) -> bool {
+        self.lease().is_last_attempt()
+    }
+
     /// Marks the job as done.
     ///
     /// The call blocks for an fsync if the job has a result or a window, or was cancelled. In a task, use
@@ -151,7 +157,7 @@ impl Delivery {
         self.end(End::Reject(failure_reason(&reason)))
     }
 
-    /// Renews the job's lock, so that the worker has the full timeout again.
+    /// Renews the job's lock, so that the worker has the full timeout again. A connected worker does not wait for an owner that is away.
     ///
     /// # Errors
     ///

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::wait::contain_panic;
 
 /// The outcome of a job, as a handler returns it to [`Deliveries::work`](super::Deliveries::work). A `Result` converts
-/// to an outcome too. A [timeout, a cancellation or a close](super::StopCause) can override any outcome but success.
+/// to an outcome too. A [timeout, a cancellation or a close](super::StopCause) can override a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum End {

@@ -116,7 +116,7 @@
 //! | priority | `Priority` on a job | A free worker takes `High` first. While all levels have waiting jobs, `Normal` gets 15% of the starts and `Low` 5%. |
 //! | pause | `Queue::pause`, `resume` | Running jobs finish, no new ones start in any process, and pushes continue. It is durable. |
 //! | rate limit | `QueueConfig::rate_limit`, `rate_limit_burst` | It limits the starts of all workers together. Waiting uses no attempt, disk write or processor time. After a restart, the burst refills from the end of the last job. After a power cut or a restore, one job can start at once, which can exceed the limit by one. |
-//! | concurrency per key | `QueueConfig::concurrency_per_key` | At most this many jobs with one record key run at a time, across all priorities. A freed slot goes to the highest priority that a worker has found waiting for it. |
+//! | concurrency per key | `QueueConfig::concurrency_per_key` | At most this many jobs with one record key run at a time, across all priorities. Above one, a job that waits for a retry frees its slot. A freed slot goes to the highest priority that a worker has found waiting for it. |
 //!
 //! Jobs of high and low priority are in the topics `__priority-high.<queue>` and `__priority-low.<queue>`. These are created when they
 //! are first needed, follow the settings of the queue's topic, and are deleted with it. A queue that uses them needs a name of at
@@ -128,7 +128,7 @@
 //!
 //! | limit | when it is reached |
 //! |---|---|
-//! | `share.partition.max.record.locks`: 2,000 running jobs per partition | No new job starts. That is logged and reported. |
+//! | `share.partition.max.record.locks`: 100,000 running jobs per partition | No new job starts. That is logged and reported. |
 //! | `share.partition.max.waiting.records`: 10 million retrying jobs, or runs of jobs with a busy key, per partition | The same; due retries continue. |
 //! | 4 million records that are scheduled for a time which a wrong clock has passed | Further ones can be late. That is logged and reported. |
 //! | 256 MiB of failure reasons per partition | Further ones are shortened to 200 bytes. That is logged. |

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::calls::{ChangeQueueTopics, CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
+use super::calls::{
+    ChangeQueueTopics, CompleteReplacements, CountJobs, DescribeShareGroup, GetQueueSettings, OpenQueue,
+};
 #[cfg(feature = "kafka")]
 use super::cluster::{ClusterBackend, ClusterPool, ClusterQueueSettings, EmptyCheck, RetryTopic, unsupported};
 use super::deliveries::{Deliveries, Source, run_handler};
@@ -16,9 +18,10 @@ use crate::client_types::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{ProducerConfig, ShareConsumerConfig, ShareOrder, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::ipc::{Client, Run, to_owned_properties};
+use crate::ipc::{Client, Properties, Run, to_owned_properties, with_borrowed_properties};
 use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
 use crate::share::{Priority, ShareGroupDescription, ShareMember};
+use crate::sync::native::AtomicBool as NativeAtomicBool;
 use crate::sync::{Arc, AtomicUsize, Ordering, thread};
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp, duration_from_millis, whole_millis};
@@ -41,6 +44,8 @@ pub struct Queue {
     /// The number of this handle's deferred jobs that `producer` could overtake. It is raised before the push returns, and lowered
     /// after the append. A stale value that is too high only costs a lookup.
     pub(super) deferred_pushes: Arc<AtomicUsize>,
+    /// Whether this handle or a clone has pushed. A stale `false` is possible only while a push races with the close.
+    has_pushed: Arc<NativeAtomicBool>,
     pub(super) deliveries: Deliveries,
     backend: Backend,
 }
@@ -117,7 +122,7 @@ impl QueueConfig {
 
     /// Sets the delay after a job's first failed attempt. The default is one second.
     ///
-    /// The delay after the nth attempt is n⁴ times as long, up to one day.
+    /// The delay after the nth attempt is n⁴ times as long, up to one day. Each delay is shortened by a random part of up to a tenth.
     pub fn retry_backoff(mut self, wait: Duration) -> Self {
         self.group = self.group.share_retry_backoff(saturate("retry_backoff", wait));
         self
@@ -149,8 +154,8 @@ impl QueueConfig {
         self.concurrency_per_key(1)
     }
 
-    /// Lets at most `count` jobs with the same key run at a time. They start in the order of sending, and a job that waits
-    /// for a retry keeps its turn. The range is 1 to 100,000. Jobs without a key are not limited.
+    /// Lets at most `count` jobs with the same key run at a time. They first start in the order of sending. A job that waits
+    /// for a retry keeps its turn only with a limit of one. The range is 1 to 100,000. Jobs without a key are not limited.
     pub fn concurrency_per_key(mut self, count: usize) -> Self {
         self.group = self.group.share_order(ShareOrder::Key).share_key_concurrency(count);
         self
@@ -252,6 +257,15 @@ impl QueueConfig {
         &self.group
     }
 
+    /// Returns the settings as keys and values, apart from those of the topic. The manual explains [each key](crate::manual::settings).
+    pub fn to_properties(&self) -> Vec<(&'static str, String)> {
+        self.group.properties_stored_with_job_queue()
+    }
+
+    pub(super) fn from_stored(settings: &Properties) -> Result<Self> {
+        Ok(QueueConfig::new().group(ShareConsumerConfig::from_properties(with_borrowed_properties(settings))?))
+    }
+
     /// Returns the settings of a new queue's topic.
     pub(crate) fn topic_settings(&self) -> TopicConfig {
         TopicConfig::new().retention(Some(Duration::ZERO)).overridden_by(&self.topic).retention_share_hold(true)
@@ -302,7 +316,7 @@ impl Broker {
         self.open_queue(name, None)
     }
 
-    /// Opens a queue like [`queue`](Broker::queue), and replaces its settings.
+    /// Opens a queue like [`queue`](Broker::queue), and replaces its settings. Each change is logged. Start from [`Queue::config`] to keep some.
     ///
     /// The settings are durable when the call returns, and also apply to handles that are already open. If the disk is full or
     /// the process has no file descriptors left, the queue still opens: a warning is logged, and the settings may apply only
@@ -352,6 +366,8 @@ impl Engine {
         }
         let member = self.share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
         let topic = topic.retention_share_hold(true);
+        let is_missing = |priority: &Priority| matches!(self.topics.find(&priority.topic_of(name)), Ok(None));
+        let schedule_ends = Priority::ALL.iter().all(is_missing).then(|| self.schedule.slot_ends());
         let topic = match self.create_topic_discarding_old_dead_letters(name, 1, topic, was_queue) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                 let config = self.topics.get(name)?.config().clone();
@@ -364,7 +380,11 @@ impl Engine {
                         .clone()
                 }
             }
-            created => TopicConfig::clone(created?.config()),
+            created => {
+                let created = created?;
+                schedule_ends.into_iter().for_each(|ends| self.schedule.on_queue_created(name, ends));
+                TopicConfig::clone(created.config())
+            }
         };
         self.topics.find(name)?.inspect(|topic| self.jobs.stop_deliveries_if_not_loaded(topic));
         member.subscribe(&[name])?;
@@ -401,7 +421,14 @@ impl Queue {
 
     fn new(name: Arc<str>, producer: Producer, source: Source, backend: Backend) -> Self {
         let producer = Arc::new(producer);
-        Queue { name, producer, deferred_pushes: Arc::default(), deliveries: Deliveries(source), backend }
+        Queue {
+            name,
+            producer,
+            deferred_pushes: Arc::default(),
+            has_pushed: Arc::default(),
+            deliveries: Deliveries(source),
+            backend,
+        }
     }
 
     /// Creates the handle of a queue whose topics exist on a cluster.
@@ -419,8 +446,35 @@ impl Queue {
             producer,
             backend: Backend::Cluster(Arc::new(backend)),
             deferred_pushes,
+            has_pushed: Arc::default(),
             deliveries: Deliveries(Source::Cluster(ClusterPool::new(retry_topic, settings))),
         }
+    }
+
+    /// Returns the queue's stored settings. To change one and keep the others, pass the changed result to [`Broker::queue_with`].
+    ///
+    /// The result sets nothing for the topic, so that keeps its settings too. [`Broker::topic`] returns those. On a cluster, the result
+    /// has the settings that apply to this handle.
+    ///
+    /// ```
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = thalweg::Broker::open(dir.path())?;
+    /// let mails = broker.queue_with("mails", broker.queue("mails")?.config()?.max_attempts(20))?;
+    /// assert!(mails.config()?.to_properties().contains(&("share.delivery.count.limit", "20".to_owned())));
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same as [`len`](Queue::len).
+    pub fn config(&self) -> Result<QueueConfig> {
+        #[cfg(feature = "kafka")]
+        if let Backend::Cluster(cluster) = &self.backend {
+            return cluster.config();
+        }
+        QueueConfig::from_stored(&self.call("reading the settings", GetQueueSettings { queue: self.shared_name() })?)
     }
 
     /// Returns the queue's name, which is also the name of its topic and its group.
@@ -458,8 +512,16 @@ impl Queue {
     #[inline]
     #[doc(hidden)]
     pub fn producer(&self) -> &Arc<Producer> {
+        self.note_push();
         self.finish_deferred_pushes();
         &self.producer
+    }
+
+    #[inline]
+    pub(super) fn note_push(&self) {
+        if !self.has_pushed.load(Ordering::Relaxed) {
+            self.has_pushed.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Blocks until a record of the producer cannot overtake a [deferred](super::JobBuilder::push) job.
@@ -546,6 +608,7 @@ impl Queue {
     /// The same as [`Producer::schedule_at`].
     #[doc(hidden)]
     pub fn push_at(&self, time: Timestamp, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
+        self.note_push();
         self.producer.schedule(ProducerRecord::new(&self.name, &job), time)
     }
 
@@ -690,7 +753,7 @@ impl Queue {
     /// The result is the number of jobs that were returned to the queue. You can still push jobs afterwards. To work on jobs
     /// again, reopen the queue.
     ///
-    /// A handle that has asked for jobs closes its own workers, and those of its clones. Any other handle closes the workers of all
+    /// A handle that has pushed or asked for jobs closes its own workers, and those of its clones. Any other handle closes the workers of all
     /// handles of this queue from the same broker or connection, so a shutdown function can open the queue by its name.
     ///
     /// Do not call this from a handler, which would wait for itself. Call it from another thread. On a cluster, the call also waits
@@ -710,7 +773,7 @@ impl Queue {
 
     fn pools_to_close(&self) -> Vec<Deliveries> {
         let others = match &self.backend {
-            _ if self.deliveries.is_used() => Vec::new(),
+            _ if self.deliveries.is_used() || self.has_pushed.load(Ordering::Relaxed) => Vec::new(),
             Backend::Local(engine) if engine.check_not_forked().is_ok() => {
                 engine.queue_pools.named(&self.name).into_iter().map(Source::Local).collect()
             }
@@ -719,7 +782,15 @@ impl Queue {
             }
             _ => Vec::new(),
         };
-        others.into_iter().map(Deliveries).filter(Deliveries::is_used).chain([self.deliveries.clone()]).collect()
+        let mut pools: Vec<_> = others.into_iter().map(Deliveries).filter(Deliveries::is_used).collect();
+        if pools.iter().any(|pool| !pool.is_closing()) {
+            tracing::info!(
+                queue = self.name(),
+                "the workers of all handles stop, because an unused handle closes the queue"
+            );
+        }
+        pools.push(self.deliveries.clone());
+        pools
     }
 
     /// Closes the queue like [`close`](Queue::close), but waits without blocking the task.

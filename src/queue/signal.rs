@@ -20,7 +20,7 @@ pub enum StopCause {
     Released,
     /// The job was [cancelled](super::Queue::cancel). It is not retried.
     Cancelled,
-    /// The workers are closing. The job is delivered again, and no attempt is used.
+    /// The workers are closing. After an error, the job is delivered again, and no attempt is used. `Reject` and `RetryAfter` count.
     Closing,
 }
 
@@ -30,9 +30,7 @@ pub(super) fn effective_end(lease: &dyn Lease, end: End) -> End {
         End::Postpone(_) if Setback::Returned { has_timed_out: has_timed_out(lease) }.uses_attempt() => {
             End::Fail(TIMEOUT_REASON.to_owned())
         }
-        End::Fail(reason) | End::Reject(reason) | End::RetryAfter(_, reason)
-            if lease.pool().gate().is_closing() && !has_timed_out(lease) =>
-        {
+        End::Fail(reason) if lease.pool().gate().is_closing() && !has_timed_out(lease) => {
             lease.log_failure(&reason);
             End::Postpone(Duration::ZERO)
         }

@@ -41,6 +41,8 @@ pub(super) trait Lease {
 
     fn delivery_count(&self) -> i16;
 
+    fn is_last_attempt(&self) -> bool;
+
     fn set_progress(&self, text: String) -> Result<()>;
 
     fn max_result_bytes(&self) -> Result<usize>;

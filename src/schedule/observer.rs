@@ -5,7 +5,7 @@ use super::id::ScheduledId;
 use super::reading::{for_each_record, for_each_record_within, none_if_unreadable, read_record};
 use super::schedule::Schedule;
 use super::slot::hour_of;
-use super::targets::SlotTargets;
+use super::targets::{SlotEnds, SlotTargets};
 use super::unread::UnreadSlots;
 use crate::collections::HashSet;
 use crate::error::Result;
@@ -122,11 +122,38 @@ impl Schedule {
         self.read_unmoved(id, |entry| entry.topic.to_owned())
     }
 
+    /// Returns where the loaded slots end, for [`on_queue_created`](Schedule::on_queue_created).
+    pub(crate) fn slot_ends(&self) -> SlotEnds {
+        let Ok(Some(topic)) = self.topic() else { return SlotEnds::new() };
+        let end_of = |slot: &Partition| Some((slot.name().partition(), slot.log_end().ok().filter(|end| 0 < *end)?));
+        topic.partitions().iter().filter_map(|slot| end_of(slot)).collect()
+    }
+
+    /// Notes where the slots ended before a queue existed. Its first scan starts there.
+    pub(crate) fn on_queue_created(&self, queue: &str, ends: SlotEnds) {
+        self.known_targets.lock().set_first_offsets(queue, ends);
+    }
+
+    /// Returns those offsets, unless an earlier call has.
+    pub(crate) fn take_first_offsets(&self, queue: &str) -> SlotEnds {
+        self.known_targets.lock().take_first_offsets(queue)
+    }
+
     /// Syncs the schedule and visits each stored record whose topic exists and is wanted. It may visit those of other topics.
     ///
     /// A record that moves meanwhile is visited at least once. The call wakes no task, and holds no lock during a visit.
     pub(crate) fn scan(
         &self,
+        is_wanted: &dyn Fn(&str) -> bool,
+        visit: &mut dyn FnMut(StoredEntry<'_>),
+    ) -> Result<ScanReport> {
+        self.scan_from(&SlotEnds::new(), is_wanted, visit)
+    }
+
+    /// Like [`scan`](Schedule::scan), for topics that have no entries below `first_offsets`.
+    pub(crate) fn scan_from(
+        &self,
+        first_offsets: &SlotEnds,
         is_wanted: &dyn Fn(&str) -> bool,
         visit: &mut dyn FnMut(StoredEntry<'_>),
     ) -> Result<ScanReport> {
@@ -144,8 +171,10 @@ impl Schedule {
             match log.loaded() {
                 Ok(log) => {
                     report.unread.add_truncation(number, log.first_truncation()?);
-                    let (known, offset) = self.known_targets.lock().find(number, log.log_start(), is_wanted);
-                    slots.push((slot, known, offset));
+                    let (mut known, offset) = self.known_targets.lock().find(number, log.log_start(), is_wanted);
+                    let first = first_offsets.get(&number).copied().unwrap_or(0);
+                    known.retain(|offsets| first < offsets.end);
+                    slots.push((slot, known, offset.max(first)));
                 }
                 Err(error) => report.unread.add(number, due_slots.contains(&number), now, error),
             }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::cap::Cap;
-use crate::collections::{HashMap, SharedSort};
+use crate::collections::{HashMap, SharedSort, SortedMap};
 use crate::types::Offset;
 
 /// A range spans up to this many other entries between two of its own, which take about as long to read as another fetch.
@@ -11,7 +11,14 @@ const GAP_MAX: Cap<Offset> = Cap::new(8, 0);
 
 /// What the scans so far have found in each slot.
 #[derive(Debug, Default)]
-pub(super) struct KnownTargets(HashMap<i32, SlotTargets>);
+pub(super) struct KnownTargets {
+    by_slot: HashMap<i32, SlotTargets>,
+    /// Where the entries of each new queue can start, until its first scan.
+    first_offsets_by_queue: HashMap<String, SlotEnds>,
+}
+
+/// An offset for each slot that is not empty.
+pub(crate) type SlotEnds = SortedMap<i32, Offset>;
 
 #[derive(Debug, Default)]
 pub(super) struct SlotTargets {
@@ -41,6 +48,14 @@ fn push_range(ranges: &mut Vec<Range<Offset>>, range: Range<Offset>) {
 }
 
 impl KnownTargets {
+    pub(super) fn set_first_offsets(&mut self, queue: &str, offsets: SlotEnds) {
+        self.first_offsets_by_queue.extend((!offsets.is_empty()).then(|| (queue.to_owned(), offsets)));
+    }
+
+    pub(super) fn take_first_offsets(&mut self, queue: &str) -> SlotEnds {
+        self.first_offsets_by_queue.remove(queue).unwrap_or_default()
+    }
+
     /// Returns disjoint, sorted ranges with the known entries of the wanted topics and all cancellations, and the offset from which
     /// the slot is unknown. The slot starts at `log_start`.
     pub(super) fn find(
@@ -49,7 +64,7 @@ impl KnownTargets {
         log_start: Offset,
         is_wanted: &dyn Fn(&str) -> bool,
     ) -> (Vec<Range<Offset>>, Offset) {
-        let Some(known) = self.0.get_mut(&slot) else { return (Vec::new(), 0) };
+        let Some(known) = self.by_slot.get_mut(&slot) else { return (Vec::new(), 0) };
         let (mut wanted, mut merged) = (Vec::new(), Vec::new());
         known.by_topic.retain(|topic, ranges| {
             ranges.drain(..ranges.partition_point(|range| range.end <= log_start));
@@ -65,7 +80,7 @@ impl KnownTargets {
 
     /// Stores what all entries at `offsets` of a slot are for. The slot starts at `log_start`.
     pub(super) fn add(&mut self, slot: i32, log_start: Offset, offsets: Range<Offset>, found: SlotTargets) {
-        let known = self.0.entry(slot).or_default();
+        let known = self.by_slot.entry(slot).or_default();
         if known.end.max(log_start) < offsets.start {
             return;
         }

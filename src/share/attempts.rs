@@ -133,10 +133,11 @@ impl Setback {
 }
 
 /// Returns the retry backoff after this number of `attempts`. `seed` selects the jitter, which spreads out jobs that failed together.
+/// It only shortens the wait, so that the documented time is an upper bound.
 pub(crate) fn retry_backoff(first: Duration, longest: Duration, attempts: i16, seed: u64) -> Duration {
     let attempts = u32::from(attempts.unsigned_abs());
     let wait = first.saturating_mul(attempts.saturating_pow(4)).min(longest);
-    let jitter = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(attempts) % 201).unwrap_or(0);
+    let jitter = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(attempts) % 101).unwrap_or(0);
     (wait / 1000).saturating_mul(900 + jitter)
 }
 

@@ -80,7 +80,7 @@ settings! {
         share_delivery_count_limit(count): i32 = 5, get_share_delivery_count_limit;
 
         /// `share.partition.max.record.locks`: the maximum number of records of a partition that are in flight, across all
-        /// members. Default 2000, range 1 to 100000.
+        /// members. Default 2000, range 1 to 100000. For a queue, the value 2000 stands for the maximum, so that every worker gets a job.
         "share.partition.max.record.locks" in "1 to 100000" if |count| (1..=100_000).contains(count);
         share_partition_max_record_locks(count): usize = 2000, get_share_partition_max_record_locks;
 
@@ -130,7 +130,8 @@ settings! {
         share_order(order): ShareOrder = ShareOrder::None, get_share_order;
 
         /// `share.key.concurrency` (not a Kafka key): with `share.order=key`, how many records with the same key may be
-        /// processed at a time. They start in the order of sending. Default 1, range 1 to 100000.
+        /// processed at a time. They first start in the order of sending. Only with 1 does a record that waits for a retry keep its
+        /// turn. Default 1, range 1 to 100000.
         "share.key.concurrency" in "1 to 100000" if |count| (1..=100_000).contains(count);
         share_key_concurrency(count): usize = 1, get_share_key_concurrency;
 

@@ -122,7 +122,6 @@ impl QueueView for Tracker {
         Ok(())
     }
 
-    #[cfg(feature = "kafka")]
     fn settings(&self) -> Result<Option<crate::config::ShareConsumerConfig>> {
         self.context.shares.stored_queue_config(self.name())
     }

@@ -6,7 +6,7 @@ use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use crate::broker::Engine;
 use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind, Result};
-use crate::ipc::calls;
+use crate::ipc::{Properties, calls, to_owned_properties};
 use crate::jobs::{JobId, QueueView, Tracker};
 use crate::share::Priority;
 use crate::sync::Arc;
@@ -33,6 +33,12 @@ calls! {
     94 Idempotent BrowseDeadLetter { queue: Arc<str>, position: JobPosition } -> Option<BrowsedJob> = |engine: &Engine| {
         paging::dead_letter(&*view(engine, &queue)?, position)
     };
+    /// Returns the stored settings of a queue's group.
+    123 Idempotent GetQueueSettings { queue: Arc<str> } -> Properties = |engine: &Engine| settings_of(&*view(engine, &queue)?);
+}
+
+pub(super) fn settings_of(view: &dyn QueueView) -> Result<Properties> {
+    Ok(to_owned_properties(view.settings()?.unwrap_or_default().properties_stored_with_job_queue()))
 }
 
 /// Returns the names of the groups, and of the topics that may belong to a queue whose group is not loaded.

@@ -4,13 +4,14 @@ pub(crate) mod calls;
 mod paging;
 mod types;
 
-use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
+use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, GetQueueSettings, SummarizeQueue, SummarizeQueues};
 use self::paging::{ChosenTopics, LazyChosenTopics};
 pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 #[cfg(feature = "cron")]
 use super::calls::ListRecurring;
 use super::calls::{GetJobStatus, GetPaused, ListJobs, WhyWaiting};
 use super::control::{JobInfo, copy_job};
+use super::queue::QueueConfig;
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
 use crate::collections::SortedMap;
 use crate::error::{Error, ErrorKind, Result};
@@ -134,6 +135,15 @@ impl JobBrowser {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
     pub fn status(&self, queue: &str, id: JobId) -> Result<JobStatus> {
         self.ask_as_queue(queue, GetJobStatus { queue: queue.into(), id }, &|view| view.status(id))
+    }
+
+    /// Returns the stored settings of a queue, as [`Queue::config`](super::Queue::config) does.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if there is no such queue, and the error of unreadable settings.
+    pub fn config(&self, queue: &str) -> Result<QueueConfig> {
+        QueueConfig::from_stored(&self.ask(queue, GetQueueSettings { queue: queue.into() }, &calls::settings_of)?)
     }
 
     /// Returns why a job is not running, or without an `id` the queue's next one, like [`Queue::why_waiting`](super::Queue::why_waiting).

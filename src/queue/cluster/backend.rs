@@ -14,6 +14,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::jobs::{JobCompletion, JobId, JobStatus, Pushed};
 use crate::producer::Producer;
+use crate::queue::queue::QueueConfig;
 use crate::sync::{Arc, AtomicUsize};
 use crate::types::Timestamp;
 use crate::wait::{Completion, Reply};
@@ -75,6 +76,12 @@ impl ClusterBackend {
         let closed = close.await?;
         let flushed = flushed.wait_async(self.retry.queue().transport.deadlines(), deadline).await;
         flushed.unwrap_or_else(|| Err(unconfirmed_pushes())).map(|()| closed)
+    }
+
+    pub(in crate::queue) fn config(&self) -> Result<QueueConfig> {
+        let settings = self.watcher.settings_in_effect()?;
+        let config = QueueConfig::new().group(ClusterQueueSettings::supported_part_of(&settings.group)?);
+        Ok(settings.delete_finished_after.into_iter().fold(config, QueueConfig::delete_finished_after))
     }
 
     pub(in crate::queue) fn status(&self, id: JobId) -> Result<JobStatus> {

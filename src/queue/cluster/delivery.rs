@@ -93,6 +93,10 @@ impl Lease for ClusterLease {
         self.attempt.count.total
     }
 
+    fn is_last_attempt(&self) -> bool {
+        self.pool.attempt_limit().is_reached(self.attempt.count.attempts())
+    }
+
     fn set_progress(&self, _: String) -> Result<()> {
         Err(unsupported("the progress of a job"))
     }

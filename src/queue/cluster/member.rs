@@ -139,7 +139,7 @@ impl Member<'_> {
             if !is_busy {
                 let pool = self.pool;
                 let session = Session::open(&pool.retry_topic, &pool.settings, &mut self.writer, &pool.member_waiter)?;
-                pool.set_job_timeout(session.settings().group.get_max_poll_interval());
+                pool.apply_stored_settings(session.settings());
                 self.held.settings = session.settings().clone();
                 self.session = Some(session);
             }

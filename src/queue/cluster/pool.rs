@@ -16,7 +16,7 @@ use crate::queue::end::End;
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
 use crate::share::TIMEOUT_REASON;
-use crate::share::attempts::Setback;
+use crate::share::attempts::{AttemptLimit, Setback};
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, Deadlines, OneShot, Reply, Waiter, Waiters};
 
@@ -62,6 +62,8 @@ struct PoolState {
     last_wanted: Option<Instant>,
     /// The member sets this before it offers a job.
     job_timeout: Duration,
+    /// That of the stored settings, once they are known.
+    attempt_limit: Option<AttemptLimit>,
     has_due_jobs: bool,
     /// An error for the next worker.
     error: Option<Error>,
@@ -252,6 +254,10 @@ impl ClusterPool {
         self.0.state.lock().running.contains_key(&number)
     }
 
+    pub(super) fn attempt_limit(&self) -> AttemptLimit {
+        self.0.state.lock().attempt_limit.unwrap_or(self.0.settings.limit)
+    }
+
     /// Restarts the time limit of a job, and returns its new deadline. Returns `None` if the old one has passed.
     pub(super) fn renew(&self, number: JobNumber) -> Option<Instant> {
         let (mut state, now) = (self.0.state.lock(), SystemClock.instant());
@@ -304,8 +310,9 @@ fn unconfirmed_close() -> Error {
 }
 
 impl PoolCore {
-    pub(super) fn set_job_timeout(&self, timeout: Duration) {
-        self.state.lock().job_timeout = timeout;
+    pub(super) fn apply_stored_settings(&self, settings: &ClusterQueueSettings) {
+        let mut state = self.state.lock();
+        (state.job_timeout, state.attempt_limit) = (settings.group.get_max_poll_interval(), Some(settings.limit));
     }
 
     /// Applies the deadlines that have passed, and returns the jobs that have ended since the last call.

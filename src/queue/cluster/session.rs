@@ -72,7 +72,12 @@ impl Session {
         let stored_settings = reader.stored_settings().map(str::to_owned);
         // As on a broker, the settings of a handle replace the stored ones.
         if settings.is_given && stored_settings.as_ref().is_some_and(|stored| *stored != settings.to_text()) {
-            writer.write_state(&[StateChange::Settings(reader.jobs_tag(), settings.to_text())])?;
+            let (old, new) = (stored_settings.as_deref().unwrap_or_default(), settings.to_text());
+            tracing::info!(
+                queue = &*queue.topics.jobs,
+                "changing the settings that are not defaults from {old:?} to {new:?}"
+            );
+            writer.write_state(&[StateChange::Settings(reader.jobs_tag(), new)])?;
         }
         let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
         Ok(Session {

@@ -72,6 +72,11 @@ impl JobWatcher {
         })
     }
 
+    /// Returns the settings that apply to the handle.
+    pub(super) fn settings_in_effect(&self) -> Result<ClusterQueueSettings> {
+        self.backlog.with_partitions(|reader, _| self.settings.in_effect(reader))
+    }
+
     pub(super) fn ask(self: &Arc<Self>, id: JobId, awaited: Awaited) -> Reply<JobStatus> {
         let (mut requests, (reply, result)) = (self.requests.lock(), Reply::pending());
         if !requests.has_thread {

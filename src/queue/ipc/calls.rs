@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::ipc::{calls, wire_enum, wire_struct};
+use crate::ipc::{Added, calls, wire_enum, wire_struct};
 use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::share::{DeliveryStanding, JobLocation, Priority};
@@ -73,6 +73,7 @@ pub(super) struct LeaseTerms {
     pub(super) time_left: Duration,
     pub(super) cancel_grace: Duration,
     pub(super) max_result_bytes: usize,
+    pub(super) is_last_attempt: Added<bool>,
 }
 
 wire_struct! {
@@ -80,7 +81,7 @@ wire_struct! {
     LentJob { record, terms }
     Claim { delivery, id, location, delivery_count, time_left, is_for_handler, is_lost }
     JobLocation { priority, partition, offset }
-    LeaseTerms { delivery, id, priority, delivery_count, time_left, cancel_grace, max_result_bytes }
+    LeaseTerms { delivery, id, priority, delivery_count, time_left, cancel_grace, max_result_bytes, is_last_attempt }
 }
 
 wire_enum! { End { 0 Accept, 1 Fail(reason), 2 Postpone(delay), 3 Reject(reason), 4 RetryAfter(delay, reason) } }

@@ -18,6 +18,9 @@ use crate::wait::Reply;
 /// The longest reason of a failure that is sent. The owner stores less than this.
 const REASON_BYTES_MAX: usize = 16 << 10;
 
+/// How long a renewal waits for the owner's answer. Without one, the worker assumes that it succeeds.
+const RENEWAL_WAIT: Duration = Duration::from_millis(100);
+
 /// The bytes of a request that are reserved for what accompanies a job's result.
 const END_OVERHEAD_BYTES: usize = 256;
 
@@ -42,10 +45,10 @@ struct ProgressUpdates {
     unsent: Option<String>,
 }
 
-/// Sends the latest progress, unless an update is in flight.
+/// Sends the latest progress, unless an update is in flight or the owner is away.
 fn send_progress(pool: &Arc<IpcPool>, delivery: DeliveryNumber, updates: &Arc<Mutex<ProgressUpdates>>) -> Result<()> {
     let mut state = updates.lock();
-    let is_idle = !state.is_in_flight;
+    let is_idle = !state.is_in_flight && pool.client().session().is_some(); // a close would wait for the request
     let Some(text) = state.unsent.take_if(|_| is_idle) else { return Ok(()) };
     let (own_pool, own_updates) = (Arc::clone(pool), Arc::clone(updates));
     let on_response = move |_| {
@@ -113,6 +116,10 @@ impl IpcDelivery {
             self.log_failure(reason);
             *reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned();
         }
+        if end.as_ref().is_none_or(|end| *end == End::Postpone(Duration::ZERO)) && self.pool.leaves_job_to_release() {
+            self.active = None;
+            return Reply::ready(Ok(()));
+        }
         let (delivery, offset) = (self.terms.delivery, self.record.offset());
         let in_flight = self.active.take().map(|active| IpcPool::begin_end(active, delivery));
         if let Err(error) = self.pool.check_open() {
@@ -169,6 +176,10 @@ impl Lease for IpcDelivery {
         self.terms.delivery_count
     }
 
+    fn is_last_attempt(&self) -> bool {
+        self.terms.is_last_attempt.0
+    }
+
     fn set_progress(&self, text: String) -> Result<()> {
         self.pool.check_open()?;
         self.progress.lock().unsent = Some(text);
@@ -184,8 +195,19 @@ impl Lease for IpcDelivery {
     }
 
     fn renew(&self) -> Result<()> {
-        let renewed = self.pool.client().call(&RenewJob { delivery: self.terms.delivery });
-        let deadline = deadline_after(renewed.map_err(|error| with_offset(error, self.record.offset()))?);
+        let (client, offset) = (self.pool.client(), self.record.offset());
+        client.check_open()?;
+        // The caller may be a task. A new owner gets the deadline with the claim of the job.
+        let answer = client
+            .session()
+            .and_then(|_| client.call_within(&RenewJob { delivery: self.terms.delivery }, RENEWAL_WAIT));
+        let is_held = || SystemClock.instant() < self.deadline() && self.standing() != DeliveryStanding::Lost;
+        let time_left = match answer {
+            Some(renewed) => renewed.map_err(|error| with_offset(error, offset))?,
+            None if is_held() => self.terms.time_left,
+            None => return Err(Error::new(ErrorKind::InvalidRecordState { offset })),
+        };
+        let deadline = deadline_after(time_left);
         *self.deadline.lock() = deadline;
         self.pool.on_renewed(self.terms.delivery, deadline);
         Ok(())

@@ -148,6 +148,7 @@ impl LentJobs {
             time_left: self.time_left(&delivery),
             cancel_grace: delivery.cancel_grace(),
             max_result_bytes: self.engine.share_groups.job_limits(delivery.pool().group_name()).max_result_bytes,
+            is_last_attempt: crate::ipc::Added(delivery.is_last_attempt()),
         };
         let record = delivery.record().to_stored();
         self.insert(terms.delivery, delivery, pool, follows_crash);

@@ -238,6 +238,11 @@ impl IpcPool {
         state.jobs.get(&delivery).filter(|_| !state.is_released).map_or(DeliveryStanding::Lost, |job| job.standing)
     }
 
+    /// Returns whether the release of the pool also returns a job, so that no request for that has to wait for an absent owner.
+    pub(super) fn leaves_job_to_release(&self) -> bool {
+        self.gate.is_closing() && self.client.session().is_none()
+    }
+
     /// Counts the end of a delivery as in flight until the result is dropped.
     pub(super) fn begin_end(active: ActiveDelivery, delivery: DeliveryNumber) -> EndInFlight {
         active.pool.state.lock().ends_in_flight += 1;
@@ -252,7 +257,8 @@ impl IpcPool {
         }
     }
 
-    /// Asks the owner to release the pool's jobs, unless it has none.
+    /// Asks the owner to release the pool's jobs, unless it has none, and returns their number. If the owner is away, its next session
+    /// asks for that.
     pub(in crate::queue) fn start_release(&self) -> Reply<u64> {
         if self.client.check_not_forked().is_err() {
             return Reply::ready(Ok(0));
@@ -260,13 +266,15 @@ impl IpcPool {
         let mut state = self.state.lock();
         let (watch, must_tell_owner) = (state.watch.take(), state.is_used && !state.is_released);
         state.is_released = true;
+        let held = state.jobs.values().filter(|job| job.standing != DeliveryStanding::Lost).count();
+        let interrupted = if must_tell_owner { held.saturating_sub(state.ends_in_flight) } else { 0 };
         drop(state);
         watch.inspect(|id| self.client.cancel(*id));
         self.watchers().wake_all();
         if must_tell_owner && self.client.session().is_some() && self.client.check_open().is_ok() {
             self.send_close()
         } else {
-            Reply::ready(Ok(0))
+            Reply::ready(Ok(interrupted as u64))
         }
     }
 

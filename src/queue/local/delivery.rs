@@ -257,6 +257,10 @@ impl Lease for LocalDelivery {
         self.delivery_count
     }
 
+    fn is_last_attempt(&self) -> bool {
+        self.share_partition.is_last_attempt(self.range, self.delivery_count)
+    }
+
     fn set_progress(&self, text: String) -> Result<()> {
         self.tracker()?.0.set_progress(self.id(), self.range.delivery_id, Some(text));
         self.reports.lock().has_progress = true;

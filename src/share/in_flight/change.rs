@@ -173,7 +173,7 @@ impl InFlightRecords {
             }
             StateAfterDelivery::Delayed { until, .. } => {
                 self.delayed.insert(first, DelayedOffsetRun { last, due: due_time(until), delivery_count: count });
-                false
+                !self.key_ordering.retries_keep_their_turn() && self.unblock_keys(first, last)
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
-//! are unfinished.
+//! are unfinished. With a limit above one, a record that waits for a retry does not count, because such a limit promises no order.
 
 use std::collections::VecDeque;
 
@@ -133,6 +133,11 @@ impl PerKeyOrdering {
         let mut heads = self.finish_range_and_unblock_next(0, to - 1);
         heads.sort_unstable();
         heads
+    }
+
+    /// Returns whether a record that waits for a retry stays a head of its key.
+    pub(super) fn retries_keep_their_turn(&self) -> bool {
+        self.extra_heads == 0
     }
 
     /// Returns whether no key has an unfinished record.

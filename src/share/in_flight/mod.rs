@@ -259,6 +259,11 @@ impl InFlightRecords {
         if !self.marks.is_empty() {
             self.marks.remove_range(first, last);
         }
+        self.unblock_keys(first, last)
+    }
+
+    /// Gives the turns of the records from `first` to `last` to later records with their keys. Returns whether there were any.
+    fn unblock_keys(&mut self, first: Offset, last: Offset) -> bool {
         if self.key_ordering.has_no_unfinished_records() {
             return false;
         }
@@ -372,6 +377,11 @@ impl InFlightRecords {
     pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
         if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
             self.key_ordering.add_head_if_allowed(key, offset);
+            return;
+        }
+        let is_delayed = self.delayed.runs().find(offset).is_some() && !self.is_deferred(offset);
+        if is_delayed && !self.key_ordering.retries_keep_their_turn() {
+            self.unblock_keys(offset, offset); // the limit may just have been raised
             return;
         }
         if self

@@ -202,7 +202,7 @@ impl InFlightRecords {
         may_deliver_poison_suspect: bool,
         may_have_new_records: bool,
     ) -> Option<ReadPlan> {
-        let max_locks = i64::try_from(rules.max_record_locks).unwrap_or(i64::MAX);
+        let max_locks = i64::try_from(rules.record_lock_limit()).unwrap_or(i64::MAX);
         if max_locks <= self.acquired.offset_count() {
             return None;
         }

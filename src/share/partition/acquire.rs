@@ -336,7 +336,8 @@ impl SharePartition {
             return self.check_job_state_is_loaded().map(|()| None);
         }
         self.advance_to_log_start(&mut state)?;
-        let has_unblocked = rules.is_ordered_by_key && state.in_flight.set_key_concurrency(rules.key_concurrency);
+        let key_concurrency = if rules.is_ordered_by_key { rules.key_concurrency } else { usize::MAX };
+        let has_unblocked = state.in_flight.set_key_concurrency(key_concurrency);
         if self.queue_due_retries(&mut state) || has_unblocked {
             self.wake_members_soon(&mut state);
         }

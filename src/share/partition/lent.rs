@@ -68,6 +68,12 @@ impl SharePartition {
         }))
     }
 
+    /// Returns whether a failure of this delivery would leave its records without attempts.
+    pub(crate) fn is_last_attempt(&self, range: DeliveryRange, delivery_count: i16) -> bool {
+        let is_last = |rules| self.state.lock().in_flight.is_exhausted(range.first, range.last, delivery_count, rules);
+        self.group.rules().as_deref().is_some_and(is_last)
+    }
+
     pub(crate) fn is_poison_suspect(&self, range: DeliveryRange) -> bool {
         self.state.lock().in_flight.is_poison_suspect(range)
     }

@@ -20,6 +20,8 @@ const LIMIT_WARNING_INTERVAL_MICROS: Micros = 60_000_000;
 pub(in crate::share) struct WaitFacts {
     /// Since when a record needs only a worker.
     pub(in crate::share) runnable_since: Option<Timestamp>,
+    /// Since when a record waits behind others with its key.
+    pub(in crate::share) blocked_since: Option<Timestamp>,
     /// Why an idle worker would not get that record.
     pub(in crate::share) obstacle: Option<WaitReason>,
     pub(in crate::share) waits: RecordWaits,
@@ -30,7 +32,7 @@ pub(in crate::share) struct WaitFacts {
 impl SharePartitionState {
     /// Returns the key of the setting that keeps new records from being acquired.
     pub(super) fn reached_limit(&self, rules: &GroupRules) -> Option<&'static str> {
-        if rules.max_record_locks <= usize::try_from(self.in_flight.acquired_count()).unwrap_or(usize::MAX) {
+        if rules.record_lock_limit() <= usize::try_from(self.in_flight.acquired_count()).unwrap_or(usize::MAX) {
             return Some("share.partition.max.record.locks");
         }
         self.in_flight.has_reached_waiting_record_limit(rules).then_some("share.partition.max.waiting.records")
@@ -80,7 +82,7 @@ impl SharePartition {
         let runnable_since =
             [waits.first_new.map(pushed_at), waits.retry_due_since, available_since].into_iter().flatten().min();
         let failure = if runnable_since.is_some() { write_failure } else { letter_failure };
-        Ok(WaitFacts { runnable_since, obstacle, waits, failure })
+        Ok(WaitFacts { runnable_since, blocked_since: waits.first_blocked.map(pushed_at), obstacle, waits, failure })
     }
 
     /// Warns if a limit keeps an idle member from a record.

@@ -5,6 +5,7 @@
 //! unknown, because the queue was created by a release that did not store them.
 
 use super::stored::{SettingsCache, SettingsMap};
+use crate::collections::SortedMap;
 use crate::config::ShareConsumerConfig;
 use crate::error::Result;
 use crate::share::group::MemberKind;
@@ -54,6 +55,9 @@ impl ShareGroups {
         };
         config.check()?;
         let member = self.join_as(&config, MemberKind::Queue, &mut wakeups)?;
+        if let Ok(Ok(Some(old))) = stored.as_ref().map(|stored| decode(name, stored)) {
+            log_changes(name, &old, &config);
+        }
         match self.store_queue_settings(name, &config, stored) {
             Err(error) if error.is_retriable() => {
                 tracing::warn!(
@@ -119,6 +123,16 @@ impl StoredQueueSettings {
     /// Returns the settings of a queue, or `None` if none are stored.
     pub(crate) fn of(&self, name: &str) -> Result<Option<ShareConsumerConfig>> {
         decode(name, &self.0.for_group(name)?)
+    }
+}
+
+fn log_changes(queue: &str, old: &ShareConsumerConfig, new: &ShareConsumerConfig) {
+    let [old, new] = [old, new].map(|config| SortedMap::from_iter(config.properties_stored_with_job_queue()));
+    for key in old.keys().chain(new.keys().filter(|key| !old.contains_key(*key))) {
+        let [old, new] = [&old, &new].map(|settings| settings.get(key).map_or("its default", String::as_str));
+        if old != new {
+            tracing::info!(queue, "changing {key} from {old} to {new}");
+        }
     }
 }
 

@@ -60,6 +60,14 @@ impl JobLimits {
 }
 
 impl GroupRules {
+    /// Returns how many records may be acquired. A queue takes the setting's default for its maximum, so that its workers set the limit.
+    pub(in crate::share) fn record_lock_limit(&self) -> usize {
+        match self.max_record_locks {
+            2000 if self.is_for_queue => 100_000,
+            limit => limit,
+        }
+    }
+
     /// Returns how many records may wait for a retry. A queue takes the setting's default for its maximum.
     pub(in crate::share) fn waiting_record_limit(&self) -> usize {
         match self.max_waiting_records {

@@ -205,10 +205,11 @@ fn successor_starts_at_once_if_its_predecessor_is_postponed_during_the_replaceme
 }
 
 #[test]
-fn any_end_but_success_is_right_for_every_cause_of_the_stop_signal() {
+fn failure_is_right_for_every_cause_of_the_stop_signal() {
     for end in [End::Fail("stopped".to_owned()), End::Reject("stopped".to_owned()), End::Postpone(SECOND)] {
+        let after_close = if matches!(end, End::Reject(_)) { "dead" } else { "done" };
         for (cause, expected) in
-            [(StopCause::Cancelled, "cancelled"), (StopCause::TimedOut, "dead"), (StopCause::Closing, "done")]
+            [(StopCause::Cancelled, "cancelled"), (StopCause::TimedOut, "dead"), (StopCause::Closing, after_close)]
         {
             let w = World::with(QueueConfig::new().max_attempts(1).job_timeout(SECOND));
             let (id, mut seen) = (w.push("job"), Vec::new());

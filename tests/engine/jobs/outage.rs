@@ -327,6 +327,9 @@ fn each_wait_has_its_reason() {
     assert_eq!([w.why(), w.why_job(second)], [Some(WaitReason::KeyBusy), Some(WaitReason::KeyBusy)]);
     let failed_at = w.now();
     running.end(End::RetryAfter(MINUTE, "busy".to_owned())).wait().unwrap();
+    let wait = w.q.why_waiting().unwrap().unwrap();
+    assert_eq!((wait.reason, wait.runnable_since), (WaitReason::KeyBusy, Some(pushed_at)));
+    w.q.cancel(second).unwrap();
     for reason in [w.why(), w.why_job(first)] {
         assert!(
             matches!(reason, Some(WaitReason::Retry { until }) if (failed_at - 1..=w.now()).contains(&(until - 60_000))),

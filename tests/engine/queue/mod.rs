@@ -5,3 +5,4 @@ mod dead_letters;
 mod jobs;
 mod order;
 mod settings;
+mod surprises;

@@ -17,6 +17,8 @@ pub(super) const CHECKS: &[Check<dyn Store>] = &[
     ("ends", each_end_of_a_handler_has_its_effect),
     ("retry-after", retry_after_waits_and_uses_an_attempt),
     ("closing", failure_during_a_close_uses_no_attempt),
+    ("closing-reject", rejection_during_a_close_counts),
+    ("last-attempt", handler_knows_its_last_attempt_under_changed_settings),
     ("overdue", timeout_uses_an_attempt_even_if_the_job_is_postponed),
     ("overdue-close", close_uses_an_attempt_of_a_job_that_has_timed_out),
     ("lowered", lowered_limit_applies_to_a_waiting_job),
@@ -254,4 +256,28 @@ fn many_callers_wait_for_their_jobs(store: &dyn Store, name: &str) {
         queue.close(TIMEOUT).unwrap();
         assert_eq!(ends, ["done", "done", "dead"].repeat(200));
     });
+}
+
+fn rejection_during_a_close_counts(store: &dyn Store, name: &str) {
+    let queue = store.queue_with(name, config()).unwrap();
+    let (id, job) = (push(&queue, "job"), take(&queue));
+    std::thread::scope(|scope| {
+        scope.spawn(|| queue.close(HOUR).unwrap());
+        wait_until("the close begins", || job.is_cancelled());
+        job.reject("invalid").wait().unwrap();
+    });
+    assert_eq!(end_of(&store.queue_with(name, config()).unwrap(), id), "dead 1: invalid");
+}
+
+fn handler_knows_its_last_attempt_under_changed_settings(store: &dyn Store, name: &str) {
+    let first = store.queue_with(name, config()).unwrap();
+    let queue = store.queue_with(name, first.config().unwrap().max_attempts(2)).unwrap();
+    assert_eq!(queue.config().unwrap().to_properties(), config().max_attempts(2).to_properties());
+    let id = push(&queue, "job");
+    for is_last in [false, true] {
+        let job = take(&queue);
+        assert_eq!(job.is_last_attempt(), is_last);
+        job.fail("503").wait().unwrap();
+    }
+    assert_eq!(end_of(&queue, id), "dead 2: 503");
 }

@@ -157,7 +157,7 @@ impl Actors<'_> {
             Ending::Succeeded { .. } => End::Accept,
             Ending::Rejected => End::Reject("rejected".to_owned()),
             Ending::Postponed(time) => End::Postpone(time),
-            _ if plan.sometimes(OwnAttempts, 2) => {
+            Ending::Failed if plan.sometimes(OwnAttempts, 2) => {
                 let time = millis(&[0, 50, 3000]);
                 process.models().jobs.set_retry_after(execution.number, execution.start, time);
                 End::RetryAfter(time, failure_reason(execution.number))

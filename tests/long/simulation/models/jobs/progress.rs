@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Ending, JOB_TIMEOUT, Job, Jobs, RAISED_JOB_TIMEOUT, RETRY_BACKOFF, RETRY_BACKOFF_MAX, STARTS_PER_SECOND};
+use super::{
+    Ending, JOB_TIMEOUT, Job, Jobs, RAISED_JOB_TIMEOUT, RETRY_BACKOFF, RETRY_BACKOFF_MAX, Run, STARTS_PER_SECOND,
+};
 use crate::history::Moment;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
@@ -59,7 +61,7 @@ impl Jobs {
             return;
         }
         for number in 0..self.jobs.len() {
-            if !self.could_start(number, since, wall_clock_then, running) {
+            if !self.could_start(number, since, now, wall_clock_then, running) {
                 continue;
             }
             if self.jobs[number].options.due.is_some() && self.may_fill_schedule_index() {
@@ -82,19 +84,21 @@ impl Jobs {
         let Some((end, ending)) = last.and_then(|run| run.end) else { return false };
         let wait = match ending {
             Ending::Postponed(time) => time,
-            Ending::Failed => last.and_then(|run| run.retry_after).unwrap_or(RETRY_BACKOFF_MAX * 11 / 10),
+            Ending::Failed => last.and_then(|run| run.retry_after).unwrap_or(RETRY_BACKOFF_MAX),
             _ => return false,
         };
         end.time + wait < since.time && !self.may_be_dead(job, since)
     }
 
     /// Returns whether a job is waiting for a run, and nothing of its own has kept it from starting since `since`.
-    fn could_start(&self, number: usize, since: Moment, wall_clock_then: i64, running: usize) -> bool {
+    fn could_start(&self, number: usize, since: Moment, now: Moment, wall_clock_then: i64, running: usize) -> bool {
         let job = &self.jobs[number];
         let is_waiting = job.runs.is_empty() || self.is_due_again(job, since);
         let is_healthy = is_waiting && job.is_stored_before(since) && !job.may_be_cancelled && job.ended.is_none();
         let shares_key = |other: &Job| {
-            let has_key_limit = self.environment.plan.has(Feature::KeyLimit) && job.options.record_key.is_some();
+            let plan = &self.environment.plan;
+            let has_given_up_turn = 1 < plan.jobs_per_key && self.is_delayed_throughout(other, since, now);
+            let has_key_limit = plan.has(Feature::KeyLimit) && job.options.record_key.is_some() && !has_given_up_turn;
             job.options.key.is_some() && job.options.key == other.options.key
                 || has_key_limit && job.options.record_key == other.options.record_key
         };
@@ -115,18 +119,35 @@ impl Jobs {
             && !self.jobs.iter().enumerate().any(is_in_the_way)
     }
 
-    /// Checks that a retry or a postponed job has waited for as long as it must.
-    pub(super) fn check_has_waited(&self, number: usize, now: Moment) {
-        let job = &self.jobs[number];
-        let Some((run, (end, ending))) = job.runs.last().and_then(|run| Some((run, run.end?))) else { return };
+    /// Returns whether a job has waited for its retry, or for the end of its postponement, from `since` until `now`.
+    fn is_delayed_throughout(&self, job: &Job, since: Moment, now: Moment) -> bool {
+        let last = job.runs.last().filter(|run| self.process_start < run.start && !run.may_have_timed_out(now));
+        let Some((run, (end, ending))) = last.and_then(|run| Some((run, run.end?))) else { return false };
+        let is_plain =
+            job.hurried.is_none() && !job.may_be_cancelled && job.redriven.is_none() && self.rewound < job.pushed;
+        is_plain
+            && !self.is_disturbed(job)
+            && !self.may_be_dead(job, now)
+            && end < since
+            && now.time < end.time + self.shortest_delay(job, run, ending)
+    }
+
+    fn shortest_delay(&self, job: &Job, run: &Run, ending: Ending) -> Duration {
         let failures = self.undisturbed_runs(job).filter(|run| run.ending() == Some(Ending::Failed)).count();
-        let wait = match ending {
+        match ending {
             Ending::Postponed(time) => time,
             Ending::Failed => {
                 run.retry_after.unwrap_or(RETRY_BACKOFF_MAX.min(RETRY_BACKOFF * failures.pow(4) as u32) * 9 / 10)
             }
             _ => Duration::ZERO,
-        };
+        }
+    }
+
+    /// Checks that a retry or a postponed job has waited for as long as it must.
+    pub(super) fn check_has_waited(&self, number: usize, now: Moment) {
+        let job = &self.jobs[number];
+        let Some((run, (end, ending))) = job.runs.last().and_then(|run| Some((run, run.end?))) else { return };
+        let wait = self.shortest_delay(job, run, ending);
         let is_judged =
             self.undisturbed_runs(job).any(|other| other.start == run.start) && !run.may_have_timed_out(now);
         assert!(
