@@ -12,6 +12,7 @@ mod output;
 mod position;
 mod properties;
 mod queue_part;
+mod queue_settings;
 mod record_format;
 mod replica_status;
 mod sending;

@@ -3,9 +3,15 @@
 use std::io::{self, Write};
 use std::ops::Range;
 
-use crate::text::DisplayBytes;
+use crate::text::{DisplayBytes, without_middle};
 
-/// A table whose columns are as wide as their longest cell. Terminal control characters are escaped.
+/// A longer cell does not widen its column, so it displaces only its own row.
+const COLUMN_CHARS_MAX: usize = 100;
+
+/// A longer cell is shortened. The name of a topic always fits.
+const CELL_CHARS_MAX: usize = 256;
+
+/// A table whose columns are as wide as their longest ordinary cell. Terminal control characters are escaped.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
     number_columns: Range<usize>,
@@ -22,7 +28,10 @@ impl Table {
     }
 
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let shown = |cell: String| DisplayBytes { bytes: cell.as_bytes(), escape_control_chars: true }.to_string();
+        let shown = |cell: String| {
+            let cell = without_middle(&cell, CELL_CHARS_MAX);
+            DisplayBytes { bytes: cell.as_bytes(), escape_control_chars: true }.to_string()
+        };
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
@@ -32,13 +41,13 @@ impl Table {
 
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width =
-            |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-        let widths: Vec<_> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
+        let lengths = |column: usize| self.rows.iter().filter_map(move |row| Some(row.get(column)?.chars().count()));
+        let width = |column| lengths(column).filter(|len| *len <= COLUMN_CHARS_MAX).max().unwrap_or(0);
+        let widths: Vec<_> = (0..columns).map(width).collect();
         for row in &self.rows {
             let mut line = String::new();
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                let pad = " ".repeat(width - cell.chars().count());
+                let pad = " ".repeat(width.saturating_sub(cell.chars().count()));
                 if self.number_columns.contains(&column) {
                     line += &format!("{pad}{cell}  ")
                 } else {
@@ -63,5 +72,17 @@ mod tests {
         let mut out = Vec::new();
         table.print(&mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "TOPIC       SIZE  NOTE\na       12 bytes\nlonger     1 KiB  x\n");
+    }
+
+    #[test]
+    fn long_cell_keeps_its_end_and_widens_no_other_row() {
+        let mut table = Table::new(&["REASON", "ID"]);
+        table.add_row([format!("failed: {}: refused", "é".repeat(4000)), "1".to_owned()]);
+        table.add_row(["timeout", "2"].map(str::to_owned));
+        let mut out = Vec::new();
+        table.print(&mut out).unwrap();
+        let out = String::from_utf8(out).unwrap();
+        assert!(out.starts_with("REASON   ID\nfailed: é") && out.ends_with("é: refused  1\ntimeout  2\n"), "{out}");
+        assert!(out.chars().count() < 300);
     }
 }

@@ -1,5 +1,6 @@
 //! Escaping of user data for safe display in terminals and spreadsheets.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write};
 
 /// Displays bytes as text. With `escape`, it escapes control characters, bidirectional overrides and invalid UTF-8.
@@ -42,6 +43,16 @@ pub(crate) fn escape_for_terminal(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// Shortens `text` to `max` characters. It keeps more of the end, which in a chain of errors has the cause.
+pub(crate) fn without_middle(text: &str, max: usize) -> Cow<'_, str> {
+    let count = text.chars().count();
+    if count <= max {
+        return text.into();
+    }
+    let (start, end) = (text.chars().take(max / 3), text.chars().skip(count + max / 3 + 1 - max));
+    start.chain(['…']).chain(end).collect::<String>().into()
 }
 
 /// Returns whether a terminal interprets the character instead of printing it.

@@ -12,7 +12,7 @@ use thalweg::replica::ReplicaState;
 use thalweg::{Connection, ErrorKind};
 
 use crate::cli::GlobalOptions;
-use crate::directory::connect;
+use crate::directory::{KILLED, connect, was_killed};
 use crate::failure::{Result, failed};
 use crate::hint::hint;
 use crate::misses::{Misses, describe_miss};
@@ -40,7 +40,7 @@ pub(crate) struct Health {
     /// Also fail if the replica is fenced or further behind. Use it for alerts, because a restart does not help the store
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     max_replica_lag: Option<Duration>,
-    /// Also fail if a job that could run has waited longer, in a queue that is not paused
+    /// Also fail if a job has waited longer for a worker or for its key, in a queue that is not paused
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     max_job_wait: Option<Duration>,
 }
@@ -130,7 +130,8 @@ fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Running, String>
         let running = Running { replica, misses: Misses::of(&connection, &metrics)? };
         Ok::<_, thalweg::Error>((metrics, running, connection.owner_kind()?, connection))
     };
-    let (metrics, running, kind, connection) = ask().map_err(|error| error.to_string())?;
+    let (metrics, running, kind, connection) =
+        ask().map_err(|error| if was_killed(path, &error) { KILLED.to_owned() } else { error.to_string() })?;
     if kind == OwnerKind::Tool || !metrics.is_from_running_broker {
         return Err("the application is not running; a command has the directory open".to_owned());
     }

@@ -5,7 +5,7 @@ mod identity;
 mod stand_in;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use thalweg::admin::TopicDescription;
@@ -20,6 +20,9 @@ use crate::output::notice;
 use crate::stop::StopSignal;
 
 const SOCKET_FILE: &str = "thalweg.sock";
+
+/// What every command says after the directory's owner was killed or has crashed.
+pub(crate) const KILLED: &str = "the application is not running, and has not closed the directory";
 
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -123,7 +126,14 @@ impl GlobalOptions {
         if !self.dir.exists() {
             return failed(format!("there is no directory {}: specify one with -d or THALWEG_DIR", self.dir.display()));
         }
-        Ok(ReadOnlyBroker::open(&self.dir)?)
+        let reader = ReadOnlyBroker::open(&self.dir)?;
+        static CHECK: Once = Once::new();
+        CHECK.call_once(|| {
+            if self.dir.join(SOCKET_FILE).exists() && self.connect().is_err_and(|error| was_killed(&self.dir, &error)) {
+                notice(KILLED);
+            }
+        });
+        Ok(reader)
     }
 
     /// Connects to the process that has the directory open, for reading. Its calls fail once that process has ended.
@@ -187,9 +197,7 @@ pub(crate) fn report_unanswered(error: &thalweg::Error) {
 /// Says why a command shows the stored state, given the error of its request to the application.
 pub(crate) fn report_stored_state(path: &Path, error: &thalweg::Error) {
     notice(match error.kind() {
-        _ if was_killed(path, error) => {
-            "the application is not running, and has not closed the directory; showing the stored state".to_owned()
-        }
+        _ if was_killed(path, error) => "showing the stored state".to_owned(), // opening the directory has said why
         ErrorKind::NotRunning { .. } => {
             "the application is not running, or has its socket turned off; showing the stored state".to_owned()
         }

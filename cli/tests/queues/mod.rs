@@ -46,6 +46,41 @@ fn fields(object: &Value, names: &str) -> Value {
 }
 
 #[test]
+fn dead_letters_are_selected_and_previews_show_them() {
+    let dir = Directory::new();
+    let broker = dir.open();
+    let queue = broker.queue("charges").unwrap();
+    queue.push_all((0..20).map(|number| format!("order-{number}"))).unwrap().wait().unwrap();
+    let cause = |job: &str| if job.ends_with('7') { "declined" } else { "refused" };
+    let reject = |job: &thalweg::queue::Delivery| format!("{}: {}", "failed ".repeat(100), cause(&job.text()));
+    queue.work_until_empty(1, |job| thalweg::queue::End::Reject(reject(job))).unwrap();
+    broker.close().unwrap();
+    let values = |options: &str| {
+        Vec::from_iter(dir.json(&format!("queue dead-letters charges {options}")).iter().map(|it| it["value"].clone()))
+    };
+    assert_eq!(values("--reason declined"), ["order-7", "order-17"]);
+    assert_eq!(values("--reason refused -n 1"), ["order-0"]);
+    let preview = dir.line("queue discard charges --reason declined", b"");
+    assert!(preview.contains(": declined  order-17") && preview.starts_with("2 dead letters would be"), "{preview}");
+    assert!(preview.lines().all(|line| line.chars().count() < 200), "{preview}");
+    assert_eq!(dir.line("queue redrive charges", b"").lines().count(), 1 + 5 + 1);
+}
+
+#[test]
+fn settings_are_shown_with_and_without_the_application() {
+    let dir = Directory::new();
+    let broker = dir.open();
+    broker.queue_with("mails", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+    let settings = dir.json("queue settings mails");
+    assert_eq!(fields(&settings[0], "key value default"), json!(["share.order", "key", false]));
+    assert!(
+        settings[1..].iter().all(|it| it["default"] == true) && settings.iter().any(|it| it["key"] == "durability")
+    );
+    broker.close().unwrap();
+    assert_eq!(dir.json("queue settings mails"), settings);
+}
+
+#[test]
 fn list_has_one_row_per_queue_with_every_state() {
     let dir = with_queue();
     dir.line("queue push mails a b --delay 1h", b"");
@@ -116,7 +151,9 @@ fn killed_application_runs_no_job_and_is_shown_as_a_problem() {
     assert_eq!(application.env(DIRECTORY, &data).output().unwrap().status.code(), None);
 
     assert_eq!(fields(&dir.json("queue")[0], "to_do in_hand running"), json!([1, 0, 0]));
-    assert!(dir.outcome("queue", b"").1.contains("not running, and has not closed the directory"));
+    for command in ["queue", "queue why mails", "health", "topics", "groups"] {
+        assert!(dir.outcome(command, b"").1.contains("not running, and has not closed the directory"), "{command}");
+    }
     assert!(Ui::start(&data, &[]).page_with("/", "id=\"killed\"").contains("class=\"state dead\">Not running"));
 }
 

@@ -21,6 +21,9 @@ fn pages_say_why_jobs_wait_and_run_them_now() {
     ui.page_with("/queues/mails", "because the queue has no worker");
     queue.run_due(|_| End::Fail("busy".into())).unwrap();
     ui.page_with(&format!("/queues/mails/jobs/{failed}"), "because the next attempt is not due");
+    assert!(ui.page_with("/queues/mails", "1 job is failing").contains(">busy</code>"));
+    let settings = ui.page("/queues/mails?state=settings");
+    assert_eq!(between(&settings, "<dt><code>", "<")[0], "share.retry.backoff.ms");
     assert!(ui.page("/queues/mails?state=retrying").contains("value=\"run-retrying\""));
     assert!(ui.post("/queues/mails", "action=run-retrying").text().contains("Run all retrying jobs now?"));
     assert_eq!(ui.act("/queues/mails", "action=run-retrying&confirmed=1"), "Made 1 job due.");

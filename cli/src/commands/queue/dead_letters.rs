@@ -4,23 +4,30 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 use thalweg::queue::{DeadLetter, JobId, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind};
 
 use super::{check_none_missing, parse_job_id, preview, unknown_queue_error};
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
-use crate::output::Output;
+use crate::output::{Output, notice};
 use crate::record_format::insert_as_text_or_base64;
 use crate::table::Table;
+use crate::text::without_middle;
 use crate::units::{self, pluralize};
 
 /// Number of dead letters that are loaded into memory at a time.
 const DEAD_LETTERS_PER_PAGE: usize = 1000;
 
+/// The number of selected dead letters that a preview shows.
+const PREVIEWED_LETTERS_MAX: usize = 5;
+
+/// Maximum number of characters of a reason that a table shows.
+const REASON_CHARS_MAX: usize = 80;
+
 #[derive(Args, Debug)]
-pub(super) struct LetterSelection {
+pub(super) struct LetterFilter {
     /// The name of the queue
     queue: String,
     /// Select only dead letters whose reason contains this text
@@ -29,9 +36,47 @@ pub(super) struct LetterSelection {
     /// Select only the job with this id; can be repeated
     #[arg(long, value_parser = parse_job_id)]
     id: Vec<JobId>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LetterSelection {
+    #[command(flatten)]
+    filter: LetterFilter,
     /// Apply the change instead of counting the dead letters
     #[arg(long)]
     execute: bool,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LetterListing {
+    #[command(flatten)]
+    filter: LetterFilter,
+    /// The maximum number of dead letters to print. The default is all
+    #[arg(short = 'n', long, value_name = "COUNT")]
+    count: Option<usize>,
+}
+
+impl LetterFilter {
+    fn includes(&self, letter: &DeadLetter) -> bool {
+        self.reason.as_ref().is_none_or(|text| letter.message.contains(text))
+            && (self.id.is_empty() || letter.job_id().is_some_and(|id| self.id.contains(&id)))
+    }
+
+    /// Calls `visit` with the first `max` selected dead letters, and returns the number of all.
+    fn visit_first(
+        &self,
+        common: &GlobalOptions,
+        max: usize,
+        mut visit: impl FnMut(&DeadLetter) -> Result<()>,
+    ) -> Result<usize> {
+        let mut count = 0;
+        for_each(common, &self.queue, |letter| {
+            let is_included = self.includes(letter);
+            count += usize::from(is_included);
+            if is_included && count <= max { visit(letter) } else { Ok(()) }
+        })?;
+        Ok(count)
+    }
 }
 
 impl LetterSelection {
@@ -39,7 +84,8 @@ impl LetterSelection {
         if !self.execute {
             return self.preview(common, "sent again", out);
         }
-        let (redriven, all_found) = self.change(common, |broker, filter| broker.redrive(&self.queue, filter, to))?;
+        let (redriven, all_found) =
+            self.change(common, |broker, filter| broker.redrive(&self.filter.queue, filter, to))?;
         let (sent, missing, conflicts) = (redriven.sent, redriven.missing, redriven.conflicts);
         let mut text = vec![format!("sent {sent} again")];
         text.extend((0 < missing).then(|| format!("{missing} had no copy, and their records are gone")));
@@ -48,7 +94,8 @@ impl LetterSelection {
                 "{conflicts} were kept, because other jobs hold their unique keys, or newer versions have succeeded"
             )
         }));
-        let printed = out.json(&json!({"queue": self.queue, "sent": sent, "missing": missing, "conflicts": conflicts}));
+        let printed =
+            out.json(&json!({"queue": self.filter.queue, "sent": sent, "missing": missing, "conflicts": conflicts}));
         let printed = printed.and_then(|()| text.iter().try_for_each(|line| out.text(line)));
         all_found.and_then(|()| Ok(printed?))
     }
@@ -57,15 +104,10 @@ impl LetterSelection {
         if !self.execute {
             return self.preview(common, "discarded", out);
         }
-        let (count, all_found) = self.change(common, |broker, filter| broker.discard(&self.queue, filter))?;
+        let (count, all_found) = self.change(common, |broker, filter| broker.discard(&self.filter.queue, filter))?;
         let text = format!("discarded {}", pluralize(count as u64, "dead letter"));
-        let printed = out.report(&json!({"queue": self.queue, "discarded": count}), text);
+        let printed = out.report(&json!({"queue": self.filter.queue, "discarded": count}), text);
         all_found.and_then(|()| Ok(printed?))
-    }
-
-    fn includes(&self, letter: &DeadLetter) -> bool {
-        self.reason.as_ref().is_none_or(|text| letter.message.contains(text))
-            && (self.id.is_empty() || letter.job_id().is_some_and(|id| self.id.contains(&id)))
     }
 
     /// Runs `change` with the selection as its filter, unless the queue does not exist. Also returns whether it has found each id.
@@ -74,34 +116,38 @@ impl LetterSelection {
         common: &GlobalOptions,
         change: impl FnOnce(&Connection, &dyn Fn(&DeadLetter) -> bool) -> thalweg::Result<T>,
     ) -> Result<(T, Result<()>)> {
-        let missing = RefCell::new(BTreeSet::from_iter(self.id.iter().copied()));
+        let missing = RefCell::new(BTreeSet::from_iter(self.filter.id.iter().copied()));
         let filter = |letter: &DeadLetter| {
-            let is_included = self.includes(letter);
+            let is_included = self.filter.includes(letter);
             if let Some(id) = letter.job_id().filter(|_| is_included) {
                 missing.borrow_mut().remove(&id);
             }
             is_included
         };
         let changed = common.change(|broker| {
-            check_exists(common, &self.queue, &broker.dead_letters_page(&self.queue, None, 1)?, || {
-                broker.share_group(&self.queue)
+            check_exists(common, &self.filter.queue, &broker.dead_letters_page(&self.filter.queue, None, 1)?, || {
+                broker.share_group(&self.filter.queue)
             })?;
             Ok(change(broker, &filter)?)
         })?;
-        let noun = if self.reason.is_some() { "dead letter for that reason" } else { "dead letter" };
-        Ok((changed, check_none_missing(&self.queue, noun, missing.take().into_iter())))
+        let noun = if self.filter.reason.is_some() { "dead letter for that reason" } else { "dead letter" };
+        Ok((changed, check_none_missing(&self.filter.queue, noun, missing.take().into_iter())))
     }
 
-    /// Prints how many dead letters would be `done`.
+    /// Prints how many dead letters would be `done`, and the first of them.
     fn preview(&self, common: &GlobalOptions, done: &str, out: &mut Output) -> Result<()> {
-        let mut count = 0;
-        for_each(common, &self.queue, |letter| {
-            count += u64::from(self.includes(letter));
+        let mut table = empty_table();
+        let count = self.filter.visit_first(common, PREVIEWED_LETTERS_MAX, |letter| {
+            add_row(&mut table, letter);
             Ok(())
         })?;
-        let text =
-            format!("{} would be {done}; nothing was changed: --execute does it", pluralize(count, "dead letter"));
-        Ok(out.report(&json!({"queue": self.queue, "selected": count}), text)?)
+        let letters = pluralize(count as u64, "dead letter");
+        let text = format!("{letters} would be {done}; nothing was changed: --execute does it");
+        out.report(&json!({"queue": self.filter.queue, "selected": count}), text)?;
+        if !table.is_empty() {
+            out.table(&table)?;
+        }
+        Ok(())
     }
 }
 
@@ -135,24 +181,47 @@ fn for_each(common: &GlobalOptions, queue: &str, mut visit: impl FnMut(&DeadLett
     }
 }
 
-pub(super) fn print(common: &GlobalOptions, queue: &str, out: &mut Output) -> Result<()> {
-    let mut table = Table::new(&["OFFSET", "ATTEMPTS", "DEAD SINCE", "REASON", "JOB", "ID"]).with_numbers(0..2);
-    for_each(common, queue, |letter| {
-        let (value, id) =
-            (letter.letter.value.as_deref().unwrap_or_default(), letter.job_id().map(|id| id.to_string()));
-        if common.json {
-            let mut line = json!({"queue": letter.group, "topic": letter.origin.topic(), "partition": letter.origin.partition(),
-                "offset": letter.offset, "id": id, "tries": letter.delivery_count, "given_up": letter.letter.timestamp,
-                "reason": letter.message});
-            if let Some(line) = line.as_object_mut() {
-                insert_as_text_or_base64(line, "value", Some(value));
+impl LetterListing {
+    pub(super) fn print(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
+        let (mut table, max) = (empty_table(), self.count.unwrap_or(usize::MAX));
+        let count = self.filter.visit_first(common, max, |letter| {
+            if common.json {
+                out.json(&to_json(letter))?;
+            } else {
+                add_row(&mut table, letter);
             }
-            return Ok(out.json(&line)?);
+            Ok(())
+        })?;
+        out.table(&table)?;
+        out.flush()?;
+        if max < count {
+            notice(format!("there are {}; pass a larger -n to list more", pluralize(count as u64, "dead letter")));
         }
-        let (offset, tries) = (letter.offset.to_string(), letter.delivery_count.to_string());
-        let time = units::time_text(letter.letter.timestamp);
-        table.add_row([offset, tries, time, letter.message.clone(), preview(value), id.unwrap_or_default()]);
         Ok(())
-    })?;
-    Ok(out.table(&table)?)
+    }
+}
+
+fn to_json(letter: &DeadLetter) -> Value {
+    let mut line = json!({"queue": letter.group, "topic": letter.origin.topic(), "partition": letter.origin.partition(),
+        "offset": letter.offset, "id": letter.job_id().map(|id| id.to_string()), "tries": letter.delivery_count,
+        "given_up": letter.letter.timestamp, "reason": letter.message});
+    if let Some(line) = line.as_object_mut() {
+        insert_as_text_or_base64(line, "value", Some(letter.letter.value.as_deref().unwrap_or_default()));
+    }
+    line
+}
+
+fn empty_table() -> Table {
+    Table::new(&["OFFSET", "ATTEMPTS", "DEAD SINCE", "REASON", "JOB", "ID"]).with_numbers(0..2)
+}
+
+fn add_row(table: &mut Table, letter: &DeadLetter) {
+    table.add_row([
+        letter.offset.to_string(),
+        letter.delivery_count.to_string(),
+        units::time_text(letter.letter.timestamp),
+        without_middle(&letter.message, REASON_CHARS_MAX).into_owned(),
+        preview(letter.letter.value.as_deref().unwrap_or_default()),
+        letter.job_id().map(|id| id.to_string()).unwrap_or_default(),
+    ]);
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use thalweg::queue::{JobBrowser, JobId, JobInfo, JobStatus};
 use thalweg::{Connection, ErrorKind};
 
-use self::dead_letters::LetterSelection;
+use self::dead_letters::{LetterListing, LetterSelection};
 use self::push::Push;
 use self::removal::Removal;
 use self::waits::{RunNow, Why};
@@ -25,7 +25,9 @@ use crate::failure::{CommandError, Result, failed};
 use crate::hint::hint;
 use crate::output::{Output, notice};
 use crate::queue_part::{QueuePart, holds_jobs};
+use crate::queue_settings::{Setting, settings_of_queue};
 use crate::record_format::Format;
+use crate::table::Table;
 use crate::units::{self, pluralize};
 
 /// Maximum number of characters of a job that a table shows.
@@ -77,6 +79,8 @@ enum QueueCommand {
     Scheduled(JobListing),
     /// List the recurring jobs with their next runs
     Recurring(QueueArg),
+    /// Print the stored settings of a queue
+    Settings(QueueArg),
     /// Print the status of jobs
     Status(JobArgs),
     /// Say why jobs are not running
@@ -98,7 +102,7 @@ enum QueueCommand {
     /// Let the workers of a paused queue start jobs again
     Resume(QueueArg),
     /// Print the dead-lettered jobs and the reason for each
-    DeadLetters(QueueArg),
+    DeadLetters(LetterListing),
     /// Count the dead letters that would be sent again, or send them with --execute
     Redrive {
         #[command(flatten)]
@@ -184,6 +188,7 @@ impl Queue {
             QueueCommand::Recurring(QueueArg { queue }) => {
                 jobs::print_recurring(&read_queue(common, queue, |jobs| jobs.recurring_jobs(queue))?, &mut out)?;
             }
+            QueueCommand::Settings(QueueArg { queue }) => print_settings(common, queue, &mut out)?,
             QueueCommand::Status(JobArgs { queue, ids }) => {
                 let statuses: Vec<_> =
                     read_queue(common, queue, |jobs| ids.iter().map(|id| jobs.status(queue, *id)).collect())?;
@@ -207,12 +212,23 @@ impl Queue {
                 with_queue(common, queue, |queue| Ok(queue.resume()?))?;
                 out.report(&json!({"queue": queue, "paused": false}), format!("resumed {queue}"))?;
             }
-            QueueCommand::DeadLetters(QueueArg { queue }) => dead_letters::print(common, queue, &mut out)?,
+            QueueCommand::DeadLetters(listing) => listing.print(common, &mut out)?,
             QueueCommand::Redrive { selection, to } => selection.redrive(common, to.as_deref(), &mut out)?,
             QueueCommand::Discard(selection) => selection.discard(common, &mut out)?,
         }
         Ok(out.flush()?)
     }
+}
+
+fn print_settings(common: &GlobalOptions, name: &str, out: &mut Output) -> Result<()> {
+    let config = read_queue(common, name, |jobs| jobs.config(name))?;
+    let mut table = Table::new(&["SETTING", "VALUE", ""]);
+    for Setting { key, value, is_default } in settings_of_queue(&config, common.open_read_only()?.topic(name)?.config())
+    {
+        out.json(&json!({"queue": name, "key": key, "value": value, "default": is_default}))?;
+        table.add_row([key.to_owned(), value, if is_default { "" } else { "set" }.to_owned()]);
+    }
+    Ok(out.table(&table)?)
 }
 
 /// Applies `change` to each job, and prints the status that it returns.

@@ -6,9 +6,11 @@ use thalweg::queue::{BrowsedJob, JobId, JobState, JobStatus, Priority, QueueSumm
 
 use super::dead_letters;
 use crate::queue_part::QueuePart;
+use crate::queue_settings::{Setting, settings_of_queue};
+use crate::text::without_middle;
 use crate::ui::directory::Subject;
 use crate::ui::http::{Refusal, Reply, Request, Result};
-use crate::ui::reasons::ReasonFilter;
+use crate::ui::reasons::{self, ReasonFilter};
 use crate::ui::urls::{self, Url};
 use crate::ui::view::layout::{Page, Section};
 use crate::ui::view::text::{age, command, name, number, prose, rate, relative_time, shortened};
@@ -48,6 +50,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         },
         Some((state, ..)) => job_list(request, &queue, *state)?,
         None if selected == "recurring" => recurring_list(request, &recurring)?,
+        None if selected == "settings" => settings(request, &queue.name)?,
         None => return Err(Refusal::bad_input(format!("A job has no state {selected}."))),
     };
     let (url, series) = (urls::queue(&queue.name), request.dashboard.directory.series(Subject::Queue, &queue.name));
@@ -65,7 +68,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
         (missed_records(&request.snapshot, |missed| QueuePart::of_topic(&missed.topic, |name| name == queue.name).is_some()))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
-        (wait_notice(request, &queue.name, None))
+        (failure_notice(request, &queue).unwrap_or_else(|| wait_notice(request, &queue.name, None)))
         .charts {
             (chart::card("Backlog", &backlog.map_or("unknown".to_owned(), number), &series.levels_up_to(backlog)))
             (chart::card("Throughput", &rate(series.rate()), &series.rates()))
@@ -80,11 +83,53 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                     (tab(url.clone().with("state", key), key == selected, html! { (label) (badge(&queue, state)) }))
                 }
                 (tab(url.clone().with("state", "recurring"), selected == "recurring", html! { "Recurring" span.badge { (recurring.len()) } }))
+                (tab(url.clone().with("state", "settings"), selected == "settings", html! { "Settings" }))
             }
             (content)
         }
     };
     Ok(Page::new(Section::Queues, &queue.name, body).into())
+}
+
+/// Says that jobs are failing and why, if only their retries are left to run.
+fn failure_notice(request: &Request, queue: &QueueSummary) -> Option<Markup> {
+    let jobs = request.snapshot.jobs().ok().filter(|_| 0 < queue.retrying && queue.waiting == 0 && !queue.is_paused)?;
+    let page = jobs.page(&queue.name, JobState::Retrying, None, ROWS_PER_PAGE).ok()?;
+    let failures: Vec<_> = page
+        .jobs
+        .iter()
+        .filter_map(|job| match &job.status {
+            JobStatus::Retrying { last_failure, .. } => last_failure.as_deref(),
+            _ => None,
+        })
+        .collect();
+    // A job that was only postponed has no failure.
+    let (reason, count) =
+        reasons::group(failures.iter().copied()).into_iter().next().filter(|_| failures.len() == page.jobs.len())?;
+    Some(html! {
+        p #wait.notice.wrap.error {
+            (number(queue.retrying)) @if queue.retrying == 1 { " job is failing. " } @else { " jobs are failing. " }
+            @if count == queue.retrying { "The reason is: " } @else { "The most common reason is: " }
+            code.wrap { (visible_reason(&reason, 300)) }
+        }
+    })
+}
+
+fn visible_reason(reason: &str, max: usize) -> String {
+    shortened(&without_middle(reason, max), max)
+}
+
+fn settings(request: &Request, queue: &str) -> Result<Markup> {
+    let (config, topic) = (request.snapshot.jobs()?.config(queue)?, request.snapshot.reader()?.topic(queue)?);
+    Ok(html! {
+        dl.facts.settings {
+            @for Setting { key, value, is_default } in settings_of_queue(&config, topic.config()) {
+                dt { code { (key) } }
+                dd { code.wrap { (name(&value)) } @if !is_default { " " span.pill.running { "set" } } }
+            }
+        }
+        p.card-foot.muted { "A program changes them with " code { "queue_with" } "." }
+    })
 }
 
 /// Says why a job, or else the queue's next one, is not running in the application.
@@ -215,7 +260,7 @@ fn job_row(queue: &str, job: &BrowsedJob, has_details: bool, has_actions: bool) 
                 }
             }
             @if has_details {
-                td.clip.detail { (shortened(detail.filter(|detail| !detail.is_empty()).unwrap_or("–"), 200)) }
+                td.clip.detail { (visible_reason(detail.filter(|detail| !detail.is_empty()).unwrap_or("–"), 200)) }
                 td.number.wide { (attempts) }
             }
             td.number.when { (relative_time(time)) }
