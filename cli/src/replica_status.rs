@@ -34,7 +34,7 @@ impl ReplicaStatus {
             .map(|(time, error)| format!("last error, at {}: {}", time_text(*time), self.error_text(error)))
     }
 
-    fn error_text(&self, error: impl std::fmt::Display) -> String {
+    fn error_text(&self, error: impl fmt::Display) -> String {
         if self.0.state == ReplicaState::Fenced { with_directory(error) } else { error.to_string() }
     }
 

@@ -289,7 +289,8 @@ impl Queue {
     /// for its letter in a group without stored settings, until a worker starts. Any other error of such a letter, such as a refusal
     /// by the settings of its topic, or a failed sync of that topic until the broker is opened again.
     pub fn purge(&self) -> Result<u64> {
-        self.producer().write_open_batches();
+        self.finish_deferred_pushes();
+        self.shared_producer().write_open_batches();
         self.call("purging", PurgeQueue { queue: self.shared_name() })
     }
 

@@ -517,8 +517,13 @@ impl Queue {
         &self.producer
     }
 
+    /// Returns the producer for a use that is no push.
+    pub(crate) fn shared_producer(&self) -> &Arc<Producer> {
+        &self.producer
+    }
+
     #[inline]
-    pub(super) fn note_push(&self) {
+    pub(crate) fn note_push(&self) {
         if !self.has_pushed.load(Ordering::Relaxed) {
             self.has_pushed.store(true, Ordering::Relaxed);
         }

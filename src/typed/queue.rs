@@ -66,7 +66,7 @@ impl<T: 'static> Queue<T> {
         serializer: impl Serializer<T> + 'static,
         mut deserializer: impl Deserializer<T, Kept = T> + 'static,
     ) -> Self {
-        let raw = Arc::clone(queue.producer());
+        let raw = Arc::clone(queue.shared_producer());
         deserializer.use_schemas(RecordPart::Value, &raw.schemas());
         let deserialize =
             move |topic: &str, headers: Headers<'_>, value: &[u8]| deserializer.deserialize(topic, headers, value);
@@ -136,6 +136,7 @@ impl<T: 'static> Queue<T> {
     /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of [`Queue::push`](RawQueue::push).
     #[doc(hidden)]
     pub fn push(&self, job: &T) -> Result<Ack> {
+        self.raw.note_push();
         self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job))
     }
@@ -147,6 +148,7 @@ impl<T: 'static> Queue<T> {
     /// The same as [`push`](Queue::push).
     #[doc(hidden)]
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: &T) -> Result<Ack> {
+        self.raw.note_push();
         self.raw.finish_deferred_pushes();
         self.producer.send(Record::new(self.raw.name(), job).key(key.as_ref()))
     }
@@ -178,6 +180,7 @@ impl<T: 'static> Queue<T> {
     /// The same as [`push_after`](Queue::push_after).
     #[doc(hidden)]
     pub fn push_at(&self, time: Timestamp, job: &T) -> Result<ScheduleAck> {
+        self.raw.note_push();
         self.producer.schedule(Record::new(self.raw.name(), job), time)
     }
 

@@ -211,21 +211,6 @@ impl Client {
         decode(Ok(Decoder::for_response(&body)))
     }
 
-    /// Like [`call`](Client::call), but gives the request up after `timeout`, and then returns `None`. The owner may still handle it.
-    pub(crate) fn call_within<C: Call>(&self, call: &C, timeout: Duration) -> Option<Result<C::Response>> {
-        let (reply, result) = Reply::pending();
-        let submitted = check_may_wait_for_replies().and_then(|()| self.submit(call, move |it| result.complete(it)));
-        let id = match submitted {
-            Ok(id) => id,
-            Err(error) => return Some(Err(error)),
-        };
-        let response = reply.wait_timeout(timeout);
-        if response.is_none() {
-            self.cancel(id);
-        }
-        response
-    }
-
     /// Returns the encoded response, so that all types of calls share the code that waits.
     fn call_encoded(&self, key: u16, kind: CallKind, fields: Fields<'_>) -> Result<Arc<[u8]>> {
         check_may_wait_for_replies()?;

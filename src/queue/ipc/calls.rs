@@ -23,8 +23,8 @@ calls! {
     /// Ends a delivery. Without an `end`, the job is released and uses no attempt. A repetition finds no delivery.
     51 Deduplicated EndJob { delivery: DeliveryNumber, end: Option<End>, result: Option<Vec<u8>>, waits_for_sync: bool } -> ();
     /// Renews a delivery's lock, and returns the time until it expires.
-    52 Idempotent RenewJob { delivery: DeliveryNumber } -> Duration;
-    53 Idempotent SetJobProgress { delivery: DeliveryNumber, text: String } -> ();
+    52 LongPoll RenewJob { delivery: DeliveryNumber } -> Duration;
+    53 LongPoll SetJobProgress { delivery: DeliveryNumber, text: String } -> ();
     /// Waits until deliveries of the pool have been cancelled or released, and returns them.
     54 LongPoll WatchJobs { pool: PoolSpec } -> Vec<(DeliveryNumber, DeliveryStanding)>;
     /// Releases the jobs of a pool without using attempts, and returns their number.

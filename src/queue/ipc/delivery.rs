@@ -6,6 +6,7 @@ use super::calls::{Claim, DeliveryNumber, EndJob, LeaseTerms, LentJob, RenewJob,
 use super::pool::{ActiveDelivery, IpcPool};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::CallId;
 use crate::jobs::JobId;
 use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
@@ -13,7 +14,7 @@ use crate::queue::signal::effective_end;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
 use crate::share::{DeliveryStanding, JobLocation, Priority, ShareAck};
 use crate::sync::{Arc, Mutex};
-use crate::wait::Reply;
+use crate::wait::{Completion, Reply, check_may_wait_for_replies};
 
 /// The longest reason of a failure that is sent. The owner stores less than this.
 const REASON_BYTES_MAX: usize = 16 << 10;
@@ -34,6 +35,8 @@ pub(in crate::queue) struct IpcDelivery {
     deadline: Mutex<Instant>,
     result: Mutex<Option<Vec<u8>>>,
     progress: Arc<Mutex<ProgressUpdates>>,
+    /// The last renewal that the owner has not answered in time. The next one replaces it.
+    unanswered_renewal: Mutex<Option<CallId>>,
     /// Whether dropping the delivery releases the job without using an attempt, instead of failing it.
     is_released_on_drop: bool,
 }
@@ -45,15 +48,16 @@ struct ProgressUpdates {
     unsent: Option<String>,
 }
 
-/// Sends the latest progress, unless an update is in flight or the owner is away.
+/// Sends the latest progress, unless an update is in flight.
 fn send_progress(pool: &Arc<IpcPool>, delivery: DeliveryNumber, updates: &Arc<Mutex<ProgressUpdates>>) -> Result<()> {
     let mut state = updates.lock();
-    let is_idle = !state.is_in_flight && pool.client().session().is_some(); // a close would wait for the request
+    let is_idle = !state.is_in_flight;
     let Some(text) = state.unsent.take_if(|_| is_idle) else { return Ok(()) };
-    let (own_pool, own_updates) = (Arc::clone(pool), Arc::clone(updates));
+    let (own_pool, own_updates) = (Arc::downgrade(pool), Arc::clone(updates));
     let on_response = move |_| {
         own_updates.lock().is_in_flight = false;
-        let _ = send_progress(&own_pool, delivery, &own_updates); // the handler's next update reports an error
+        let Some(pool) = own_pool.upgrade() else { return };
+        let _ = send_progress(&pool, delivery, &own_updates); // the handler's next update reports an error
     };
     pool.client().submit(&SetJobProgress { delivery, text }, on_response)?;
     state.is_in_flight = true;
@@ -84,6 +88,7 @@ impl IpcDelivery {
             deadline: Mutex::new(deadline),
             result: Mutex::default(),
             progress: Arc::default(),
+            unanswered_renewal: Mutex::default(),
             is_released_on_drop: true,
         })
     }
@@ -116,7 +121,9 @@ impl IpcDelivery {
             self.log_failure(reason);
             *reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX).into_owned();
         }
-        if end.as_ref().is_none_or(|end| *end == End::Postpone(Duration::ZERO)) && self.pool.leaves_job_to_release() {
+        if end.as_ref().is_none_or(|end| *end == End::Postpone(Duration::ZERO))
+            && self.pool.try_return_later(self.terms.delivery)
+        {
             self.active = None;
             return Reply::ready(Ok(()));
         }
@@ -197,10 +204,13 @@ impl Lease for IpcDelivery {
     fn renew(&self) -> Result<()> {
         let (client, offset) = (self.pool.client(), self.record.offset());
         client.check_open()?;
-        // The caller may be a task. A new owner gets the deadline with the claim of the job.
-        let answer = client
-            .session()
-            .and_then(|_| client.call_within(&RenewJob { delivery: self.terms.delivery }, RENEWAL_WAIT));
+        let (reply, result) = Reply::pending();
+        let id = client.submit(&RenewJob { delivery: self.terms.delivery }, move |answer| result.complete(answer))?;
+        // The caller may be a task, so it waits at most once for an owner that hangs, and never for one that is away.
+        let earlier = self.unanswered_renewal.lock().take().inspect(|earlier| client.cancel(*earlier));
+        let may_wait = earlier.is_none() && client.session().is_some() && check_may_wait_for_replies().is_ok();
+        let answer = reply.wait_timeout(if may_wait { RENEWAL_WAIT } else { Duration::ZERO });
+        *self.unanswered_renewal.lock() = answer.is_none().then_some(id);
         let is_held = || SystemClock.instant() < self.deadline() && self.standing() != DeliveryStanding::Lost;
         let time_left = match answer {
             Some(renewed) => renewed.map_err(|error| with_offset(error, offset))?,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::calls::{Claim, ClosePool, DeliveryNumber, LentJob, PoolSpec, ReclaimJobs, TakeJob, WatchJobs};
+use super::calls::{Claim, ClosePool, DeliveryNumber, EndJob, LentJob, PoolSpec, ReclaimJobs, TakeJob, WatchJobs};
 use super::delivery::IpcDelivery;
 use crate::clock::{Clock, SystemClock};
 use crate::collections::{HashSet, SharedSort, SortedMap};
@@ -51,6 +51,8 @@ struct RunningJob {
     deadline: Instant,
     /// As last reported by an owner.
     standing: DeliveryStanding,
+    /// Whether its worker has given it back while the owner was away.
+    is_returned: bool,
 }
 
 /// An acquisition or a delivery, which closing the pool waits for.
@@ -183,7 +185,10 @@ impl IpcPool {
     pub(super) fn track(self: &Arc<Self>, claim: Claim, deadline: Instant) {
         let mut state = self.state.lock();
         if !state.is_released {
-            state.jobs.insert(claim.delivery, RunningJob { claim, deadline, standing: DeliveryStanding::Acquired });
+            state.jobs.insert(
+                claim.delivery,
+                RunningJob { claim, deadline, standing: DeliveryStanding::Acquired, is_returned: false },
+            );
             self.watch_standings(&mut state);
         }
     }
@@ -238,9 +243,12 @@ impl IpcPool {
         state.jobs.get(&delivery).filter(|_| !state.is_released).map_or(DeliveryStanding::Lost, |job| job.standing)
     }
 
-    /// Returns whether the release of the pool also returns a job, so that no request for that has to wait for an absent owner.
-    pub(super) fn leaves_job_to_release(&self) -> bool {
-        self.gate.is_closing() && self.client.session().is_none()
+    /// Leaves the return of a job to the next session, if the pool is closing and the owner is away, so that the close need not wait.
+    pub(super) fn try_return_later(&self, delivery: DeliveryNumber) -> bool {
+        let mut state = self.state.lock();
+        let is_later = self.gate.is_closing() && self.client.session().is_none();
+        state.jobs.entry(delivery).and_modify(|job| job.is_returned = is_later);
+        is_later
     }
 
     /// Counts the end of a delivery as in flight until the result is dropped.
@@ -299,7 +307,7 @@ impl IpcPool {
 impl SessionHook for IpcPool {
     fn before_session(self: Arc<Self>) {
         let (mut state, now) = (self.state.lock(), SystemClock.instant());
-        let renewed = |RunningJob { claim, deadline, standing }: &RunningJob| Claim {
+        let renewed = |RunningJob { claim, deadline, standing, .. }: &RunningJob| Claim {
             time_left: deadline.saturating_duration_since(now),
             is_lost: *standing == DeliveryStanding::Lost,
             ..claim.clone()
@@ -307,6 +315,12 @@ impl SessionHook for IpcPool {
         let mut claims: Vec<_> = state.jobs.values().map(renewed).collect();
         claims.shared_sort_by_key(|claim| (claim.location, claim.is_lost)); // the owner reads their records in this order
         claims.chunks(CLAIMS_PER_REQUEST).for_each(|claims| self.send_claims(claims.to_vec()));
+        if !state.is_released {
+            state.jobs.retain(|&delivery, job| {
+                let end = EndJob { delivery, end: None, result: None, waits_for_sync: false };
+                !job.is_returned || self.client.submit(&end, |_| {}).is_err()
+            });
+        }
         match (claims.is_empty(), state.is_released) {
             (true, true) => {}
             (true, false) => self.send_claims(claims),

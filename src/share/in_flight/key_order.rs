@@ -1,6 +1,7 @@
 //! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
 //! are unfinished. With a limit above one, a record that waits for a retry does not count, because such a limit promises no order.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use crate::collections::HashMap;
@@ -36,21 +37,57 @@ impl PerKeyOrdering {
     /// stores the record as blocked until earlier records with that key have finished.
     pub(super) fn admit_or_block_behind_same_key(&mut self, key: u64, offset: Offset, delivery_count: i16) -> bool {
         let is_blocked = self.would_block(key, offset);
-        let queue = self.queue_by_key_hash.entry(key).or_default();
         if is_blocked {
-            let index = queue.blocked_offset_runs.partition_point(|(first, _)| *first < offset);
-            match index.checked_sub(1).and_then(|before| queue.blocked_offset_runs.get_mut(before)) {
-                Some((_, last)) if *last + 1 == offset => *last = offset,
-                _ => {
-                    queue.blocked_offset_runs.insert(index, (offset, offset));
-                    self.blocked_offset_run_count += 1;
-                }
-            }
-            self.blocked.insert(offset, ValueRun { last: offset, value: delivery_count });
-        } else if self.key_hash_by_head.insert(offset, key).is_none() {
-            queue.heads.push(offset);
+            self.block(key, offset, delivery_count);
+        } else {
+            self.add_head(key, offset);
         }
         !is_blocked
+    }
+
+    fn block(&mut self, key: u64, offset: Offset, delivery_count: i16) {
+        let runs = &mut self.queue_by_key_hash.entry(key).or_default().blocked_offset_runs;
+        let index = runs.partition_point(|(first, _)| *first < offset);
+        match index.checked_sub(1).and_then(|before| runs.get_mut(before)) {
+            Some((_, last)) if *last + 1 == offset => *last = offset,
+            _ => {
+                runs.insert(index, (offset, offset));
+                self.blocked_offset_run_count += 1;
+            }
+        }
+        self.blocked.insert(offset, ValueRun { last: offset, value: delivery_count });
+    }
+
+    /// Registers the record at `offset` as a head of `key`, even beyond the limit.
+    pub(super) fn add_head(&mut self, key: u64, offset: Offset) {
+        if self.key_hash_by_head.insert(offset, key).is_none() {
+            self.queue_by_key_hash.entry(key).or_default().heads.push(offset);
+        }
+    }
+
+    /// Blocks the last heads of each key that exceeds the limit, and returns their offsets. Only those can be blocked for which
+    /// `delivery_count_if_waiting` has a value.
+    pub(super) fn block_surplus_heads(
+        &mut self,
+        delivery_count_if_waiting: impl Fn(Offset) -> Option<i16>,
+    ) -> Vec<Offset> {
+        let mut surplus = Vec::new();
+        for (key, queue) in &mut self.queue_by_key_hash {
+            let mut excess = queue.heads.len().saturating_sub(self.extra_heads + 1);
+            queue.heads.sort_unstable_by_key(|head| Reverse(*head));
+            queue.heads.retain(|head| {
+                let Some(count) = delivery_count_if_waiting(*head).filter(|_| 0 < excess) else { return true };
+                excess -= 1;
+                surplus.push((*head, *key, count));
+                false
+            });
+        }
+        surplus.sort_unstable();
+        for &(offset, key, count) in &surplus {
+            self.key_hash_by_head.remove(&offset);
+            self.block(key, offset, count);
+        }
+        surplus.into_iter().map(|(offset, ..)| offset).collect()
     }
 
     /// Returns whether the record at `offset` must wait for other records with its key.
@@ -61,12 +98,12 @@ impl PerKeyOrdering {
     /// Registers the in-flight record at `offset` as a head of `key`, unless the key has reached its limit.
     pub(super) fn add_head_if_allowed(&mut self, key: u64, offset: Offset) {
         if !self.would_block(key, offset) {
-            self.admit_or_block_behind_same_key(key, offset, 0);
+            self.add_head(key, offset);
         }
     }
 
     /// Sets the maximum number of heads of a key. Returns the offsets and delivery counts of the records that a higher
-    /// limit unblocks, in offset order. With a lower limit, existing heads stay until they finish.
+    /// limit unblocks, in offset order. A lower limit leaves the existing heads as they are.
     pub(super) fn set_concurrency(&mut self, limit: usize) -> Vec<(Offset, i16)> {
         let mut unblocked = Vec::new();
         if std::mem::replace(&mut self.extra_heads, limit.saturating_sub(1)) < self.extra_heads {

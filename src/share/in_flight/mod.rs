@@ -375,14 +375,19 @@ impl InFlightRecords {
     /// Registers the key of an unfinished record, for per-key ordering. If an earlier record with that key is
     /// unfinished, this record is blocked, unless it is already acquired or being dead-lettered.
     pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
-        if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
-            self.key_ordering.add_head_if_allowed(key, offset);
-            return;
+        if self.acquired.find(offset).is_some() {
+            return self.key_ordering.add_head(key, offset);
+        }
+        if self.archiving.find(offset).is_some() {
+            return self.key_ordering.add_head_if_allowed(key, offset);
         }
         let is_delayed = self.delayed.runs().find(offset).is_some() && !self.is_deferred(offset);
         if is_delayed && !self.key_ordering.retries_keep_their_turn() {
             self.unblock_keys(offset, offset); // the limit may just have been raised
             return;
+        }
+        if is_delayed && self.key_ordering.heads_of(key).iter().any(|head| offset < *head) {
+            return; // it was overtaken under a higher limit, and blocking it would only discard its delay
         }
         if self
             .delivery_count_of_waiting_record(offset)
@@ -390,6 +395,25 @@ impl InFlightRecords {
         {
             self.remove_delayed_and_available(offset, offset);
         }
+    }
+
+    /// Blocks the records that could start although their key is at its limit. Call it once all keys are registered.
+    pub(super) fn enforce_key_concurrency(&mut self) {
+        let mut ordering = std::mem::take(&mut self.key_ordering);
+        let surplus = ordering.block_surplus_heads(|offset| {
+            self.delivery_count_of_waiting_record(offset).filter(|_| self.delayed.runs().find(offset).is_none())
+        });
+        self.key_ordering = ordering;
+        surplus.into_iter().for_each(|offset| self.remove_delayed_and_available(offset, offset));
+    }
+
+    /// Forgets all keys, and makes the blocked records available. Returns whether there were any.
+    pub(super) fn end_key_ordering(&mut self) -> bool {
+        let ordering = std::mem::take(&mut self.key_ordering);
+        for (first, run) in ordering.blocked().iter() {
+            self.available.insert(first, AvailableOffsetRun::new(run.last, run.value));
+        }
+        0 < ordering.blocked().run_count()
     }
 }
 

@@ -17,8 +17,8 @@ pub(in crate::share) struct RecordWaits {
     /// When the next retry is due.
     pub(in crate::share) next_retry: Option<Timestamp>,
     pub(in crate::share) waits_for_key: bool,
-    /// The first record that waits behind others with its key.
-    pub(in crate::share) first_blocked: Option<Offset>,
+    /// The first record that waits behind others with its key, and its delivery count.
+    pub(in crate::share) first_blocked: Option<(Offset, i16)>,
 }
 
 impl InFlightRecords {
@@ -39,7 +39,7 @@ impl InFlightRecords {
             has_only_suspects: first_new.or(other).is_none() && !ready.has_retry() && suspect.is_some(),
             next_retry: retry,
             waits_for_key: deferred || 0 < self.key_ordering.blocked().run_count(),
-            first_blocked: self.key_ordering.blocked().first_offset(),
+            first_blocked: self.key_ordering.blocked().iter().next().map(|(first, run)| (first, run.value)),
         }
     }
 
@@ -53,7 +53,7 @@ impl InFlightRecords {
             _ if self.end <= offset => RecordWaits { first_new: Some(offset), ..none },
             _ if self.is_deferred(offset) || self.key_ordering.blocked().find(offset).is_some() => RecordWaits {
                 waits_for_key: true,
-                first_blocked: Some(offset).filter(|_| !self.is_deferred(offset)),
+                first_blocked: self.key_ordering.blocked().find(offset).map(|(_, run)| (offset, run.value)),
                 ..none
             },
             Some(due_at) if now.wall < due_at => RecordWaits { next_retry: Some(due_at), ..none },

@@ -104,9 +104,13 @@ enum NextStep {
 
 impl SharePartition {
     /// With `share.order=key`, reads and registers the keys of all unfinished records, so that none overtakes an
-    /// earlier record with its key.
+    /// earlier record with its key. Otherwise frees the records that an earlier setting has blocked.
     pub(in crate::share) fn load_keys_of_unfinished_records(&self, rules: &GroupRules) -> Result<()> {
         if !rules.is_ordered_by_key {
+            let mut state = self.state.lock();
+            if state.in_flight.end_key_ordering() {
+                self.wake_members_soon(&mut state);
+            }
             return Ok(());
         }
         let (mut reader, options) = (self.reader.lock(), fetch_options(rules));
@@ -120,6 +124,7 @@ impl SharePartition {
                 state.in_flight.first_unfinished_range_from(from)
             };
             let Some((first, last)) = next else {
+                self.state.lock().in_flight.enforce_key_concurrency();
                 reader.discard_buffer(); // the group may stay idle
                 return Ok(());
             };
@@ -336,8 +341,7 @@ impl SharePartition {
             return self.check_job_state_is_loaded().map(|()| None);
         }
         self.advance_to_log_start(&mut state)?;
-        let key_concurrency = if rules.is_ordered_by_key { rules.key_concurrency } else { usize::MAX };
-        let has_unblocked = state.in_flight.set_key_concurrency(key_concurrency);
+        let has_unblocked = rules.is_ordered_by_key && state.in_flight.set_key_concurrency(rules.key_concurrency);
         if self.queue_due_retries(&mut state) || has_unblocked {
             self.wake_members_soon(&mut state);
         }

@@ -77,12 +77,14 @@ impl SharePartition {
         let pushed_at =
             |offset| oldest_record_timestamp(&self.partition, offset).map_or(now.wall, |time| time.min(now.wall));
         // When a record was released or unblocked is not kept, but that was hardly before the last delivery.
-        let available_since =
-            waits.first_available.map(|offset| pushed_at(offset).max(last_delivery.unwrap_or(wall_time(0))));
+        let released_at = |offset| pushed_at(offset).max(last_delivery.unwrap_or(wall_time(0)));
+        let available_since = waits.first_available.map(released_at);
+        let blocked_since =
+            waits.first_blocked.map(|(offset, count)| if count == 0 { pushed_at(offset) } else { released_at(offset) });
         let runnable_since =
             [waits.first_new.map(pushed_at), waits.retry_due_since, available_since].into_iter().flatten().min();
         let failure = if runnable_since.is_some() { write_failure } else { letter_failure };
-        Ok(WaitFacts { runnable_since, blocked_since: waits.first_blocked.map(pushed_at), obstacle, waits, failure })
+        Ok(WaitFacts { runnable_since, blocked_since, obstacle, waits, failure })
     }
 
     /// Warns if a limit keeps an idle member from a record.

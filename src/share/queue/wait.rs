@@ -16,7 +16,7 @@ pub struct Wait {
     /// What keeps the job from starting.
     pub reason: WaitReason,
     /// Since when a job has waited for a worker or for its key, in milliseconds since the Unix epoch. For a queue, it is that
-    /// of the job which has waited longest for a worker, or else for its key. It is `None` if there is no such job.
+    /// of the job which has waited longest. It is `None` if there is no such job.
     pub runnable_since: Option<Timestamp>,
 }
 
@@ -131,9 +131,11 @@ impl ShareGroups {
         let next = facts.iter().filter(|facts| facts.runnable_since.is_some()).min_by_key(|facts| facts.runnable_since);
         let failure = facts.iter().find_map(|facts| facts.failure.as_ref());
         let blocked_since = facts.iter().filter_map(|facts| facts.blocked_since).min();
+        let since = next.and_then(|next| next.runnable_since).into_iter().chain(blocked_since).min();
         let reason = match (failure, next) {
             (Some(error), _) => Some(Wait::for_error(error).reason),
             (None, Some(_)) if !has_worker => Some(WaitReason::NoWorker),
+            (None, Some(next)) if next.obstacle.is_none() && since < next.runnable_since => Some(WaitReason::KeyBusy),
             (None, Some(next)) => Some(next.obstacle.clone().unwrap_or(WaitReason::WorkersBusy)),
             (None, None) if blocked_since.is_some() => Some(WaitReason::KeyBusy),
             (None, None) => {
@@ -146,6 +148,6 @@ impl ShareGroups {
                 retry.or_else(|| facts.iter().any(is_key_busy).then_some(WaitReason::KeyBusy))
             }
         };
-        Ok(reason.map(|reason| Wait::new(reason, next.map_or(blocked_since, |next| next.runnable_since))))
+        Ok(reason.map(|reason| Wait::new(reason, since)))
     }
 }

@@ -65,6 +65,74 @@ fn removing_the_limit_per_key_frees_the_jobs_behind_it() {
 }
 
 #[test]
+fn lowered_or_restored_limit_per_key_applies_to_the_backlog() {
+    for wider in [QueueConfig::new(), QueueConfig::new().concurrency_per_key(8)] {
+        let broker = TestBroker::open().unwrap();
+        let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+        push_with_one_key(&queue, 10);
+        let mut running = take_all(&queue);
+        broker.queue_with("q", wider).unwrap();
+        running.extend(queue.take(Duration::ZERO).unwrap());
+        broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+        for next in 2..10 {
+            assert!(take_all(&queue).is_empty());
+            running.drain(..).for_each(|job| job.accept().wait().unwrap());
+            running = take_all(&queue);
+            assert_eq!(texts(&running), [next.to_string()]);
+        }
+    }
+}
+
+#[test]
+fn lowered_limit_per_key_keeps_the_delay_of_an_overtaken_job() {
+    let broker = TestBroker::open().unwrap();
+    let queue = broker.queue_with("q", QueueConfig::new().concurrency_per_key(2)).unwrap();
+    push_with_one_key(&queue, 2);
+    let mut running = take_all(&queue);
+    running.remove(0).end(End::RetryAfter(HOUR, "429".into())).wait().unwrap();
+    broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+    running.remove(0).accept().wait().unwrap();
+    assert!(take_all(&queue).is_empty());
+    broker.advance(HOUR);
+    assert_eq!(texts(&take_all(&queue)), ["0"]);
+}
+
+#[test]
+fn new_job_does_not_hide_a_long_wait_for_a_key() {
+    let broker = TestBroker::open().unwrap();
+    let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key().job_timeout(2 * HOUR)).unwrap();
+    push_with_one_key(&queue, 2);
+    let _running = take_all(&queue);
+    let before = queue.why_waiting().unwrap().unwrap();
+    broker.advance(HOUR);
+    queue.job("new").push().wait().unwrap();
+    let wait = queue.why_waiting().unwrap().unwrap();
+    assert_eq!((wait.reason, wait.runnable_since), (WaitReason::KeyBusy, before.runnable_since));
+}
+
+#[test]
+fn typed_or_purging_handle_without_a_push_closes_all_workers() {
+    let broker = TestBroker::open().unwrap();
+    let workers = broker.queue("q").unwrap();
+    let codec = thalweg::serialization::StringSerializer;
+    let typed = || {
+        thalweg::typed::Queue::<String>::new(
+            broker.queue("q").unwrap(),
+            codec,
+            thalweg::serialization::StringDeserializer,
+        )
+    };
+    let pusher = typed();
+    pusher.push(&"job".to_owned()).unwrap().wait().unwrap();
+    let job = workers.take(Duration::ZERO).unwrap().unwrap();
+    assert_eq!(pusher.close(Duration::ZERO).unwrap(), 0);
+    let closer = typed();
+    closer.purge().unwrap();
+    closer.close(Duration::ZERO).unwrap();
+    assert_eq!(job.stop_cause(), Some(thalweg::queue::StopCause::Closing));
+}
+
+#[test]
 fn queue_runs_more_jobs_at_once_than_a_share_group() {
     let broker = TestBroker::open().unwrap();
     let queue = broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();

@@ -147,7 +147,6 @@ fn hard_linked_copy_keeps_every_byte_whatever_the_original_does() {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn mapped_appends_change_the_modification_time_of_an_idle_broker() {
     use std::time::{Duration, UNIX_EPOCH};
 
