@@ -3,6 +3,8 @@
 use std::io::{self, Write};
 use std::ops::Range;
 
+use unicode_width::UnicodeWidthStr;
+
 use crate::text::{DisplayBytes, without_middle};
 
 /// A longer cell does not widen its column, so it displaces only its own row.
@@ -41,13 +43,13 @@ impl Table {
 
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let lengths = |column: usize| self.rows.iter().filter_map(move |row| Some(row.get(column)?.chars().count()));
+        let lengths = |column: usize| self.rows.iter().filter_map(move |row| Some(row.get(column)?.width()));
         let width = |column| lengths(column).filter(|len| *len <= COLUMN_CHARS_MAX).max().unwrap_or(0);
         let widths: Vec<_> = (0..columns).map(width).collect();
         for row in &self.rows {
             let mut line = String::new();
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                let pad = " ".repeat(width.saturating_sub(cell.chars().count()));
+                let pad = " ".repeat(width.saturating_sub(cell.width()));
                 if self.number_columns.contains(&column) {
                     line += &format!("{pad}{cell}  ")
                 } else {
@@ -72,6 +74,15 @@ mod tests {
         let mut out = Vec::new();
         table.print(&mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "TOPIC       SIZE  NOTE\na       12 bytes\nlonger     1 KiB  x\n");
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let mut table = Table::new(&["REASON", "ID"]);
+        table.add_row(["失敗", "1"].map(str::to_owned));
+        let mut out = Vec::new();
+        table.print(&mut out).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "REASON  ID\n失敗    1\n");
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub(crate) fn without_middle(text: &str, max: usize) -> Cow<'_, str> {
 /// Returns whether a terminal interprets the character instead of printing it.
 fn is_terminal_control_char(character: char) -> bool {
     character.is_control()
-        || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Quotes a CSV cell, and prefixes it with `'` if a spreadsheet would evaluate it as a formula.

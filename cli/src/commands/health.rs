@@ -12,7 +12,7 @@ use thalweg::replica::ReplicaState;
 use thalweg::{Connection, ErrorKind};
 
 use crate::cli::GlobalOptions;
-use crate::directory::{KILLED, connect, was_killed};
+use crate::directory::{connect, why_not_running};
 use crate::failure::{Result, failed};
 use crate::hint::hint;
 use crate::misses::{Misses, describe_miss};
@@ -131,7 +131,7 @@ fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Running, String>
         Ok::<_, thalweg::Error>((metrics, running, connection.owner_kind()?, connection))
     };
     let (metrics, running, kind, connection) =
-        ask().map_err(|error| if was_killed(path, &error) { KILLED.to_owned() } else { error.to_string() })?;
+        ask().map_err(|error| why_not_running(path, &error).map_or_else(|| error.to_string(), str::to_owned))?;
     if kind == OwnerKind::Tool || !metrics.is_from_running_broker {
         return Err("the application is not running; a command has the directory open".to_owned());
     }

@@ -20,9 +20,12 @@ use crate::output::notice;
 use crate::stop::StopSignal;
 
 const SOCKET_FILE: &str = "thalweg.sock";
+const LOCK_FILE: &str = ".lock";
 
 /// What every command says after the directory's owner was killed or has crashed.
-pub(crate) const KILLED: &str = "the application is not running, and has not closed the directory";
+const KILLED: &str = "the application is not running, and has not closed the directory";
+
+const STOPPED: &str = "the application is not running, or has its socket turned off";
 
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -198,11 +201,15 @@ pub(crate) fn report_unanswered(error: &thalweg::Error) {
 pub(crate) fn report_stored_state(path: &Path, error: &thalweg::Error) {
     notice(match error.kind() {
         _ if was_killed(path, error) => "showing the stored state".to_owned(), // opening the directory has said why
-        ErrorKind::NotRunning { .. } => {
-            "the application is not running, or has its socket turned off; showing the stored state".to_owned()
-        }
+        ErrorKind::NotRunning { .. } => format!("{STOPPED}; showing the stored state"),
         _ => format!("showing the stored state, because the application did not answer: {error}"),
     });
+}
+
+/// Returns what a failed connection says about the application, unless `path` may be wrong.
+pub(crate) fn why_not_running(path: &Path, error: &thalweg::Error) -> Option<&'static str> {
+    let is_absent = matches!(error.kind(), ErrorKind::NotRunning { .. }) && path.join(LOCK_FILE).exists();
+    if was_killed(path, error) { Some(KILLED) } else { is_absent.then_some(STOPPED) }
 }
 
 /// Returns whether a failed connection shows that the directory's last owner was killed or has crashed. Only such a process

@@ -63,7 +63,9 @@ fn dead_letters_are_selected_and_previews_show_them() {
     let preview = dir.line("queue discard charges --reason declined", b"");
     assert!(preview.contains(": declined  order-17") && preview.starts_with("2 dead letters would be"), "{preview}");
     assert!(preview.lines().all(|line| line.chars().count() < 200), "{preview}");
-    assert_eq!(dir.line("queue redrive charges", b"").lines().count(), 1 + 5 + 1);
+    assert_eq!(dir.line("queue redrive charges", b"").lines().count(), 1 + 1 + 5 + 1);
+    assert!(dir.outcome("queue redrive charges --to nope", b"").1.contains("unknown topic"));
+    assert!(dir.outcome("queue dead-letters charges --id 13f9roz-myeai3lw-0-ff", b"").1.contains("has no dead letter"));
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub(in crate::share) struct RecordWaits {
 }
 
 impl InFlightRecords {
-    /// Returns the waits of all records below `log_end`, in logarithmic time.
+    /// Returns the waits of all records below `log_end`, in logarithmic time apart from cancelled jobs behind a key.
     pub(in crate::share) fn waits(&self, log_end: Offset, now: DeliveryTime) -> RecordWaits {
         let ready = &self.due_retries_and_unblocked;
         let first_new = Some(self.first_not_withdrawn_from(self.end)).filter(|offset| *offset < log_end);
@@ -39,7 +39,9 @@ impl InFlightRecords {
             has_only_suspects: first_new.or(other).is_none() && !ready.has_retry() && suspect.is_some(),
             next_retry: retry,
             waits_for_key: deferred || 0 < self.key_ordering.blocked().run_count(),
-            first_blocked: self.key_ordering.blocked().iter().next().map(|(first, run)| (first, run.value)),
+            first_blocked: self.key_ordering.blocked().iter().find_map(|(first, run)| {
+                Some((self.first_not_withdrawn_from(first), run.value)).filter(|(offset, _)| *offset <= run.last)
+            }),
         }
     }
 

@@ -147,7 +147,7 @@ pub(crate) struct OpenFiles {
     /// The bytes that sealed segments have loaded since their memory was last checked.
     unchecked_memory_bytes: native::AtomicU64,
     /// Whether the warning of [`on_sync_for_eviction`](OpenFiles::on_sync_for_eviction) has been logged.
-    has_warned_of_handles: native::AtomicBool,
+    has_warned_of_handles: AtomicBool,
     /// Maps of active segments.
     pub(crate) active_segment_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
@@ -194,7 +194,7 @@ impl OpenFiles {
             handles,
             sealed_segment_maps,
             unchecked_memory_bytes: native::AtomicU64::new(0),
-            has_warned_of_handles: native::AtomicBool::new(false),
+            has_warned_of_handles: AtomicBool::new(false),
             active_segment_maps,
             drop_queue: DropQueue::default(),
             running_marker: RunningMarker::default(),

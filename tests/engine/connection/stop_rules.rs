@@ -31,7 +31,7 @@ fn failure_during_a_close_uses_no_attempt() {
     let pair = Pair::new();
     let local = pair.broker.queue_with("q", QueueConfig::new().max_attempts(1)).unwrap();
     local.push("job").unwrap().wait().unwrap();
-    for end in [End::Fail("stopped".to_owned()), End::Reject("stopped".to_owned())] {
+    for end in [End::Fail("stopped".to_owned()), End::Postpone(Duration::ZERO)] {
         let queue = pair.connection.queue("q").unwrap();
         let (job, mut closing) = (queue.take(LONG).unwrap().unwrap(), Box::pin(queue.close_async(LONG)));
         assert!(WakeCounter::new().poll(&mut closing).is_pending());

@@ -123,13 +123,13 @@ fn typed_or_purging_handle_without_a_push_closes_all_workers() {
         )
     };
     let pusher = typed();
+    let closer = typed();
+    closer.purge().unwrap();
     pusher.push(&"job".to_owned()).unwrap().wait().unwrap();
     let job = workers.take(Duration::ZERO).unwrap().unwrap();
     assert_eq!(pusher.close(Duration::ZERO).unwrap(), 0);
-    let closer = typed();
-    closer.purge().unwrap();
-    closer.close(Duration::ZERO).unwrap();
-    assert_eq!(job.stop_cause(), Some(thalweg::queue::StopCause::Closing));
+    assert_eq!(job.stop_cause(), None);
+    assert_eq!(closer.close(Duration::ZERO).unwrap(), 1);
 }
 
 #[test]

@@ -62,26 +62,37 @@ impl LetterFilter {
             && (self.id.is_empty() || letter.job_id().is_some_and(|id| self.id.contains(&id)))
     }
 
-    /// Calls `visit` with the first `max` selected dead letters, and returns the number of all.
+    fn check_none_missing(&self, missing: BTreeSet<JobId>) -> Result<()> {
+        let noun = if self.reason.is_some() { "dead letter for that reason" } else { "dead letter" };
+        check_none_missing(&self.queue, noun, missing.into_iter())
+    }
+
+    /// Calls `visit` with the first `max` selected dead letters. Returns the number of all, and the selected ids that it has not found.
     fn visit_first(
         &self,
         common: &GlobalOptions,
         max: usize,
         mut visit: impl FnMut(&DeadLetter) -> Result<()>,
-    ) -> Result<usize> {
-        let mut count = 0;
+    ) -> Result<(usize, BTreeSet<JobId>)> {
+        let (mut count, mut missing) = (0, BTreeSet::from_iter(self.id.iter().copied()));
         for_each(common, &self.queue, |letter| {
             let is_included = self.includes(letter);
             count += usize::from(is_included);
+            if let Some(id) = letter.job_id().filter(|_| is_included) {
+                missing.remove(&id);
+            }
             if is_included && count <= max { visit(letter) } else { Ok(()) }
         })?;
-        Ok(count)
+        Ok((count, missing))
     }
 }
 
 impl LetterSelection {
     pub(super) fn redrive(&self, common: &GlobalOptions, to: Option<&str>, out: &mut Output) -> Result<()> {
         if !self.execute {
+            if let Some(topic) = to {
+                common.open_read_only()?.topic(topic)?;
+            }
             return self.preview(common, "sent again", out);
         }
         let (redriven, all_found) =
@@ -130,14 +141,13 @@ impl LetterSelection {
             })?;
             Ok(change(broker, &filter)?)
         })?;
-        let noun = if self.filter.reason.is_some() { "dead letter for that reason" } else { "dead letter" };
-        Ok((changed, check_none_missing(&self.filter.queue, noun, missing.take().into_iter())))
+        Ok((changed, self.filter.check_none_missing(missing.take())))
     }
 
     /// Prints how many dead letters would be `done`, and the first of them.
     fn preview(&self, common: &GlobalOptions, done: &str, out: &mut Output) -> Result<()> {
         let mut table = empty_table();
-        let count = self.filter.visit_first(common, PREVIEWED_LETTERS_MAX, |letter| {
+        let (count, _) = self.filter.visit_first(common, PREVIEWED_LETTERS_MAX, |letter| {
             add_row(&mut table, letter);
             Ok(())
         })?;
@@ -146,6 +156,9 @@ impl LetterSelection {
         out.report(&json!({"queue": self.filter.queue, "selected": count}), text)?;
         if !table.is_empty() {
             out.table(&table)?;
+        }
+        if PREVIEWED_LETTERS_MAX < count {
+            out.text(format!("and {} more, which `queue dead-letters` lists", count - PREVIEWED_LETTERS_MAX))?;
         }
         Ok(())
     }
@@ -184,7 +197,7 @@ fn for_each(common: &GlobalOptions, queue: &str, mut visit: impl FnMut(&DeadLett
 impl LetterListing {
     pub(super) fn print(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
         let (mut table, max) = (empty_table(), self.count.unwrap_or(usize::MAX));
-        let count = self.filter.visit_first(common, max, |letter| {
+        let (count, missing) = self.filter.visit_first(common, max, |letter| {
             if common.json {
                 out.json(&to_json(letter))?;
             } else {
@@ -195,9 +208,9 @@ impl LetterListing {
         out.table(&table)?;
         out.flush()?;
         if max < count {
-            notice(format!("there are {}; pass a larger -n to list more", pluralize(count as u64, "dead letter")));
+            notice(format!("{max} of {count} selected dead letters are listed; pass a larger -n for more"));
         }
-        Ok(())
+        self.filter.check_none_missing(missing)
     }
 }
 

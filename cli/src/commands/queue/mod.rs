@@ -60,7 +60,7 @@ pub(crate) struct Queue {
 enum QueueCommand {
     /// List all queues with the number of jobs in each state (the default)
     List,
-    /// Print the next jobs without acquiring them, with their attempts and last failures
+    /// Print the next jobs without acquiring them. With --json, they have their attempts and last failures
     Peek {
         /// The name of the queue
         queue: String,
@@ -222,11 +222,12 @@ impl Queue {
 
 fn print_settings(common: &GlobalOptions, name: &str, out: &mut Output) -> Result<()> {
     let config = read_queue(common, name, |jobs| jobs.config(name))?;
-    let mut table = Table::new(&["SETTING", "VALUE", ""]);
-    for Setting { key, value, is_default } in settings_of_queue(&config, common.open_read_only()?.topic(name)?.config())
+    let mut table = Table::new(&["SETTING", "VALUE", "", "MEANING"]);
+    for Setting { key, value, is_default, meaning } in
+        settings_of_queue(&config, common.open_read_only()?.topic(name)?.config())
     {
         out.json(&json!({"queue": name, "key": key, "value": value, "default": is_default}))?;
-        table.add_row([key.to_owned(), value, if is_default { "" } else { "set" }.to_owned()]);
+        table.add_row([key.to_owned(), value, if is_default { "" } else { "set" }.to_owned(), meaning.to_owned()]);
     }
     Ok(out.table(&table)?)
 }

@@ -2,14 +2,17 @@
 
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
-use thalweg::queue::{JobId, JobState, Wait};
+use thalweg::queue::{JobBrowser, JobId, JobState, JobStatus, Wait};
 
 use super::{change_jobs, parse_job_id, read_queue, with_queue};
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::text::DisplayBytes;
+use crate::text::{DisplayBytes, without_middle};
 use crate::units::{pluralize, time_text};
+
+/// Maximum number of characters of a reason that an explanation shows.
+const REASON_CHARS_MAX: usize = 300;
 
 #[derive(Args, Debug)]
 pub(super) struct Why {
@@ -24,8 +27,14 @@ impl Why {
     pub(super) fn print(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
         let Why { queue, ids } = self;
         if ids.is_empty() {
-            let wait = read_queue(common, queue, |jobs| jobs.why_waiting(queue, None))?;
-            let text = wait.as_ref().map_or("no job is waiting or retrying".to_owned(), wait_text);
+            let (wait, failure) =
+                read_queue(common, queue, |jobs| Ok((jobs.why_waiting(queue, None)?, first_failure(jobs, queue))))?;
+            let mut text = wait.as_ref().map_or("no job is waiting or retrying".to_owned(), wait_text);
+            if let Some((count, reason)) = failure {
+                let reason = without_middle(&reason, REASON_CHARS_MAX);
+                let reason = DisplayBytes { bytes: reason.as_bytes(), escape_control_chars: true };
+                text += &format!("\nretrying: {}; the first has failed with: {reason}", pluralize(count, "job"));
+            }
             return Ok(out.report(&json!({"queue": queue, "wait": wait.as_ref().map(wait_as_json)}), text)?);
         }
         let answers: Vec<_> = read_queue(common, queue, |jobs| {
@@ -39,6 +48,13 @@ impl Why {
         }
         Ok(())
     }
+}
+
+/// Returns the number of retrying jobs, and the reason for the failure of the first.
+fn first_failure(jobs: &JobBrowser, queue: &str) -> Option<(u64, String)> {
+    let first = jobs.page(queue, JobState::Retrying, None, 1).ok()?.jobs.into_iter().next()?;
+    let JobStatus::Retrying { last_failure, .. } = first.status else { return None };
+    Some((jobs.queue(queue).ok()?.retrying, last_failure?))
 }
 
 pub(super) fn wait_as_json(Wait { reason, runnable_since, .. }: &Wait) -> Value {

@@ -40,7 +40,8 @@ pub(in crate::ui) fn summary(request: &Request) -> Result<QueueSummary> {
 }
 
 pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
-    let (queue, selected) = (summary(request)?, request.field("state").unwrap_or("waiting"));
+    let queue = summary(request)?;
+    let selected = request.field("state").unwrap_or(if has_only_retries(&queue) { "retrying" } else { "waiting" });
     let recurring = request.snapshot.jobs()?.recurring_jobs(&queue.name)?;
     let content = match STATES.iter().find(|(_, key, _)| *key == selected) {
         Some((JobState::Dead, ..)) if 0 < queue.dead => html! {
@@ -91,9 +92,13 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     Ok(Page::new(Section::Queues, &queue.name, body).into())
 }
 
+fn has_only_retries(queue: &QueueSummary) -> bool {
+    0 < queue.retrying && queue.waiting == 0
+}
+
 /// Says that jobs are failing and why, if only their retries are left to run.
 fn failure_notice(request: &Request, queue: &QueueSummary) -> Option<Markup> {
-    let jobs = request.snapshot.jobs().ok().filter(|_| 0 < queue.retrying && queue.waiting == 0 && !queue.is_paused)?;
+    let jobs = request.snapshot.jobs().ok().filter(|_| has_only_retries(queue) && !queue.is_paused)?;
     let page = jobs.page(&queue.name, JobState::Retrying, None, ROWS_PER_PAGE).ok()?;
     let failures: Vec<_> = page
         .jobs
@@ -104,12 +109,14 @@ fn failure_notice(request: &Request, queue: &QueueSummary) -> Option<Markup> {
         })
         .collect();
     // A job that was only postponed has no failure.
-    let (reason, count) =
-        reasons::group(failures.iter().copied()).into_iter().next().filter(|_| failures.len() == page.jobs.len())?;
+    let (reason, count) = reasons::group(failures.iter().copied().filter(|reason| !reason.is_empty()))
+        .into_iter()
+        .next()
+        .filter(|_| failures.len() == page.jobs.len())?;
     Some(html! {
         p #wait.notice.wrap.error {
             (number(queue.retrying)) @if queue.retrying == 1 { " job is failing. " } @else { " jobs are failing. " }
-            @if count == queue.retrying { "The reason is: " } @else { "The most common reason is: " }
+            @if count == queue.retrying { "The reason is: " } @else if count == 1 { "One reason is: " } @else { "The most common reason is: " }
             code.wrap { (visible_reason(&reason, 300)) }
         }
     })
@@ -123,9 +130,9 @@ fn settings(request: &Request, queue: &str) -> Result<Markup> {
     let (config, topic) = (request.snapshot.jobs()?.config(queue)?, request.snapshot.reader()?.topic(queue)?);
     Ok(html! {
         dl.facts.settings {
-            @for Setting { key, value, is_default } in settings_of_queue(&config, topic.config()) {
+            @for Setting { key, value, is_default, meaning } in settings_of_queue(&config, topic.config()) {
                 dt { code { (key) } }
-                dd { code.wrap { (name(&value)) } @if !is_default { " " span.pill.running { "set" } } }
+                dd { code.wrap { (name(&value)) } @if !is_default { " " span.pill.running { "set" } } " " span.muted { (meaning) } }
             }
         }
         p.card-foot.muted { "A program changes them with " code { "queue_with" } "." }
