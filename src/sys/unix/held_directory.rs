@@ -19,8 +19,13 @@ use super::directory_lock::{
 use super::directory_scope::DirectoryScope;
 use super::file_system_type::{BCACHEFS, BTRFS, EXT4, F2FS, TMPFS, XFS, ZFS, file_system_type};
 use super::process::ForkGuard;
+use crate::clock::{Clock, SystemClock};
 use crate::collections::HashMap;
-use crate::sync::{Arc, Mutex, OnceLock};
+use crate::sync::native::AtomicI64;
+use crate::sync::{Arc, Mutex, OnceLock, Ordering};
+
+/// Changes within this many milliseconds can get the same change time. The kernel's clock for files ticks at least every 10 ms.
+const CHANGE_TIME_TICK_MS: i64 = 50;
 
 /// A data directory that is accessed through its descriptor instead of its path, and locked against other writers.
 ///
@@ -36,6 +41,8 @@ pub(crate) struct PinnedDirectory {
     dir: File,
     /// The identity of `dir`, which saves a system call in each check of the ownership.
     dir_id: Option<DeviceAndInode>,
+    /// Whether the file system is a local one, which caches no stale change time.
+    has_local_times: bool,
     files: LockFiles,
     /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
@@ -43,6 +50,9 @@ pub(crate) struct PinnedDirectory {
     /// `lock`, because a child that is forked while that mutex is held can never close its copies of the locked files. A stale
     /// value only sends a check to the mutex.
     locked_file_ids: ArcSwapOption<Vec<LockedFileId>>,
+    /// The directory's change time in nanoseconds when the locked files were last found in place. Removing or replacing one changes
+    /// that time. A stale value only costs a lookup of the files.
+    verified_change_time: AtomicI64,
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
     /// Set once the data directory was replaced or this process lost its lock, and describes what happened. All further
@@ -89,10 +99,12 @@ impl PinnedDirectory {
         Ok(PinnedDirectory {
             path: path.to_owned(),
             dir_id: device_and_inode(&dir),
+            has_local_times: has_stable_inodes(&dir),
             dir,
             files,
             lock: Mutex::new(None),
             locked_file_ids: ArcSwapOption::empty(),
+            verified_change_time: AtomicI64::new(i64::MIN),
             subdirs: Mutex::default(),
             ownership_lost_reason: OnceLock::new(),
             fork_guard: ForkGuard::current(),
@@ -170,8 +182,7 @@ impl PinnedDirectory {
     /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
-        let are_in_place = |ids: &Vec<_>| ids.iter().all(|id| is_in_place(self.dir.as_fd(), *id));
-        if !self.is_replaced() && self.locked_file_ids.load().as_deref().is_some_and(are_in_place) {
+        if self.is_in_place_with_locked_files() {
             return Ok(());
         }
         let _no_fork = self.fork_guard.delay_forks(); // a child could close neither the old nor the new lock file
@@ -207,6 +218,29 @@ impl PinnedDirectory {
         };
         let _ = self.ownership_lost_reason.set(reason);
         self.check_not_lost_or_forked()
+    }
+
+    /// Checks the ownership without `lock`. It takes one system call while the directory's entries do not change.
+    fn is_in_place_with_locked_files(&self) -> bool {
+        let found = fs::metadata(&self.path).ok();
+        if found.as_ref().is_some_and(|found| is_other_file(&self.dir, self.dir_id, (found.dev(), found.ino()))) {
+            return false;
+        }
+        // A file system that keeps only seconds has no nanoseconds.
+        let changed = found.filter(|found| self.has_local_times && found.ctime_nsec() != 0);
+        let changed =
+            changed.map(|found| found.ctime().saturating_mul(1_000_000_000).saturating_add(found.ctime_nsec()));
+        if changed == Some(self.verified_change_time.load(Ordering::Relaxed)) {
+            return true;
+        }
+        // The time is read before the files are looked up, so any later change of them gets another change time.
+        let settled = changed.filter(|nanos| nanos / 1_000_000 + CHANGE_TIME_TICK_MS < SystemClock.now());
+        let are_in_place = |ids: &Vec<_>| ids.iter().all(|id| is_in_place(self.dir.as_fd(), *id));
+        let is_owned = self.locked_file_ids.load().as_deref().is_some_and(are_in_place);
+        if let Some(changed) = settled.filter(|_| is_owned) {
+            self.verified_change_time.store(changed, Ordering::Relaxed);
+        }
+        is_owned
     }
 
     fn is_replaced(&self) -> bool {
@@ -358,6 +392,23 @@ mod tests {
             });
             fs::remove_file(dir.path().join(".lock")).unwrap();
             pinned.check_ownership().unwrap();
+            assert!(dir.path().join(".lock").exists());
+        }
+    }
+
+    #[test]
+    fn ownership_check_notices_every_change_after_it_has_relied_on_the_change_time() {
+        for name in [".lock", "mark"] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("mark"), "").unwrap();
+            let pinned = PinnedDirectory::open(dir.path(), LockFiles { lock: ".lock", marker: "mark" }).unwrap();
+            pinned.lock().unwrap();
+            std::thread::sleep(std::time::Duration::from_millis(2 * CHANGE_TIME_TICK_MS as u64));
+            pinned.check_ownership().unwrap();
+            let has_times = pinned.has_local_times && fs::metadata(dir.path()).unwrap().ctime_nsec() != 0;
+            assert_eq!(pinned.verified_change_time.load(Ordering::Relaxed) != i64::MIN, has_times);
+            fs::remove_file(dir.path().join(name)).unwrap();
+            assert_eq!(pinned.check_ownership().is_ok(), name == ".lock");
             assert!(dir.path().join(".lock").exists());
         }
     }
