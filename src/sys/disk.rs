@@ -38,6 +38,11 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns whether the duration of a sync is that of a device. It is not for a test disk, whose tests must be repeatable.
+    fn has_real_sync_times(&self) -> bool {
+        false
+    }
+
     /// Returns the bytes that are free on the file system of `dir`, or `None` if that is unknown.
     fn free_bytes(&self, _dir: &Path) -> Option<u64> {
         None

@@ -15,10 +15,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::inventory::{Inventory, JournalScope};
+use crate::clock::Stopwatch;
 use crate::collections::{SortedMap, SortedSet};
 use crate::entries::{CLEAN_SHUTDOWN, DEFERRED_JOURNAL, JOURNAL_DIRECTORY, name_matches};
 use crate::error::{Error, Result};
@@ -229,7 +231,13 @@ impl JournalDirectory {
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
     ///
     /// The file bypasses the page cache if it can, because it is rarely read. `len` must be a multiple of the block size.
-    pub(super) fn add_file(&self, number: u32, len: usize, pacer: &IoPacer) -> io::Result<Arc<dyn DiskFile>> {
+    /// Also returns how long the sync of the grown file took.
+    pub(super) fn add_file(
+        &self,
+        number: u32,
+        len: usize,
+        pacer: &IoPacer,
+    ) -> io::Result<(Arc<dyn DiskFile>, Duration)> {
         let path = self.file_path(number);
         let create = || {
             let file = self.disk.open(&path, OpenMode::Create)?;
@@ -248,9 +256,11 @@ impl JournalDirectory {
                 file.write_back(start as u64..end as u64)?; // for a file that uses the page cache
                 start = end;
             }
+            let watch = Stopwatch::start();
             file.sync(SyncPoint::Journal)?;
+            let sync_time = watch.elapsed();
             self.disk.sync_dir(&self.path, SyncPoint::JournalName)?;
-            Ok(file)
+            Ok((file, sync_time))
         };
         create().inspect_err(|_| _ = self.disk.remove_file(&path)) // free the disk space
     }
