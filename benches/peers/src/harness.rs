@@ -18,12 +18,14 @@ use crate::engines::{Engine, Log, LogOptions};
 use crate::jobs::push_and_work;
 use crate::latency::push_at_fixed_rate;
 use crate::partitioned::{append_to_partitions, commit_transactions};
+use crate::pipeline::send_and_read;
 use crate::report::Unit;
 
 type Workload = fn(&mut WorkloadRun<'_>) -> Result<()>;
 
 /// The workloads by name.
-pub(crate) const WORKLOADS: [(&str, Workload); 8] = [
+pub(crate) const WORKLOADS: [(&str, Workload); 9] = [
+    ("pipeline", send_and_read),
     ("append", append_and_read),
     ("batch", append_batches),
     ("durable", append_durably),
@@ -73,7 +75,7 @@ pub(crate) struct WorkloadRun<'a> {
 }
 
 impl WorkloadRun<'_> {
-    fn open(&self, name: &str, durable: bool, expected_bytes: usize) -> Result<Box<dyn Log>> {
+    pub(crate) fn open(&self, name: &str, durable: bool, expected_bytes: usize) -> Result<Box<dyn Log>> {
         let dir = self.dir.join(name);
         std::fs::create_dir_all(&dir)?;
         (self.engine.open)(&dir, LogOptions { durable, expected_bytes })
@@ -88,7 +90,7 @@ impl WorkloadRun<'_> {
     }
 }
 
-const SIZES: [(&str, usize); 2] = [("100 B", 100), ("1 KiB", 1 << 10)];
+pub(crate) const SIZES: [(&str, usize); 2] = [("100 B", 100), ("1 KiB", 1 << 10)];
 
 /// Appends one record per call, then scans the log and reads single records.
 fn append_and_read(turn: &mut WorkloadRun<'_>) -> Result<()> {
@@ -262,7 +264,7 @@ fn fill(log: &dyn Log, records: &Records, batch: usize, bytes: usize, time: Dura
 
 /// Touches several times `bytes` of memory, in huge and in small pages. A virtual machine may otherwise have to get
 /// that memory from its host during the measurement, which is ten times slower than an engine writes.
-fn warm_memory(bytes: usize) -> Result<()> {
+pub(crate) fn warm_memory(bytes: usize) -> Result<()> {
     for (pages, bytes) in [(Advice::HugePage, bytes * 4), (Advice::NoHugePage, bytes * 2)] {
         let memory = MmapMut::map_anon(bytes)?;
         let _ = memory.advise(pages).and_then(|()| memory.advise(Advice::PopulateWrite)); // unsupported on older kernels

@@ -6,7 +6,7 @@
 //! cargo run --release --manifest-path benches/peers/raft/Cargo.toml -- partitions transactions
 //! ```
 //!
-//! `--only` selects engines by parts of their names. thalweg and the bare loop always run. The workloads are `append`
+//! `--only` selects engines by parts of their names. thalweg and the bare loop always run. The workloads are `pipeline`, `append`
 //! (which includes the reads), `batch`, `durable`, `partitions`, `transactions`, `open`, `jobs` and `latency`. raft-engine runs
 //! only with the manifest in `raft`. `--quick` runs a small version of everything as a smoke test. The data, up to
 //! 3 GiB, is written next to the executable or in `THALWEG_BENCH_DIR`, which should be on the disk to be measured. It
@@ -19,6 +19,7 @@
 //!
 //! | table | workload |
 //! |---|---|
+//! | `pipeline` | one thread appends 256 MiB without pause, while another reads each record once it is durable |
 //! | `append`, one a call | one thread appends each record after the previous one is acknowledged; `thalweg, streamed` waits for all at the end, within the measured time |
 //! | `append`, 100 a call | the same with 100 records at a time, through the engine's batch API |
 //! | `scan` | reopens that log, reads all of it in order and sums every byte |
@@ -60,6 +61,7 @@ mod harness;
 mod jobs;
 mod latency;
 mod partitioned;
+mod pipeline;
 mod report;
 
 use std::error::Error;

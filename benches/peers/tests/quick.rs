@@ -16,6 +16,7 @@ fn quick_run_reports_every_engine_in_each_table() {
         table.lines().filter(|line| line.starts_with("  ")).count()
     };
     for (title, engines) in [
+        ("pipeline 100 B", 5),
         ("append 100 B, one a call", 8),
         ("append 1 KiB, 100 a call", 7),
         ("scan 100 B", 8),

@@ -5,6 +5,7 @@
 //! is one such file for all partitions.
 
 use std::fs::{File, OpenOptions};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +46,7 @@ fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
 
 fn map(file: &File) -> Result<MmapMut> {
     #[expect(unsafe_code, reason = "the file is mapped")]
-    // SAFETY: no other process or handle writes to the file or truncates it.
+    // SAFETY: no other process uses the file, nothing truncates it, and bytes are read only after they were written.
     let bytes = unsafe { MmapMut::map_mut(file)? };
     let _ = bytes.advise(Advice::HugePage); // not every system has huge pages
     Ok(bytes)
@@ -155,6 +156,13 @@ impl Log for Synced {
     fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         records(&map(&self.file)?).for_each(visit);
         Ok(())
+    }
+
+    fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
+        let bytes = map(&self.file)?;
+        let size = records(&bytes).next().map_or(0, |first| HEADER + first.len());
+        records(&bytes[numbers.start as usize * size..numbers.end as usize * size]).for_each(visit);
+        Ok(true)
     }
 
     fn close(self: Box<Self>) -> Result<()> {

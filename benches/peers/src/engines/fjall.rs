@@ -4,6 +4,7 @@
 //!
 //! The partitioned log is one keyspace, ordered by partition and record number. Each call is one atomic batch.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -65,6 +66,13 @@ impl Log for Fjall {
 
     fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         visit(&self.records.get(number.to_be_bytes())?.ok_or("no such record")?);
+        Ok(true)
+    }
+
+    fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
+        for entry in self.records.range(numbers.start.to_be_bytes()..numbers.end.to_be_bytes()) {
+            visit(&entry.value()?);
+        }
         Ok(true)
     }
 

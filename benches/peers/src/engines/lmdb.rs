@@ -3,6 +3,7 @@
 //! Non-durable transactions write to a shared memory map, which the page cache keeps if the process dies. There are no
 //! checksums.
 
+use std::ops::Range;
 use std::path::Path;
 
 use heed::byteorder::BE;
@@ -58,6 +59,14 @@ impl Log for Lmdb {
     fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let transaction = self.environment.read_txn()?;
         visit(self.records.get(&transaction, &number)?.ok_or("no such record")?);
+        Ok(true)
+    }
+
+    fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
+        let transaction = self.environment.read_txn()?;
+        for entry in self.records.range(&transaction, &numbers)? {
+            visit(entry?.1);
+        }
         Ok(true)
     }
 

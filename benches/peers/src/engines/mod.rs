@@ -10,6 +10,7 @@ mod sqlite;
 mod thalweg;
 mod yaque;
 
+use std::ops::Range;
 use std::path::Path;
 
 use crate::Result;
@@ -74,6 +75,12 @@ pub(crate) trait Log: Sync {
     /// Passes the record with the given zero-based number to `visit`. Returns `false` if the engine only supports
     /// sequential reads.
     fn read(&self, _number: u64, _visit: Visitor<'_>) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Passes the durable records with these numbers to `visit`, while another thread appends. Returns `false` if the engine is not
+    /// compared in that workload.
+    fn read_range(&self, _numbers: Range<u64>, _visit: Visitor<'_>) -> Result<bool> {
         Ok(false)
     }
 

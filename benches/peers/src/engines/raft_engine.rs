@@ -4,6 +4,7 @@
 //! writer has its own groups. In the partitioned log it has one for each partition. That spares raft-engine the work of
 //! ordering the records that several threads append to one partition.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -80,6 +81,21 @@ impl Log for RaftEngine {
     fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let entry = self.engine.get_entry::<Indexed>(FIRST_GROUP, number + 1)?.ok_or("no such record")?;
         visit(&entry.value[INDEX_LEN..]);
+        Ok(true)
+    }
+
+    fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
+        let mut entries = Vec::new();
+        if !numbers.is_empty() {
+            self.engine.fetch_entries_to::<Indexed>(
+                FIRST_GROUP,
+                numbers.start + 1,
+                numbers.end + 1,
+                None,
+                &mut entries,
+            )?;
+        }
+        entries.iter().for_each(|entry| visit(&entry.value[INDEX_LEN..]));
         Ok(true)
     }
 

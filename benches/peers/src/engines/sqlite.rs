@@ -5,7 +5,8 @@
 //! The partitioned log is one table with a column for the partition. It has no index on that column, which would slow
 //! down appends, although a reader of one partition would need it.
 
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, TransactionBehavior};
@@ -18,7 +19,12 @@ pub(super) const SQLITE: Engine =
 
 const INSERT: &str = "INSERT INTO log (record) VALUES (?1)";
 
-struct Sqlite(Mutex<Connection>);
+struct Sqlite {
+    connection: Mutex<Connection>,
+    /// A second connection, which reads while the first one writes.
+    reader: Mutex<Option<Connection>>,
+    dir: PathBuf,
+}
 
 fn connect(dir: &Path, durable: bool) -> Result<Connection> {
     let connection = Connection::open(dir.join("log.sqlite"))?;
@@ -31,13 +37,13 @@ fn connect(dir: &Path, durable: bool) -> Result<Connection> {
 fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
     let connection = connect(dir, usage.durable)?;
     connection.execute_batch("CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, record BLOB NOT NULL)")?;
-    Ok(Box::new(Sqlite(Mutex::new(connection))))
+    Ok(Box::new(Sqlite { connection: Mutex::new(connection), reader: Mutex::default(), dir: dir.to_owned() }))
 }
 
 impl Log for Sqlite {
     fn writer(&self) -> Result<Writer<'_>> {
         Ok(Box::new(|records| {
-            let mut connection = self.0.lock();
+            let mut connection = self.connection.lock();
             if let [record] = records {
                 connection.prepare_cached(INSERT)?.execute([record])?; // an implicit transaction
                 return Ok(());
@@ -54,7 +60,7 @@ impl Log for Sqlite {
     }
 
     fn scan(&self, visit: Visitor<'_>) -> Result<()> {
-        let connection = self.0.lock();
+        let connection = self.connection.lock();
         let mut select = connection.prepare_cached("SELECT record FROM log ORDER BY id")?;
         let mut rows = select.query([])?;
         while let Some(row) = rows.next()? {
@@ -64,15 +70,29 @@ impl Log for Sqlite {
     }
 
     fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
-        let connection = self.0.lock();
+        let connection = self.connection.lock();
         let mut select = connection.prepare_cached("SELECT record FROM log WHERE id = ?1")?;
         let mut rows = select.query([number as i64 + 1])?; // row ids start at 1
         visit(rows.next()?.ok_or("no such record")?.get_ref(0)?.as_blob()?);
         Ok(true)
     }
 
+    fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
+        let mut reader = self.reader.lock();
+        let connection = match &mut *reader {
+            Some(connection) => connection,
+            None => reader.insert(connect(&self.dir, true)?),
+        };
+        let mut select = connection.prepare_cached("SELECT record FROM log WHERE ?1 < id AND id <= ?2")?;
+        let mut rows = select.query([numbers.start as i64, numbers.end as i64])?;
+        while let Some(row) = rows.next()? {
+            visit(row.get_ref(0)?.as_blob()?);
+        }
+        Ok(true)
+    }
+
     fn close(self: Box<Self>) -> Result<()> {
-        self.0.into_inner().close().map_err(|(_, error)| error.into())
+        self.connection.into_inner().close().map_err(|(_, error)| error.into())
     }
 }
 

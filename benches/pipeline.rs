@@ -1,0 +1,202 @@
+//! A log's main job with default settings: one thread sends keyed records without waiting, while a consumer group reads each record
+//! once it is durable.
+//!
+//! - `full_rate`: the sender never pauses. This is a criterion benchmark.
+//! - `latency`: the sender keeps to a tenth and to half of that rate. A record counts from the time at which it was due until its poll.
+//! - `retention`: 20 GiB pass through a topic that keeps 1 GiB. The rate is printed for each tenth.
+//! - `catch_up`: at a tenth of the rate, a second group reads 2 GiB from the start, which are not in the page cache.
+//!
+//! Name one of the last three to run it, because they do not use criterion: `cargo bench -p thalweg-benches --bench pipeline -- latency`.
+
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
+
+mod support;
+
+use std::fs::{self, File};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use criterion::{Criterion, Throughput};
+use rustix::fs::{Advice, fadvise};
+use tempfile::TempDir;
+use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig};
+
+use support::{Group, directory, is_test, median, percentiles, size};
+
+const TOPIC: &str = "t";
+
+/// The sender of a paced run sends the records that are due, and then sleeps for this time.
+const PACING_INTERVAL: Duration = Duration::from_micros(200);
+
+/// The latency of one in this many records is kept.
+const SAMPLING: u64 = 64;
+
+fn main() {
+    let runs: [(&str, fn()); 3] = [("latency", latency), ("retention", retention), ("catch_up", catch_up)];
+    let named: Vec<_> = runs.iter().filter(|(name, _)| is_test() || std::env::args().any(|it| it == *name)).collect();
+    named.iter().for_each(|(_, run)| run());
+    if named.is_empty() || is_test() {
+        support::run(&[full_rate]);
+    }
+}
+
+fn full_rate(criterion: &mut Criterion) {
+    for (partitions, len) in [(1, 100), (1, 1000), (16, 100), (16, 1000), (size(256, 20), 300)] {
+        let count = size(200_000_000, 100_000) / len as u64;
+        let name = format!("full_rate/{partitions}_partitions_{len}_bytes");
+        let mut group = Group::new(criterion, name, Throughput::Elements(count), []);
+        group.function("thalweg", || (Pipeline::new(partitions, len, TopicConfig::new()).run(count, None).time, []));
+        group.finish();
+    }
+}
+
+fn latency() {
+    for partitions in [1, 16] {
+        let full = full_rate_of(partitions, 100);
+        for share in [0.1, 0.5] {
+            let mut pipeline = Pipeline::new(partitions, 100, TopicConfig::new());
+            let run = pipeline.run(size((5.0 * share * full) as u64, 1000), Some(share * full));
+            let [p50, p99] = run.latencies_ms();
+            println!("{partitions} partitions, {share} of {full:.0} records/s: p50 {p50:.1} ms, p99 {p99:.1} ms");
+        }
+    }
+}
+
+fn retention() {
+    let (partitions, len, tenth) = (16, 1000, size(2 << 30, 100_000) / 1000);
+    let config = TopicConfig::new().retention_bytes(Some((1 << 30) / partitions as u64));
+    let mut pipeline = Pipeline::new(partitions, len, config);
+    for _ in 0..10 {
+        let rate = tenth as f64 / pipeline.run(tenth, None).time.as_secs_f64();
+        println!("{rate:.0} records/s, {} MiB in the directory", pipeline.broker.stats().bytes >> 20);
+    }
+}
+
+fn catch_up() {
+    let (len, backlog) = (1000, size(2 << 30, 100_000) / 1000);
+    let mut pipeline = Pipeline::new(16, len, TopicConfig::new());
+    let rate = backlog as f64 / pipeline.run(backlog, None).time.as_secs_f64() / 10.0;
+    for round in 0..size(5, 1) {
+        let [p50, p99] = pipeline.run(size((2.0 * rate) as u64, 100), Some(rate)).latencies_ms();
+        pipeline = pipeline.reopened_with_cold_cache();
+        let mut late = subscribe(&pipeline.broker, &format!("late-{round}"));
+        let (beside, time) = thread::scope(|scope| {
+            let reading = scope.spawn(move || support::time(|| read(&mut late, backlog, |_| {})));
+            (pipeline.run(size((2.0 * rate) as u64, 100), Some(rate)), reading.join().unwrap())
+        });
+        let [beside_p50, beside_p99] = beside.latencies_ms();
+        println!(
+            "{rate:.0} records/s: p50 / p99 {p50:.1} / {p99:.1} ms alone, {beside_p50:.1} / {beside_p99:.1} ms beside a group that \
+             catches up in {time:.1?}"
+        );
+    }
+}
+
+/// Returns the median of three runs, in records per second.
+fn full_rate_of(partitions: i32, len: usize) -> f64 {
+    let count = size(600_000_000, 100_000) / len as u64;
+    let time = |_| Pipeline::new(partitions, len, TopicConfig::new()).run(count, None).time.as_secs_f64();
+    count as f64 / median((0..3).map(time))
+}
+
+/// A topic, and a consumer that has read all of it.
+struct Pipeline {
+    consumer: Consumer,
+    broker: Broker,
+    value_len: usize,
+    directory: TempDir,
+}
+
+struct Run {
+    /// The time until the last record was polled and committed.
+    time: Duration,
+    /// Empty unless the sender was paced.
+    latencies: Vec<Duration>,
+}
+
+impl Run {
+    /// Returns p50 and p99.
+    fn latencies_ms(self) -> [f64; 2] {
+        percentiles(self.latencies).map(|micros| micros / 1000.0)
+    }
+}
+
+impl Pipeline {
+    fn new(partitions: i32, value_len: usize, config: TopicConfig) -> Self {
+        let directory = directory();
+        let broker = Broker::open(directory.path()).unwrap();
+        broker.create_topic(TOPIC, partitions, config).unwrap();
+        Pipeline { consumer: join(&broker), broker, value_len, directory }
+    }
+
+    fn reopened_with_cold_cache(self) -> Self {
+        let Pipeline { consumer, broker, value_len, directory } = self;
+        consumer.close().unwrap();
+        broker.close().unwrap(); // mapped pages cannot be evicted
+        for partition in
+            fs::read_dir(directory.path()).unwrap().flatten().filter_map(|entry| fs::read_dir(entry.path()).ok())
+        {
+            partition
+                .flatten()
+                .for_each(|file| fadvise(File::open(file.path()).unwrap(), 0, None, Advice::DontNeed).unwrap());
+        }
+        let broker = Broker::open(directory.path()).unwrap();
+        Pipeline { consumer: join(&broker), broker, value_len, directory }
+    }
+
+    /// Sends and polls `count` records, at `rate` records per second or else without pause. A record's key is its number.
+    fn run(&mut self, count: u64, rate: Option<f64>) -> Run {
+        let (producer, value) = (self.broker.producer(ProducerConfig::new()).unwrap(), vec![7; self.value_len]);
+        let (mut latencies, began) = (Vec::new(), Instant::now());
+        let send = || {
+            let mut due = if rate.is_some() { 0 } else { count };
+            for number in 0..count {
+                while let Some(rate) = rate.filter(|_| due <= number) {
+                    thread::sleep(PACING_INTERVAL);
+                    due = (began.elapsed().as_secs_f64() * rate) as u64;
+                }
+                producer.send(ProducerRecord::new(TOPIC, &value).key(&number.to_be_bytes())).unwrap().detach();
+            }
+            producer.flush().unwrap();
+        };
+        thread::scope(|scope| {
+            scope.spawn(send);
+            read(&mut self.consumer, count, |number| {
+                if let Some(rate) = rate.filter(|_| number % SAMPLING == 0) {
+                    latencies.push(began.elapsed().saturating_sub(Duration::from_secs_f64(number as f64 / rate)));
+                }
+            });
+        });
+        Run { time: began.elapsed(), latencies }
+    }
+}
+
+fn subscribe(broker: &Broker, group: &str) -> Consumer {
+    let config = ConsumerConfig::new().group_id(group).auto_offset_reset(AutoOffsetReset::Earliest);
+    let mut consumer = broker.consumer(config).unwrap();
+    consumer.subscribe(&[TOPIC]).unwrap();
+    consumer
+}
+
+/// Returns a member of the live group that has its partitions. The group must have no record to read.
+fn join(broker: &Broker) -> Consumer {
+    let mut consumer = subscribe(broker, "live");
+    while consumer.assignment().is_empty() {
+        consumer.poll(Duration::from_millis(10)).unwrap();
+    }
+    consumer
+}
+
+/// Polls at least `count` records, passes their numbers to `visit`, and commits.
+fn read(consumer: &mut Consumer, count: u64, mut visit: impl FnMut(u64)) {
+    let mut polled = 0;
+    while polled < count {
+        let records = consumer.poll(Duration::from_secs(60)).unwrap();
+        assert!(!records.is_empty(), "retention has overtaken the consumer");
+        records.iter().for_each(|record| visit(u64::from_be_bytes(record.key().unwrap().try_into().unwrap())));
+        polled += records.len() as u64;
+    }
+    consumer.commit_sync().unwrap();
+}
